@@ -19,7 +19,7 @@ def report_expiry(found: bool, expiry_ms: int) -> datetime | None:
         raise NotFound("the item is missing or has expired, so it has no expiry")
     if not expiry_ms:
         raise InvalidRequest(
-            "an item from an update, a query, a watch or a node before 0.4.0 has no expiry; "
+            "the expiry did not come with this item, as from a node before 0.4.0; "
             "call table.expires_at(key)"
         )
     return to_datetime(expiry_ms)
@@ -69,7 +69,8 @@ class Item(Generic[V]):
     def expires_at(self) -> datetime | None:
         """When the last value expires, or None if it never does. Raises NotFound.
 
-        Only the items of `get` and `batch_get` have it; others raise InvalidRequest.
+        Raises InvalidRequest after an `update` that starts a TTL, except in a strong table, and in
+        the watch of a strong or transactional table.
         """
         return report_expiry(self.found, self._expiry_ms)
 
@@ -86,8 +87,10 @@ class Entry(Item[V]):
 
     __slots__ = ("key", "sort_key")
 
-    def __init__(self, key: bytes, sort_key: bytes, values: list[V], context: Context) -> None:
-        super().__init__(values, context)
+    def __init__(
+        self, key: bytes, sort_key: bytes, values: list[V], context: Context, expiry_ms: int = 0
+    ) -> None:
+        super().__init__(values, context, expiry_ms)
         self.key, self.sort_key = key, sort_key
 
     def __bool__(self) -> bool:

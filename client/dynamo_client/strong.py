@@ -23,7 +23,7 @@ from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.backoff import Backoff
-from dynamo.operations.strong_pages import resolve_page
+from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_12
 from dynamo.records.operation_token import decode_operation
 from dynamo.records.restamping import required_stamp, restamp
@@ -361,13 +361,13 @@ class StrongTable(Generic[V, MaybeV]):
                 payload, last_write = encode_value(self.codec, value), None
                 left_ms = self._operations.left_ms(deadline_ms)
                 try:
-                    version = await self._put(place, deadline_ms, payload, item.version, ttl)
+                    written = await self._write(place, deadline_ms, payload, item.version, ttl)
                 except Conflict:
                     pass
                 else:
                     took_ms = left_ms - self._operations.left_ms(deadline_ms)
-                    lock.record_write(payload, version, took_ms)
-                    return StrongItem(value, version)
+                    lock.record_write(payload, written.version, took_ms)
+                    return StrongItem(value, written.version, parse_reported_ms(written.expires_ms))
                 if self._operations.left_ms(deadline_ms) <= backoff.pause_ms:
                     raise Failure(Code.DEADLINE_EXCEEDED, _CONTENDED).error()
                 await asyncio.sleep(backoff.draw_s(JITTER, share_min=0))
@@ -551,9 +551,12 @@ class StrongTable(Generic[V, MaybeV]):
         async def read(span: KeyRange, most: int) -> QueryResponse:
             deadline_ms = operations.deadline_ms(timeout_ms)
             page = await operations.keys(self._id, span, most, deadline_ms)
-            return await resolve_page(
-                page, most, lambda key: self._read_by_item_key(key, deadline_ms)
-            )
+
+            async def read_item(key: ItemKey) -> tuple[bytes | None, int, int]:
+                place = operations.place(self._id, *parse_item_key(key)[2:])
+                return await operations.get_register(place, deadline_ms)
+
+            return await resolve_with_expiries(page, most, read_item)
 
         key_scan = operations.build_scan(TableHandle(self._id, self.codec), selection)
         decode = partial(decode_values, self.codec)
@@ -586,6 +589,17 @@ class StrongTable(Generic[V, MaybeV]):
         ttl: Ttl = None,
         first: FirstAttempt | None = None,
     ) -> int:
+        return (await self._write(place, deadline_ms, payload, expected, ttl, first)).version
+
+    async def _write(
+        self,
+        place: ItemLocation,
+        deadline_ms: float,
+        payload: bytes | None,
+        expected: int,
+        ttl: Ttl = None,
+        first: FirstAttempt | None = None,
+    ) -> StrongResponse:
         operations, ahead_ms, trailer = self._operations, 0, (_encode_ttl(ttl),)
         if first is None:
             operations.check(place, payload)
@@ -616,8 +630,8 @@ class StrongTable(Generic[V, MaybeV]):
             ahead_ms, stamp_min = 2 * ahead_ms or 1, required_stamp(response.message)
         if response.verdict == CONFLICT:
             raise Conflict(self._parse_item(response))
-        version: int = response.version
-        return version
+        applied: StrongResponse = response
+        return applied
 
     async def _put_all(
         self, writes: list[RegisterWrite], ttls: list[Ttl], deadline_ms: float

@@ -501,7 +501,13 @@ class Table(Generic[V, Current]):
         context = found.context
         del found  # or the garbage collector scans the old values of every update in flight
         context = await operations.put(handle, key, sort_key, value, context, w, time_limit)
-        return Item([value], context)
+        return Item([value], context, self._find_written_expiry_ms(handle.ttl))
+
+    def _find_written_expiry_ms(self, ttl: object) -> int:
+        """Return 0, for unknown, if the write starts a TTL: the coordinator's clock decides it."""
+        if isinstance(ttl, ExpiresAt):
+            return ttl.expiry_ms
+        return NEVER if ttl == "never" or (ttl is None and not self._has_ttl()) else 0
 
     async def _find_kept_expiry(
         self, found: Item, key: Key, sort_key: Key, r: int | None, time_limit: TimeLimit, ttl: Ttl

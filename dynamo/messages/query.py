@@ -13,6 +13,7 @@ import mmh3
 from dynamo.messages.permissions import READ_RANGE
 from dynamo.messages.registry import Recovery, declare
 from dynamo.messages.strong import version_context
+from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.messages.validation import are_all, are_records, check_query_response
 from dynamo.model.keys import partition_of_key, table_bounds, table_of_key
 from dynamo.model.types import ItemKey, PartitionId, Stamp, TableId
@@ -26,6 +27,8 @@ EMPTY_CHECK_PARTITIONS_MAX: Final = 256
 
 PageItem: TypeAlias = tuple[ItemKey, tuple[bytes, ...], bytes]
 """Key, values and context. In a strong table the context is the version."""
+Expiries: TypeAlias = dict[ItemKey, int]
+"""`GetResponse.expires_ms` by key. An item that never expires may be left out."""
 
 
 def _is_key_range(after: bytes, until: bytes) -> bool:
@@ -111,9 +114,18 @@ class QueryResponse(NamedTuple):
     items: tuple[tuple[ItemKey, tuple[bytes, ...], bytes], ...]
     upto: ItemKey
     stamp: Stamp
+    expiries: Expiries | None = None
+    """None from a node before protocol 12."""
 
 
-QUERY_RESPONSE = declare(QueryResponse, 71, check=check_query_response)
+QUERY_RESPONSE = declare(QueryResponse, 71, check=check_query_response, absent=(None,))
+
+
+def collect_expiries(page: QueryResponse) -> Expiries:
+    """Return a page's expiries, which are NOT_REPORTED if it has none."""
+    if page.expiries is None:
+        return {key: NOT_REPORTED for key, _, _ in page.items}
+    return page.expiries
 
 
 class ReplicaQuery(NamedTuple):
@@ -184,8 +196,8 @@ class VoteCodec(Protocol):
     def encode(self, register_key: ItemKey, record: bytes) -> bytes:
         """Return this node's vote for a stored register, or NO_VOTE."""
 
-    def decode(self, vote: bytes) -> tuple[int, bytes | None] | None:
-        """Return the version and value, or None if the item needs a read of its own."""
+    def decode(self, vote: bytes) -> tuple[int, bytes | None, int] | None:
+        """Return the version, value and expiry, or None if the item needs a read of its own."""
 
 
 def strong_item(key: ItemKey, version: int, payload: bytes | None) -> PageItem:

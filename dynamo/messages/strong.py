@@ -177,7 +177,7 @@ class StrongResponse(NamedTuple):
     final: bool
     """Whether every other attempt of the operation must reach the same verdict."""
     expires_ms: int = 0
-    """When `payload` expires, in ms since 1970; 0 if it never does. Protocol 12."""
+    """When `payload`, or the value that a put wrote, expires, as in `GetResponse`. Protocol 12."""
 
 
 STRONG_RESPONSE = declare(StrongResponse, 92, absent=(NOT_REPORTED,))

@@ -15,7 +15,7 @@ KEEP_MS = -(1 << 40)
 A Put's `ttl_ms` below it is KEEP_MS minus an expiry time. Both need protocol 12."""
 _LATEST_EXPIRY_MS = 1 << 47
 NOT_REPORTED = -1
-"""As a response's `expires_ms`: it came from, or through, a node before protocol 12."""
+"""As a response's `expires_ms`: unknown, as from or through a node before protocol 12."""
 
 
 class Touch(NamedTuple):

@@ -99,7 +99,7 @@ def check_query_response(raw: tuple[Any, ...]) -> bool:
             return False
         if len(item[0]) < ITEM_KEY_BYTES_MIN or not are_all(item[1], bytes):
             return False
-    return True
+    return not raw[5] or are_all(tuple(raw[5].values()), int)
 
 
 def is_ballot(fields: Any) -> bool:

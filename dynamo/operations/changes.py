@@ -18,9 +18,10 @@ import mmh3
 import msgpack
 
 from dynamo.errors import DynamoError, Failure, InvalidContext, Unavailable
-from dynamo.messages.query import PageItem, QueryResponse, strong_item
+from dynamo.messages.query import Expiries, PageItem, QueryResponse, strong_item
 from dynamo.messages.stream import WatchResponse
 from dynamo.messages.strong import BallotFields
+from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.messages.versions import VersionsResponse
 from dynamo.model.ranges import KeyRange, RangeScan
 from dynamo.model.table_config import TableConfig
@@ -58,6 +59,8 @@ class ItemChanges(NamedTuple, Generic[Position]):
     versions: list[PageItem]
     position: Position
     has_more: bool = False
+    expires_ms: int = NOT_REPORTED
+    """That of a plain item's version. A strong item's history keeps no expiry."""
 
 
 class Backfill(NamedTuple):
@@ -103,6 +106,8 @@ class ChangeStream(Generic[Position]):
         self.key_filter: Callable[[ItemKey], bool] = lambda _: True
         self.ready: deque[PageItem] = deque()
         """Changes to deliver. The consumer takes them from the left."""
+        self.expiries: Expiries = {}
+        """Those of the items in `ready`."""
         self.lag = 0
         """Writes that a node had yet to report at the last poll."""
 
@@ -159,7 +164,10 @@ class ChangeStream(Generic[Position]):
         results = await self._scheduler.gather(
             self._retry(partial(self._read, read, self._positions.get(read.key))) for read in reads
         )
+        if not self.ready:
+            self.expiries = {}
         for read, changes in zip(reads, results, strict=True):
+            self.expiries[read.key] = changes.expires_ms
             self.ready.extend(changes.versions)
             self._positions[read.key] = changes.position
             self._positions.move_to_end(read.key)
@@ -190,15 +198,18 @@ class ChangeStream(Generic[Position]):
 
 
 async def read_latest(
-    get: Callable[[ItemKey], Awaitable[PageItem]], read: PendingRead, position: bytes | None
+    get: Callable[[ItemKey], Awaitable[tuple[PageItem, int]]],
+    read: PendingRead,
+    position: bytes | None,
 ) -> ItemChanges[bytes]:
     """Return the current version of a plain item, unless it was delivered already.
 
-    `get` must use blocking repair at N-W+1 owners or more, so that reads never go backwards.
+    `get` returns it and its `expires_ms`. It must use blocking repair at N-W+1 owners or more, so
+    that reads never go backwards.
     """
-    key, values, context = await get(read.key)
-    digest = digest_context(context)
-    return ItemChanges([] if digest == position else [(key, values, context)], digest)
+    item, expires_ms = await get(read.key)
+    digest = digest_context(item[2])
+    return ItemChanges([] if digest == position else [item], digest, expires_ms=expires_ms)
 
 
 async def read_overlapping(

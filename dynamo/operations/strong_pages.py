@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from itertools import islice
 from operator import itemgetter
 
-from dynamo.messages.query import PageItem, QueryResponse, strong_item
+from dynamo.messages.query import PageItem, QueryResponse, collect_expiries, strong_item
 from dynamo.model.types import ItemKey
 from dynamo.operations.scheduler import ASYNCIO, Scheduler
 
@@ -46,3 +46,18 @@ async def resolve_page(
             items.append((key, payloads, version))
             size += len(payloads[0])
     return page._replace(items=tuple(items))
+
+
+async def resolve_with_expiries(
+    page: QueryResponse,
+    limit: int,
+    read: Callable[[ItemKey], Awaitable[tuple[bytes | None, int, int]]],
+) -> QueryResponse:
+    """Like `resolve_page`, for a `read` that also returns the item's `expires_ms`."""
+    expiries = {**collect_expiries(page)}
+
+    async def read_item(key: ItemKey) -> tuple[bytes | None, int]:
+        payload, version, expiries[key] = await read(key)
+        return payload, version
+
+    return (await resolve_page(page, limit, read_item))._replace(expiries=expiries)

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from dynamo.errors import DynamoError
-from dynamo.messages.query import PageItem, QueryResponse
+from dynamo.messages.query import Expiries, PageItem, QueryResponse, collect_expiries
 from dynamo.model.keys import partition_of_key, table_bounds, table_of_key
 from dynamo.model.ranges import KeyRange, RangeScan
 from dynamo.model.types import PartitionId
@@ -23,6 +23,24 @@ discards fewer pages behind a large partition; lowering them holds fewer items a
 
 ReadSpan = Callable[[KeyRange, int], Awaitable[QueryResponse]]
 """(range within one partition, item limit) -> its first page. Raises DynamoError."""
+
+
+async def read_next(
+    read: ReadSpan, scan: RangeScan, limit: int, *, is_wide: bool
+) -> tuple[Sequence[PageItem], Expiries, RangeScan | None]:
+    """Return one page, or with `is_wide` those of `read_partitions`, and what remains."""
+    expiries: Expiries = {}
+
+    async def read_page(span: KeyRange, most: int) -> QueryResponse:
+        page = await read(span, most)
+        expiries.update(collect_expiries(page))
+        return page
+
+    if is_wide:
+        items, rest = await read_partitions(read_page, scan, limit)
+        return items, expiries, rest
+    page = await read_page(scan.span, limit)
+    return page.items, expiries, scan.behind(page.upto)
 
 
 async def read_partitions(

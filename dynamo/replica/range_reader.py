@@ -214,7 +214,7 @@ class RangeReader(Component):
 def _counts_toward_limit(key: ItemKey, entry: bytes, votes: VoteCodec | None) -> bool:
     if votes is None:
         return is_register_key(key) or _has_value(entry)
-    _, payload = votes.decode(entry) or (0, None)
+    _, payload, _ = votes.decode(entry) or (0, None, 0)
     return payload is not None
 
 

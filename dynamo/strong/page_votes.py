@@ -38,8 +38,8 @@ class PageVotes:
         digest: bytes = _hash(pack((state.accepted, state.value)))
         return digest + state.value
 
-    def decode(self, vote: bytes) -> tuple[int, bytes | None] | None:
-        """Return the version and value, or None if the item needs a read of its own.
+    def decode(self, vote: bytes) -> tuple[int, bytes | None, int] | None:
+        """Return the version, value and expiry, or None if the item needs a read of its own.
 
         An expired value needs one: its removal must be decided before any reader sees it.
         """
@@ -51,4 +51,4 @@ class PageVotes:
             return None
         if apply_expiry(register, self._expiry_clock_ms) is not register:
             return None
-        return register.version, register.payload
+        return register.version, register.payload, register.expires_ms

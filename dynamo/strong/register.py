@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from dynamo.errors import CorruptData
 from dynamo.messages.strong import BallotFields
+from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.model.types import OperationId
 from dynamo.records.idempotency import is_keyed, list_unkeyed, write_identity
 from dynamo.records.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
@@ -122,7 +123,7 @@ class ChangeOutcome(NamedTuple):
     final: bool = True
     """Whether no other attempt of the operation can come to another verdict."""
     expires_ms: int = 0
-    """When `payload` expires; 0 for never."""
+    """When `payload`, or the value that a put wrote, expires; 0 for never."""
 
 
 def report_current(
@@ -163,7 +164,7 @@ def decide(
             expires_ms = register.expires_ms
         steps = () if steps is None else (*steps, current)
         after = new_tuple(Register, (version, payload, floor, outcomes, base, steps, expires_ms))
-        applied = new_tuple(ChangeOutcome, (Verdict.APPLIED, version, None, True, 0))
+        applied = new_tuple(ChangeOutcome, (Verdict.APPLIED, version, None, True, expires_ms))
         return _record_outcome(after, operation, version, window), applied
     # A past version can never match again. An absent item or a future version can.
     is_past = 0 < expected <= changes
@@ -207,7 +208,8 @@ def _apply_touch(register: Register, change: RegisterChange) -> tuple[Register, 
 
 def _recorded_outcome(register: Register, version: int) -> ChangeOutcome:
     if version:
-        return ChangeOutcome(Verdict.APPLIED, version)
+        expires_ms = register.expires_ms if version == register.version else NOT_REPORTED
+        return ChangeOutcome(Verdict.APPLIED, version, expires_ms=expires_ms)
     return report_current(register, Verdict.CONFLICT, register.version)
 
 

@@ -890,6 +890,7 @@ class Entry(_message.Message):
     FIELDS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     """The partition key."""
     sort_key: _builtins.bytes
@@ -902,6 +903,8 @@ class Entry(_message.Message):
     """In strong tables: rises by one with each change, including deletions, and may skip after
     one. Use it to detect repeats in a Watch.
     """
+    expires_ms: _builtins.int
+    """As in GetResponse; also -1 in the Watch of a strong table, whose history keeps no expiry."""
     @_builtins.property
     def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """As in GetResponse. Both this and `fields` are empty only for a deletion in a Watch."""
@@ -920,10 +923,11 @@ class Entry(_message.Message):
         fields: _abc.Iterable[Global___Field] | None = ...,
         version: _builtins.int = ...,
         number: _builtins.int = ...,
+        expires_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "fields", b"fields", "key", b"key", "number", b"number", "sort_key", b"sort_key", "values", b"values", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "expires_ms", b"expires_ms", "fields", b"fields", "key", b"key", "number", b"number", "sort_key", b"sort_key", "values", b"values", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

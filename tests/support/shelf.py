@@ -78,7 +78,7 @@ class Shelf:
         found: list[tuple[bytes, tuple[bytes, ...]]] = []
         remaining: RangeScan | None = walk
         while remaining is not None:
-            _, _, items, upto, _ = self.page(at, remaining, limit)
+            _, _, items, upto, *_ = self.page(at, remaining, limit)
             found += [(sort_key_of(key), values) for key, values, _ in items]
             remaining = remaining.behind(upto)
         return found

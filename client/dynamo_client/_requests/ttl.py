@@ -28,6 +28,11 @@ def parse_reported_ms(expires_ms: int) -> int:
     return 0 if expires_ms == NOT_REPORTED else expires_ms or expiry_times.NEVER
 
 
+def to_reported_ms(expiry_ms: int) -> int:
+    """The inverse of `parse_reported_ms`."""
+    return 0 if expiry_ms == expiry_times.NEVER else expiry_ms or NOT_REPORTED
+
+
 def to_datetime(expiry_ms: int) -> datetime | None:
     """Return an expiry in UTC, or None for NEVER."""
     return None if expiry_ms == expiry_times.NEVER else _EPOCH + timedelta(milliseconds=expiry_ms)

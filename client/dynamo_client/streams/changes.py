@@ -20,6 +20,7 @@ from dynamo.operations.scheduler import AsyncioScheduler
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import Operations, TableHandle, TimeLimit
+from dynamo_client._requests.ttl import parse_reported_ms, to_reported_ms
 from dynamo_client.item import Entry
 from dynamo_client.merging import Decode, MergingDecoder
 
@@ -88,7 +89,9 @@ class ChangeIterator(Generic[T]):
         """Return the next buffered change. Raises CannotDecode, which skips that change."""
         item_key, payloads, context = self._stream.ready.popleft()
         *_, key, sort_key = parse_item_key(item_key)
-        return self._change_type(key, sort_key, self._decode(payloads) if payloads else [], context)
+        values = self._decode(payloads) if payloads else []
+        expiry_ms = parse_reported_ms(self._stream.expiries[item_key])
+        return self._change_type(key, sort_key, values, context, expiry_ms)
 
 
 class Changes(ChangeIterator[Change[V]]):
@@ -121,9 +124,9 @@ def open_stream(
 ) -> ChangeStream[bytes]:
     """Connect a plain table's change stream to the client's requests."""
 
-    async def get(key: ItemKey) -> PageItem:
+    async def get(key: ItemKey) -> tuple[PageItem, int]:
         item = await operations.current(handle, key, timeout)
-        return key, tuple(item.values), item.context
+        return (key, tuple(item.values), item.context), to_reported_ms(item._expiry_ms)
 
     async def read_page(span: KeyRange, limit: int) -> QueryResponse:
         return await operations.page(handle, span, limit, None, timeout)

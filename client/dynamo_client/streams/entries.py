@@ -6,11 +6,12 @@ from typing import Any, Generic, Self
 
 from dynamo.codecs.codec import V
 from dynamo.errors import InvalidRequest
-from dynamo.messages.query import QueryResponse
+from dynamo.messages.query import Expiries, QueryResponse
 from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import KeyRange, RangeScan, encode_cursor
 from dynamo.model.types import ItemKey
-from dynamo.operations.wide_scans import read_partitions
+from dynamo.operations.wide_scans import read_next
+from dynamo_client._requests.ttl import parse_reported_ms
 from dynamo_client.item import Entry
 from dynamo_client.merging import Decode, MergingDecoder
 
@@ -38,6 +39,7 @@ class Entries(Generic[V]):
         self._remaining = limit or NO_LIMIT
         self._is_limited = limit is not None
         self._buffer: deque[tuple[ItemKey, tuple[bytes, ...], bytes]] = deque()
+        self._expiries: Expiries = {}
         self._last_key = scan.span.edge
 
     @property
@@ -66,15 +68,10 @@ class Entries(Generic[V]):
     async def more(self) -> bool:
         """Buffer the next item; return False at the end. Raises DynamoError."""
         while self._remaining and not self._buffer and self._unread is not None:
-            if self._is_wide:
-                items, self._unread = await read_partitions(
-                    self._read, self._unread, self._remaining
-                )
-                self._buffer.extend(items)
-                continue
-            page = await self._read(self._unread.span, self._remaining)
-            self._buffer.extend(page.items)
-            self._unread = self._unread.behind(page.upto)
+            items, self._expiries, self._unread = await read_next(
+                self._read, self._unread, self._remaining, is_wide=self._is_wide
+            )
+            self._buffer.extend(items)
         return self.ready
 
     def take(self) -> Entry[V]:
@@ -83,7 +80,8 @@ class Entries(Generic[V]):
         if self._is_limited:
             self._remaining -= 1
         *_, key, sort_key = parse_item_key(self._last_key)
-        return Entry(key, sort_key, self._decode(payloads), context)
+        expiry_ms = parse_reported_ms(self._expiries.get(self._last_key, 0))
+        return Entry(key, sort_key, self._decode(payloads), context, expiry_ms)
 
 
 class MergedEntries(Entries[V]):

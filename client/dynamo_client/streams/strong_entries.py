@@ -27,4 +27,4 @@ class StrongEntries(Entries[V]):
     def take(self) -> StrongEntry[V]:
         """Return the next buffered item. Raises CannotDecode, which skips that item."""
         entry = super().take()
-        return StrongEntry(entry.key, entry.sort_key, entry.values, entry.context)
+        return StrongEntry(entry.key, entry.sort_key, entry.values, entry.context, entry._expiry_ms)

@@ -86,7 +86,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> list[MaybeV | Any]:
-        """Read up to 100 items independently; return a value, None or a DynamoError for each."""
+        """Read up to 1,000 items independently; return a value, None or a DynamoError for each."""
         return self._connector.wait(
             lambda: self._items.batch_get(
                 as_list("keys", keys), allow_stale=allow_stale, timeout_ms=timeout_ms, **unsupported

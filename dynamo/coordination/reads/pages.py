@@ -15,9 +15,10 @@ from typing import NamedTuple
 
 from dynamo.config import ConflictRule
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.messages.query import NO_VOTE, PageItem, VoteCodec, strong_item
+from dynamo.messages.query import NO_VOTE, Expiries, PageItem, VoteCodec, strong_item
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import decode_record, encode_context, live_payloads
+from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.record import Record, RetryWindow, reader_context
 
 NO_KEY = ItemKey(b"")
@@ -107,18 +108,23 @@ def has_unresolved(votes: Sequence[tuple[ItemKey, bytes]]) -> bool:
     return any(vote == NO_VOTE for _, vote in votes)
 
 
-def strong_items(votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec) -> tuple[PageItem, ...]:
+def strong_items(
+    votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec
+) -> tuple[tuple[PageItem, ...], Expiries]:
     """Return the live items of a tally with their values, and the unresolved ones without."""
     items: list[PageItem] = []
+    expiries: Expiries = {}
     for key, vote in votes:
         decided = codec.decode(vote)
         if decided is None:
             items.append((key, (), b""))
             continue
-        version, payload = decided
+        version, payload, expires_ms = decided
         if payload is not None:
             items.append(strong_item(key, version, payload))
-    return tuple(items)
+            if expires_ms:
+                expiries[key] = expires_ms
+    return tuple(items), expiries
 
 
 def _find_page_end(answers: Sequence[tuple[NodeId, RangeResponse]], *, reverse: bool) -> ItemKey:
@@ -139,6 +145,7 @@ class VisiblePage(NamedTuple):
     """The last key covered; empty at the end of the range."""
     stamp: int
     """The highest operation stamp in the page."""
+    expiries: Expiries
 
 
 def select_visible(
@@ -146,6 +153,7 @@ def select_visible(
 ) -> VisiblePage:
     """Return up to `items_max` live items of a page; the last may exceed `bytes_max`."""
     found: list[tuple[ItemKey, tuple[bytes, ...], bytes]] = []
+    expiries: Expiries = {}
     size = stamp = 0
     for key, record in page.items:
         seen = reader_context(record)
@@ -154,10 +162,13 @@ def select_visible(
         if not payloads:
             continue
         if len(found) >= items_max or size >= bytes_max:
-            return VisiblePage(tuple(found), found[-1][0], stamp)
+            return VisiblePage(tuple(found), found[-1][0], stamp, expiries)
         context = encode_context(key, seen)
         found.append((key, payloads, context))
         size += len(key) + len(context)
+        if expires_ms := find_last_expiry_ms(record):
+            expiries[key] = expires_ms
+            size += len(key)
         for payload in payloads:
             size += len(payload)
-    return VisiblePage(tuple(found), page.upto, stamp)
+    return VisiblePage(tuple(found), page.upto, stamp, expiries)

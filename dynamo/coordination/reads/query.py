@@ -285,10 +285,10 @@ class QueryCoordinator(Component):
             return self._fail(id, Code.CORRUPT_DATA, now_ms, str(error))
         self._close(id, now_ms)
         state.metrics.query_ok.observe(now_ms - query.started_ms)
-        items, upto, stamp = select_visible(
+        items, upto, stamp, expiries = select_visible(
             page, request.limit, PAGE_BYTES_MAX, rule, query.wall_ms
         )
-        response = QueryResponse(QUERY_RESPONSE, request.id, items, upto, Stamp(stamp))
+        response = QueryResponse(QUERY_RESPONSE, request.id, items, upto, Stamp(stamp), expiries)
         if state.me in query.owners:
             return [Send(query.source, response), *map(NeedsRepair, page.differing)]
         owner = query.answers[0][0]
@@ -328,8 +328,8 @@ class QueryCoordinator(Component):
                 return requests
         self._close(id, now_ms)
         self._state.metrics.query_ok.observe(now_ms - query.started_ms)
-        items = strong_items(votes, self._votes)
-        response = QueryResponse(QUERY_RESPONSE, query.request.id, items, upto, Stamp(0))
+        items, expiries = strong_items(votes, self._votes)
+        response = QueryResponse(QUERY_RESPONSE, query.request.id, items, upto, Stamp(0), expiries)
         return [Send(query.source, response)]
 
     def _close(self, id: int, now_ms: float) -> None:

@@ -5,7 +5,7 @@ resumes from the last cursor at any node.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -32,8 +32,8 @@ from dynamo.operations.changes import (
     read_overlapping,
 )
 from dynamo.operations.scheduler import ASYNCIO
-from dynamo.operations.strong_pages import resolve_page
-from dynamo.operations.wide_scans import read_partitions
+from dynamo.operations.strong_pages import resolve_with_expiries
+from dynamo.operations.wide_scans import read_next
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo_node.api.service import (
     ApiService,
@@ -70,6 +70,7 @@ class Page(NamedTuple):
     items: Sequence[PageItem]
     cursor: bytes
     lag: int = 0
+    expiries: Mapping[ItemKey, int] = {}
 
 
 class TableStream:
@@ -116,16 +117,13 @@ class TableStream:
         count = 0
         while rest is not None and (not limit or count < limit):
             left = limit - count if limit else NO_LIMIT
-            found: Sequence[PageItem]
-            if self.table.regions:
-                found, rest = await read_partitions(partial(self.read_page, r=r), rest, left)
-            else:
-                response = await self.read_page(rest.span, left, r)
-                found, rest = response.items, rest.behind(response.upto)
+            found, expiries, rest = await read_next(
+                partial(self.read_page, r=r), rest, left, is_wide=bool(self.table.regions)
+            )
             count += len(found)
             for items, is_last in _split_by_size(found):
                 position = (rest and rest.span.edge) if is_last else items[-1][0]
-                yield Page(items, encode_cursor(position) if position else b"")
+                yield Page(items, encode_cursor(position) if position else b"", 0, expiries)
 
     async def watch(self, cursor: bytes) -> AsyncIterator[Page]:
         """Yield the changes after a cursor. Empty pages keep an idle table's cursor fresh."""
@@ -153,7 +151,7 @@ class TableStream:
             for items, _ in _split_by_size(list(stream.ready)):
                 for _ in range(len(items)):
                     stream.ready.popleft()
-                yield Page(items, stream.cursor or b"", stream.lag)
+                yield Page(items, stream.cursor or b"", stream.lag, stream.expiries)
             if is_active:
                 idle_left_ms = start_countdown(IDLE_MS)
             # A strong stream ends before it evicts a position, so it never repeats a version.
@@ -168,19 +166,22 @@ class TableStream:
             return await self._api.send(query, QueryResponse, timeout_ms)
         keys = QueryKeys(QUERY_KEYS, 0, timeout_ms, 0, *span, limit)
         page = await self._api.send(keys, QueryResponse, timeout_ms)
-        return await resolve_page(page, limit, self._get_strong)
+        return await resolve_with_expiries(page, limit, self._get_register)
 
     async def _get_strong(self, item: ItemKey) -> tuple[bytes | None, int]:
+        return (await self._get_register(item))[:2]
+
+    async def _get_register(self, item: ItemKey) -> tuple[bytes | None, int, int]:
         _, table, key, sort_key = parse_item_key(item)
         message = StrongGet(STRONG_GET, 0, self._left_ms(), 0, table, key, sort_key)
         response = await self._api.send(message, StrongResponse, message.deadline_ms)
-        return response.payload, response.version
+        return response.payload, response.version, response.expires_ms
 
     async def _poll(self, cursor: bytes, _wait: bool) -> WatchResponse:
         message = Watch(WATCH, 0, self._attempt_ms(), self.table.id, cursor)
         return await self._api.send(message, WatchResponse, message.deadline_ms)
 
-    async def _get_latest(self, item: ItemKey) -> PageItem:
+    async def _get_latest(self, item: ItemKey) -> tuple[PageItem, int]:
         *_, key, sort_key = parse_item_key(item)
 
         async def read(r: int) -> StoredItem:
@@ -188,7 +189,7 @@ class TableStream:
             return await self._api.get(self.table, key, sort_key, options, self._attempt_ms())
 
         stored = await read_overlapping(partial(self._api.find_table, self.table.name), read)
-        return item, stored.payloads, stored.context
+        return (item, stored.payloads, stored.context), stored.expires_ms
 
     async def _get_versions(self, read: PendingRead, known: BallotFields) -> VersionsResponse:
         _, table, key, sort_key = parse_item_key(read.key)

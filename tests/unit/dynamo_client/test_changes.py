@@ -45,12 +45,12 @@ class ScriptedCluster:
         names = self.pages[number - 1] if number else []
         return WatchResponse(WATCH_RESPONSE, 1, tuple(map(key, names)), b"%d" % number, 7)
 
-    async def current(self, place: ItemKey) -> PageItem:
+    async def current(self, place: ItemKey) -> tuple[PageItem, int]:
         self._fail()
         name = place[6:-2]
         history = History({Actor("n1/a"): self.values[name] + 1}, NO_GAPS)
         value = b"%d" % self.values[name] if self.values[name] else b"no json"
-        return place, (value,), encode_context(place, CausalContext(history, 0, ()))
+        return (place, (value,), encode_context(place, CausalContext(history, 0, ()))), 0
 
     async def page(self, span: KeyRange, limit: int) -> QueryResponse:
         self._fail()

@@ -10,7 +10,7 @@ from dynamo_client.cli.application import app
 from dynamo_client.cli.commands.transactional import ranges
 from dynamo_client.cli.output import format_context, lenient_codec, parse_context
 from dynamo_client.cli.parameters import KeyText, ReadQuorum, TableName
-from dynamo_client.cli.result import CommandResult, build_page
+from dynamo_client.cli.result import CommandResult, build_page, describe_expiry
 from dynamo_client.cli.runner import run
 from dynamo_client.cli.strong_options import check_quorum
 from dynamo_client.cli.usage import NumericArgumentsCommand
@@ -111,7 +111,9 @@ async def _collect(entries: Entries, header: dict[str, Any], *, with_key: bool) 
     lines: list[str] = []
     async for entry in entries:
         keys = {"key": entry.key, "sort_key": entry.sort_key}
-        items.append({**keys, "values": entry.values, **_version_or_context(entry)})
+        items.append(
+            {**keys, "values": entry.values, **_version_or_context(entry), **describe_expiry(entry)}
+        )
         names = [format_value(entry.key)] if with_key else []
         names.append(format_value(entry.sort_key))
         lines += ["\t".join((*names, format_value(value))) for value in entry.values]

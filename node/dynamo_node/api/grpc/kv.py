@@ -212,6 +212,8 @@ def _render_entries(table: TableConfig, page: Page) -> list[kv_pb2.Entry]:
     for item_key, payloads, context in page.items:
         *_, key, sort_key = parse_item_key(item_key)
         entry = kv_pb2.Entry(key=key, sort_key=sort_key)
+        if payloads and item_key in page.expiries:
+            entry.expires_ms = page.expiries[item_key]
         if table.is_strong:
             entry.number = int.from_bytes(context, "big")
             entry.version = entry.number if payloads else 0

@@ -187,6 +187,7 @@ SAMPLES: list[Any] = [
     q.Query(q.QUERY, 26, 1000, 1, KEY[:6], KEY, True, 10, 0),  # type: ignore[arg-type]
     q.QueryKeys(q.QUERY_KEYS, 26, 1000, 1, KEY[:6], KEY, True, 10),  # type: ignore[arg-type]
     q.QueryResponse(q.QUERY_RESPONSE, 26, ((KEY, (b"a", b"b"), b"c"),), KEY, 5),  # type: ignore[arg-type]
+    q.QueryResponse(q.QUERY_RESPONSE, 26, (), KEY, 5, {KEY: 7}),  # type: ignore[arg-type, dict-item]
     q.EmptyCheck(q.EMPTY_CHECK, 27, 1, 1, (3, 4)),  # type: ignore[arg-type]
     q.EmptyCount(q.EMPTY_COUNT, 27, 2),
     p.TombstoneCheck(p.TOMBSTONE_CHECK, 27, 1, ((KEY, (1, 2, "n1")),)),

@@ -1,5 +1,6 @@
 """Versions, conflicts and deduplication in a register."""
 
+from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.model.types import OperationId
 from dynamo.records.record import RetryWindow, operation_id
 from dynamo.strong.register import (
@@ -60,7 +61,8 @@ def test_versions_are_not_reused_after_a_delete() -> None:
 def test_retry_returns_the_first_outcome() -> None:
     register, _ = apply_all(EMPTY, put(1, b"a", expected=NO_VALUE), put(2, b"b"))
     again = put(1, b"a", expected=NO_VALUE)._replace(retried=True)
-    assert apply_all(register, again) == (register, ChangeOutcome(Verdict.APPLIED, 1))
+    applied = ChangeOutcome(Verdict.APPLIED, 1, expires_ms=NOT_REPORTED)
+    assert apply_all(register, again) == (register, applied)
 
 
 def test_retried_conflict_persists_after_a_delete() -> None:
@@ -93,7 +95,7 @@ def test_outcome_lookup_fences_the_operation() -> None:
     _, late = apply_all(register, put(1, b"a"))
     assert late.verdict is Verdict.CONFLICT
     register, outcome = apply_all(EMPTY, put(1, b"a"), put(2), lookup)
-    assert outcome == ChangeOutcome(Verdict.APPLIED, 1)
+    assert outcome == ChangeOutcome(Verdict.APPLIED, 1, expires_ms=NOT_REPORTED)
 
 
 def test_forgotten_operation_is_not_reapplied() -> None:
@@ -132,4 +134,7 @@ def test_expiry_creates_a_version() -> None:
     expired = apply_expiry(register, lambda: 7)
     assert (expired.changes, expired.version, expired.steps) == (2, NO_VALUE, (b"a",))
     assert apply_expiry(expired, lambda: 8) is expired
-    assert apply_all(expired, put(1, b"a"))[1] == ChangeOutcome(Verdict.APPLIED, 1), "it was there"
+    applied = ChangeOutcome(Verdict.APPLIED, 1, expires_ms=7)
+    assert apply_all(register, put(1, b"a"))[1] == applied
+    _, retried = apply_all(expired, put(1, b"a"))
+    assert retried == applied._replace(expires_ms=NOT_REPORTED), "it was there"

@@ -97,7 +97,7 @@ def test_only_a_synced_accepted_unexpired_value_is_decided() -> None:
     votes, ballot = PageVotes(store, lambda: 999), Ballot(1, 1, "n1")
     state = Acceptor(ballot, ballot, encode_register(Register(3, b"v", expires_ms=1000)))
     vote = votes.encode(key, state.encoded())
-    assert votes.decode(vote) == (3, b"v")
+    assert votes.decode(vote) == (3, b"v", 1000)
     assert PageVotes(store, lambda: 1000).decode(vote) is None
     assert votes.encode(key, state._replace(accepted=Ballot(1, 2, "n1")).encoded()) != vote
     assert votes.encode(key, state._replace(is_vote=False).encoded()) == NO_VOTE
