@@ -323,6 +323,21 @@ def test_settings_that_cannot_apply_are_refused(tmp_path: Path) -> None:
     assert "nothing to rebuild from" in refuse(tmp_path)
 
 
+def test_a_volume_below_the_reserve_names_the_setting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    structlog.reset_defaults()
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda _: 100 << 20)
+    with sync.connect(Embedded(tmp_path)) as db, pytest.raises(Unavailable):
+        db.table("cart").put("k", 1, timeout_ms=200)
+    assert "256 MiB are free; make room, or lower disk_reserve_bytes" in caplog.text
+    file = tmp_path / "cluster.yml"
+    file.write_text(file.read_text().replace("{watch_", "{disk_reserve_bytes: 20000000, watch_"))
+    with sync.connect(Embedded(tmp_path)) as db:
+        db.table("cart").put("k", 1)
+        assert db.table("cart").get("k").value == 1
+
+
 def test_a_failed_disk_stops_the_store_until_it_is_reopened(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

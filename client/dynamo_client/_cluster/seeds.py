@@ -26,7 +26,10 @@ class Seed(NamedTuple):
 
 EMBEDDED = Seed("embedded", 0)
 """Stands for a node in this process, which has no address."""
-EMBEDDING_HINT = "for a store in a directory, pass dynamo_node.Embedded(DIRECTORY)"
+EMBEDDING_HINT = (
+    "for a store in a directory, pass dynamo_node.Embedded(DIRECTORY) in Python, or serve it with "
+    "`dynamo-node up --nodes 1 --data DIRECTORY`"
+)
 
 
 def split_seeds(seeds: Sequence[object]) -> tuple[tuple[str, ...], InProcessNode | None]:

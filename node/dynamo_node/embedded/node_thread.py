@@ -17,8 +17,9 @@ from typing import Any
 import structlog
 from structlog.typing import EventDict
 
-from dynamo.config import ConfigError
+from dynamo.config import ConfigError, NodeConfig
 from dynamo.errors import Closed, CorruptData, InvalidRequest, StorageFailed
+from dynamo.ports import DISK_FULL
 from dynamo.storage.engine import SEGMENTS_MAX
 from dynamo.storage.files import require_in_place
 from dynamo.wire import LinkSet
@@ -126,6 +127,8 @@ class NodeThread:
                 directory.mark_bootstrapped(me.name)
                 refusal = await self._prepare(node, Path(me.data))
                 if refusal is None:
+                    if node.engine.refusal() == DISK_FULL:
+                        _explain_reserve(me, directory.config_file)
                     self._running = node, lock_status
                     self.started.set_result(None)
                     stopping = asyncio.wrap_future(self._stopping)
@@ -179,6 +182,14 @@ async def _call_inline(function: Callable[..., Any], arguments: tuple[Any, ...])
     result = function(*arguments)
     await asyncio.sleep(0)  # A thread that was joined may have scheduled its last callback.
     return result
+
+
+def _explain_reserve(me: NodeConfig, config_file: Path) -> None:
+    """On a small volume, a put's `disk full` misleads, because the disk may be nearly empty."""
+    log.warning(
+        f"puts are refused unless {me.limits.disk_reserve_bytes >> 20} MiB are free; make room, or "
+        f"lower disk_reserve_bytes in the limits of {me.name} in {config_file}"
+    )
 
 
 def _translate(error: BaseException, directory: Path) -> BaseException:
