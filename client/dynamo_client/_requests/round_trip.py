@@ -17,7 +17,8 @@ _SCALARS = (str, bytes, int, float, Decimal, date, time, timedelta, UUID, Enum)
 
 def find_loss(written: Any, read: Any, name: str) -> str | None:
     """Describe the first loss, if any. The text has names of types and fields, but no data."""
-    with suppress(Exception):  # a user's `__eq__` may raise, as that of an array does
+    # Not every value can be compared: arrays, tensors and signalling NaNs raise.
+    with suppress(ArithmeticError, AttributeError, RuntimeError, TypeError, ValueError):
         if written != read:
             return next(_list_losses(written, read, name), None)
     return None
