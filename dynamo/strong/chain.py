@@ -23,6 +23,7 @@ from dynamo.messages.strong import COUNTER_LIMIT
 from dynamo.messages.versions import LinkFields, ReplicaVersionsResponse
 from dynamo.model.cursors import OldMajorities, find_least_majority
 from dynamo.model.types import NodeId
+from dynamo.model.workers import count_nodes
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.ballot_round import VoterSet
 from dynamo.strong.register import decode_register
@@ -194,4 +195,5 @@ class VersionChain:
         voter_set = self._query.voter_set
         if epoch == self._query.epoch:
             return voter_set.is_quorum(nodes)
-        return len(nodes) >= find_least_majority(self._query.resized, epoch, voter_set.fewest)
+        majority = find_least_majority(self._query.resized, epoch, voter_set.fewest)
+        return count_nodes(nodes) >= majority  # The workers of one node never share an item.
