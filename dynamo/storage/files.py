@@ -227,8 +227,13 @@ class OsFiles:
             raise _translated(error, "sync", self._path) from error
 
     def free_bytes(self) -> int:
-        """Return the space available to unprivileged users."""
+        """Return the space available to unprivileged users.
+
+        Raises StorageFailed once the directory is deleted: writes to its open files would succeed.
+        """
         try:
+            if not os.fstat(self._lock).st_nlink:
+                raise StorageFailed(f"{self._path} was deleted while the store was open")
             status = os.fstatvfs(self._directory)
         except OSError as error:
             raise _translated(error, "stat", self._path) from error

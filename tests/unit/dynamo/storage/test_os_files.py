@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,15 @@ from dynamo.storage.files import FILL_BYTES, DirectoryInUse, DiskFull, OsFiles
 @pytest.fixture
 def files(tmp_path: Path) -> OsFiles:
     return OsFiles(str(tmp_path))
+
+
+def test_the_periodic_check_notices_a_deleted_directory(tmp_path: Path) -> None:
+    files = OsFiles(str(tmp_path / "node"))
+    assert files.free_bytes()
+    shutil.rmtree(tmp_path / "node")
+    with pytest.raises(StorageFailed, match="was deleted while the store was open"):
+        files.free_bytes()
+    files.release()
 
 
 def test_created_file_is_allocated_and_zeroed(files: OsFiles, tmp_path: Path) -> None:
