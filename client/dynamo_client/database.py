@@ -506,12 +506,18 @@ class Database:
     async def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
         """Drop a table of any kind and delete its items in the background.
 
-        If a plain and a transactional table share the name, it drops the plain one. A connection
-        that has seen both never drops the other, so a retry on it is safe. A large transactional
-        table may need a longer timeout. Raises UnknownTable, and like `create_table`.
+        If a plain and a transactional table share the name, it drops the plain one and warns. A
+        connection that has seen both never drops the other, so a retry on it is safe. A large
+        transactional table may need a longer timeout. Raises UnknownTable, and like `create_table`.
         """
         if not await self._is_only_transactional(name):
             await self._change_table("drop", name, {}, timeout_ms)
+            if {CATALOG, name_items(name)} <= self.view().by_name.keys():
+                warnings.warn(
+                    f"{name} now names the transactional table, and drop_table on a new connection "
+                    "would drop that too",
+                    stacklevel=2,
+                )
             return
         try:
             async with asyncio.timeout(as_timeout_ms(timeout_ms) / 1000):

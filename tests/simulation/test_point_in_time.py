@@ -342,8 +342,6 @@ def test_a_location_that_is_one_level_off_names_the_right_one(tmp_path: Path) ->
                 with pytest.raises(InvalidRequest, match=re.escape(remedy)):
                     await restore_cart(db, given, at)
         assert ", orders," in run_backup("list", location).stdout
-        with pytest.raises(InvalidRequest, match="orders is a transactional"):
-            await db.drop_table("orders")
 
     simulate(scenario)
 

@@ -168,7 +168,8 @@ def test_drop_table_prefers_the_plain_table_of_a_shared_name(seeds: str) -> None
     with sync.connect(seeds) as stale, sync.connect(seeds) as db:
         db.transactions.create_table("shared")
         db.create_table("shared")
-        stale.drop_table("shared")
+        with pytest.warns(UserWarning, match="shared now names the transactional table"):
+            stale.drop_table("shared")
         for repeating in stale, db, db:
             with pytest.raises(UnknownTable):
                 repeating.drop_table("shared")
