@@ -68,14 +68,14 @@ async def manage(tmp_path: Path) -> AsyncIterator[tuple[ServiceManager, dict[str
 
 @asynccontextmanager
 async def run_node(
-    tmp_path: Path, environment: dict[str, str], workers: int = 1
+    tmp_path: Path, environment: dict[str, str], workers: int = 1, output: list[str] | None = None
 ) -> AsyncIterator[ChildProcess]:
     config = builtin(1, str(tmp_path), free_port(workers))
     config = replace(config, partitions=16, nodes=(replace(config.nodes[0], workers=workers),))
     (tmp_path / "cluster.yml").write_text(render(config))
     options = "run", "--bootstrap", "--config", str(tmp_path / "cluster.yml"), "--name", "n1"
     command = tie_to_parent([sys.executable, "-c", BLOCKABLE_NODE, *options], signal.SIGKILL)
-    lines: list[str] = []
+    lines = [] if output is None else output
     node = ChildProcess(command, on_stderr=lines.append, env=ENVIRONMENT | environment)
     try:
         await until(lambda: sum('"serving"' in each for each in lines) == workers, "it serves", 90)
@@ -111,10 +111,11 @@ async def test_a_hung_worker_is_replaced_without_its_node(tmp_path: Path) -> Non
 
 
 async def test_a_blocked_node_exits_where_nothing_else_would_end_it(tmp_path: Path) -> None:
-    async with run_node(tmp_path, {"DYNAMO_NODE_WATCHDOG_S": str(TIMEOUT_S)}) as node:
+    environment, output = {"DYNAMO_NODE_WATCHDOG_S": str(TIMEOUT_S)}, list[str]()
+    async with run_node(tmp_path, environment, output=output) as node:
         node.signal(signal.SIGUSR1)
         assert await asyncio.wait_for(node.wait(), DEADLINE_S) == 1
-        assert "in <lambda>" in node.output_tail()
+        assert "in <lambda>" in "".join(output)  # The stack may be deeper than the output's tail.
 
 
 async def test_a_stuttering_node_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
