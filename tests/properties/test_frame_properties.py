@@ -52,6 +52,11 @@ hellos = st.builds(
     grpc_port=st.integers(0, 65_535),
     clock_ms=st.integers(0, 1 << 62),
     time_ms=st.integers(0, 1 << 62),
+    ancestors=st.lists(st.text(max_size=16), max_size=3).map(tuple),
+    witnessed=st.lists(
+        st.tuples(st.text(max_size=16), st.text(max_size=16), st.integers(0, 1 << 62)), max_size=2
+    ).map(tuple),
+    up_since_ms=st.integers(0, 1 << 62),
 )
 
 

@@ -75,7 +75,7 @@ def test_a_batch_has_a_result_for_each_key() -> None:
         for allow_stale in (False, True, True):
             assert await table.batch_get(keys, allow_stale=allow_stale) == [1, None, 2, 3, 1]
         assert await table.batch_get([]) == []
-        for bad in ([""], [("a", "b", "c")], ["a"] * 101):
+        for bad in ([""], [("a", "b", "c")], ["a"] * 1001):
             with pytest.raises(InvalidRequest):
                 await table.batch_get(bad)
         (error,) = await db.transactions.table("other").batch_get(["a"])
