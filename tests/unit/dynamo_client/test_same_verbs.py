@@ -170,6 +170,9 @@ def test_drop_table_prefers_the_plain_table_of_a_shared_name(seeds: str) -> None
         db.create_table("shared")
         with pytest.warns(UserWarning, match="shared now names the transactional table"):
             stale.drop_table("shared")
+        with pytest.raises(InvalidRequest):  # from the node, if the new epoch has not arrived here
+            db.drop_table("shared")
+        assert "shared" not in db.tables()
         for repeating in stale, db, db:
             with pytest.raises(UnknownTable):
                 repeating.drop_table("shared")
