@@ -506,18 +506,12 @@ class Database:
     async def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
         """Drop a table of any kind and delete its items in the background.
 
-        If a plain and a transactional table share the name, it drops the plain one and warns. A
-        connection that has seen both never drops the other, so a retry on it is safe. A large
-        transactional table may need a longer timeout. Raises UnknownTable, and like `create_table`.
+        If a plain and a transactional table share the name, it drops the plain one and never the
+        other, so a retry is safe. A large transactional table may need a longer timeout. Raises
+        UnknownTable, and like `create_table`.
         """
         if not await self._is_only_transactional(name):
             await self._change_table("drop", name, {}, timeout_ms)
-            if {CATALOG, name_items(name)} <= self.view().by_name.keys():
-                warnings.warn(
-                    f"{name} now names the transactional table, and drop_table on a new connection "
-                    "would drop that too",
-                    stacklevel=2,
-                )
             return
         try:
             async with asyncio.timeout(as_timeout_ms(timeout_ms) / 1000):
@@ -565,7 +559,7 @@ class Database:
         return self._require_router().view.rings.target
 
     async def _is_only_transactional(self, name: object) -> bool:
-        """Raises UnknownTable if the name has meant a plain table that is gone, as in a retry."""
+        """Raises UnknownTable if the name may mean a plain table that is gone, as in a retry."""
         if type(name) is not str or name in self.view().by_name:
             return False
         router = self._router_for_request()
@@ -573,10 +567,10 @@ class Database:
         tables = router.view.by_name
         if name in tables or not {CATALOG, name_items(name)} <= tables.keys():
             return False
-        if router.was_shadowed(tables[name_items(name)].id):
+        if tables[name_items(name)].id not in router.view.solely_named:
             raise UnknownTable(
-                f"the plain table {name} is already dropped; to drop the transactional table of "
-                "that name too, call db.transactions.drop_table"
+                f"there is no plain table {name}, which may already be dropped; to drop the "
+                "transactional table of that name, call db.transactions.drop_table"
             )
         return True
 

@@ -66,8 +66,10 @@ from dynamo.model.keys import (
     partition_of_key,
     table_of_key,
 )
+from dynamo.model.system_tables import ITEMS_PREFIX, SOLE_NAME_FLAG
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import RecordStore
+from dynamo.protocol import PROTOCOL_12
 from dynamo.records.record import Record
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
 from dynamo.strong.requests import split_puts
@@ -388,6 +390,11 @@ class Kernel:
     def _send_cluster(self, source: Source, message: ClusterRequest, now: Instant) -> list[Effect]:
         addresses = self._reconfiguration.addresses()
         cluster = self.state.describe_cluster(message.id, addresses, now.wall_ms)
+        if self.state.protocol >= PROTOCOL_12:
+            shadowed = self._reconfiguration.topology.schema.shadowed
+            for table in cluster.tables:
+                if table["name"].startswith(ITEMS_PREFIX) and table["id"] not in shadowed:
+                    table[SOLE_NAME_FLAG] = True
         return [Send(source, self._fence.flag_tables(cluster))]
 
     def _send_status(self, source: Source, message: StatusRequest, now: Instant) -> list[Effect]:

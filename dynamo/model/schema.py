@@ -32,7 +32,7 @@ from dynamo.model.effective_tables import (
 from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.placements import Placement, count_majority
 from dynamo.model.restores import NO_RESTORES, Restores
-from dynamo.model.system_tables import map_visible_names
+from dynamo.model.system_tables import ITEMS_PREFIX, map_visible_names, shorten_name
 from dynamo.model.table_config import TABLES_MAX, TableConfig, format_regions, parse_regions
 from dynamo.model.types import TableId
 
@@ -85,6 +85,9 @@ class Schema(NamedTuple):
     """The ring's regions when the schema last changed. If there are any, each table names some."""
     vacated: tuple[tuple[int, str], ...] = ()
     """Sorted (id, region) for each region that a table has left, where copies may remain."""
+    shadowed: tuple[int, ...] = ()
+    """The sorted ids of the item tables of transactional tables whose name a dropped table had too.
+    A repeated drop of that name must not reach them (decision 232). Needs protocol 12."""
 
     @property
     def resizes(self) -> tuple[Resize, ...]:
@@ -202,7 +205,14 @@ class Schema(NamedTuple):
             before=tuple(each for each in self.before if each.id != dropped_id),
             dropped=_with_id(self.dropped, dropped_id),
             resized=tuple(each for each in self.resized if each[0] != dropped_id),
+            shadowed=tuple(each for each in self.shadowed if each != dropped_id),
         )
+
+    def with_shadowed(self, dropped: str) -> "Schema":
+        """Return the schema that marks the transactional table with a dropped table's name."""
+        items = ITEMS_PREFIX + shorten_name(dropped)
+        ids = {table.id for table in self.tables if table.name == items}
+        return self._replace(shadowed=tuple(sorted({*self.shadowed, *ids})))
 
     def has_same_quorums(self, other: "Schema") -> bool:
         """Return whether both use the same placements, and common tables the same quorums."""
@@ -258,6 +268,8 @@ class Schema(NamedTuple):
         """Convert to plain values for msgpack."""
         tables, before = ([table_as_value(t) for t in each] for each in (self.tables, self.before))
         value = self.version, tables, before, self.next_id, self.dropped
+        if self.shadowed:
+            return *value, self.resized, self.restores, self.slots, self.vacated, self.shadowed
         if self.slots:
             return *value, self.resized, self.restores, self.slots, self.vacated
         if self.restores != NO_RESTORES:
@@ -283,6 +295,7 @@ class Schema(NamedTuple):
                 Restores.from_value(more[1]) if len(more) > 1 else NO_RESTORES,
                 tuple((str(name), int(slot)) for each in more[2:3] for name, slot in each),
                 tuple((int(id), str(name)) for each in more[3:4] for id, name in each),
+                tuple(int(id) for each in more[4:5] for id in each),
             )
         except (TypeError, ValueError) as error:
             raise InvalidRequest(f"malformed schema: {error}") from error

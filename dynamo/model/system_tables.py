@@ -28,6 +28,8 @@ SHARED_ROWS: Final = frozenset({LOG, TOKENS})
 """Tables whose rows record committed changes, and expire."""
 GATEWAY_JOBS: Final = "dynamodb-gateway-jobs"
 """The transactional table in which DynamoDB gateways keep their jobs."""
+SOLE_NAME_FLAG: Final = "sole_name"
+"""In an item table that is sent to clients: no table with its name has been dropped beside it."""
 _ROW_PREFIXES: Final = (INDEX_PREFIX, LOG_PREFIX)
 _SHORT_NAME_CHARS: Final = 53
 

@@ -9,7 +9,7 @@ from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, ClusterRespons
 from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.placements import count_in, intersect
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import NodeId, PartitionId, TableId
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import node_of
 from dynamo.ring.hashing import PARTITIONS_MAX
 from dynamo.ring.ring import Region
@@ -246,10 +246,6 @@ class Router:
     def is_behind(self) -> bool:
         """Whether a node has announced a newer epoch than that of the view."""
         return self._announced_epoch > self.view.ring.epoch
-
-    def was_shadowed(self, items: TableId) -> bool:
-        """Return whether a plain table was seen with the name of this transactional table."""
-        return items in self._history.shadowed
 
     def adopt(self, view: View) -> None:
         """Use a view that was fetched elsewhere, if it is newer."""

@@ -7,7 +7,6 @@ merely dropped and created again is another table.
 
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import TableId
-from dynamo.transactions.storage.layout import name_items
 from dynamo_client._cluster.view import View
 
 FORMER_MAX = 4096
@@ -24,8 +23,6 @@ class TableHistory:
         self._current: dict[TableId, TableConfig] = {}
         self._former: dict[TableId, TableConfig] = {}
         self._lost: set[TableId] = set()
-        self.shadowed: set[TableId] = set()
-        """The item tables of the transactional tables whose name a plain table has had too."""
 
     def link(self, view: View, *, is_new_cluster: bool = False) -> View:
         """Record the next view, and return it with the successors of the tables that are gone."""
@@ -35,8 +32,6 @@ class TableHistory:
             id: table for id, table in view.tables.items() if _is_same(table, known.get(id, table))
         }
         by_name = {table.name: table for table in tables.values()}
-        twins = (by_name.get(name_items(name)) for name in by_name)
-        self.shadowed = (self.shadowed & tables.keys()) | {twin.id for twin in twins if twin}
         gone = self._current.keys() - tables.keys()
         former = [(id, table) for id, table in known.items() if id not in tables]
         self._current, self._former = tables, dict(former[-FORMER_MAX:])

@@ -9,7 +9,7 @@ from dynamo.limits import ConfigError, Limits
 from dynamo.messages.kv import ClusterResponse
 from dynamo.model.effective_tables import NO_SLOT, RegionalTable, see_from, table_from
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG
-from dynamo.model.system_tables import map_visible_names
+from dynamo.model.system_tables import SOLE_NAME_FLAG, map_visible_names
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.record import RetryWindow
@@ -41,6 +41,8 @@ class View(NamedTuple):
     """The names of the tables that were lost with the cluster and have not come back."""
     region: str = ""
     """The region from which the tables are seen; empty if the cluster has no regions."""
+    solely_named: frozenset[TableId] = frozenset()
+    """The item tables of the transactional tables that `drop_table` may drop by their name."""
 
     def see_from(self, region: str, lost: Collection[str] = ()) -> "View":
         """Return the view with the owners that serve a region's requests.
@@ -120,4 +122,5 @@ def parse_view(message: ClusterResponse) -> View:
         rings,
         frozenset(value["id"] for value in message.tables if value.get(RESTORED_FLAG)),
         frozenset(value["id"] for value in message.tables if value.get(RESTORING_FLAG)),
+        solely_named=frozenset(each["id"] for each in message.tables if each.get(SOLE_NAME_FLAG)),
     )

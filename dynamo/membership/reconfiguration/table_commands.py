@@ -73,6 +73,8 @@ def plan_table_command(
             raise InvalidRequest(
                 f"changing the N of {name} needs protocol 11; run `dynamo upgrade finalize` first"
             )
+    if command.action == "drop table" and protocol >= PROTOCOL_12:
+        schema = schema.with_shadowed(name)
     planned = with_schema(topology, schema, f"{command.action} {name}")
     _require_votes(topology, planned)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring

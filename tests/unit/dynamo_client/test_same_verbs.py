@@ -168,14 +168,15 @@ def test_drop_table_prefers_the_plain_table_of_a_shared_name(seeds: str) -> None
     with sync.connect(seeds) as stale, sync.connect(seeds) as db:
         db.transactions.create_table("shared")
         db.create_table("shared")
-        with pytest.warns(UserWarning, match="shared now names the transactional table"):
-            stale.drop_table("shared")
+        stale.drop_table("shared")
         with pytest.raises(InvalidRequest):  # from the node, if the new epoch has not arrived here
             db.drop_table("shared")
         assert "shared" not in db.tables()
         for repeating in stale, db, db:
             with pytest.raises(UnknownTable):
                 repeating.drop_table("shared")
+        with sync.connect(seeds) as rerun, pytest.raises(InvalidRequest):
+            rerun.drop_table("shared")
         assert ("shared" in db.tables(), "shared" in db.transactions.list_tables()) == (False, True)
         db.transactions.drop_table("shared")
         db.transactions.create_table("shared")

@@ -196,9 +196,7 @@ def drop(
         notes = (*await _list_rules(db, name), *heirs)
         return CommandResult(DONE, {"table": name, "dropped": True}, [f"dropped {name}"], notes)
 
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", ".* now names the transactional table")  # a note says it
-        run(context, action)
+    run(context, action)
 
 
 @table.command(name="list")

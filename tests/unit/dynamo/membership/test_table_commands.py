@@ -11,6 +11,7 @@ from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import NodeId
 from dynamo.ring.ring import Member, Ring
+from dynamo.transactions.storage.layout import name_items
 
 THREE = tuple(NodeId(f"n{number}") for number in range(3))
 
@@ -53,6 +54,18 @@ def test_a_codec_waits_for_the_upgrade_to_be_finalized() -> None:
         plan_table_command(command, build_topology(), Limits(), protocol=11)
     created = plan_table_command(command, build_topology(), Limits(), protocol=12)
     assert Topology.decoded(created.encoded()).schema.table("text").codec == "json"
+
+
+@pytest.mark.parametrize("name", ["orders", "o" * 60])
+def test_a_drop_marks_the_transactional_table_of_that_name(name: str) -> None:
+    topology = build_topology()
+    for table in name, name_items(name), name_items("other"):
+        topology = apply_command(topology, "create", table, {"conflict_rule": "strong"})
+    command = AdminRequest(ADMIN_REQUEST, 1, "drop table", 0, (name,))
+    assert plan_table_command(command, topology, Limits(), protocol=11).schema.shadowed == ()
+    dropped = Topology.decoded(apply_command(topology, "drop", name).encoded())
+    assert dropped.schema.shadowed == (dropped.schema.table(name_items(name)).id,)
+    assert apply_command(dropped, "drop", name_items(name)).schema.shadowed == ()
 
 
 def test_compression_waits_for_the_upgrade_to_be_finalized() -> None:
