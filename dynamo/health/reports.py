@@ -222,6 +222,8 @@ class NodeStatus(Struct, frozen=True):
     trials: dict[str, TrialStatus] = {}
     store: StoreStatus | None = None
     """None in releases before 0.4.0."""
+    ancestors: tuple[str, ...] = ()
+    """The cluster's oldest incarnations, which outlast the replacement of all its disks."""
     hottest: tuple[HotKey, ...] = ()
     regions: dict[str, RegionView] = {}
 

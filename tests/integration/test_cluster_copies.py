@@ -106,6 +106,25 @@ async def test_a_lost_cluster_is_restored_from_its_namesake(tmp_path: Path) -> N
         assert (await new.table("session").get("price")).value == "real"
 
 
+async def test_a_cluster_that_replaced_every_disk_continues_its_backups(tmp_path: Path) -> None:
+    location, config = tmp_path / "backups", replace(builtin(3, id="a" * 16), partitions=16)
+    async with LocalCluster(path=tmp_path / "data", config=config) as cluster:
+        async with connect(cluster.seeds) as db:
+            await save(db, location, "old")
+        for name in cluster.names:
+            await cluster.stop(name)
+            shutil.rmtree(cluster.config.node(name).data)
+            await cluster.start(name)
+            core = cluster.node(name).core
+            await until(lambda core=core: core.reconfiguration.is_voter, "the vote")
+            await until(lambda core=core: not core.kernel.missing(), "the rebuild")
+        async with connect(cluster.seeds) as db:
+            await save(db, location, "new")
+    assert await list_clusters(location) == [[1, 2]]
+    async with one_node() as (_, new):
+        assert await read_saved(new, location) == "new"
+
+
 @pytest.mark.parametrize("is_image", [False, True], ids=["copied files", "a machine image"])
 async def test_copied_directories_are_another_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_image: bool

@@ -90,6 +90,8 @@ class ArchiveService(Component):
         self._origin: dict[str, Any] = {}
         self.up_since_ms = 0
         """Names a time in which some node has always run. A rolling restart keeps it."""
+        self.ancestors: tuple[str, ...] = ()
+        """The cluster's oldest incarnations (dynamo.repair.recovery.lineage)."""
         with suppress(CorruptData, msgspec.DecodeError):  # the archivers register again
             if stored := store.get_meta(ARCHIVES):
                 names = msgspec.msgpack.decode(stored, type=list[str])
@@ -157,7 +159,8 @@ class ArchiveService(Component):
                 "kept_bytes_max": self._bytes_max,
                 **self._tables.describe(name, self._archives, now_ms),
             }
-        parts = {"archives": archives, "trials": self._trials.describe(now_ms)}
+        trials = self._trials.describe(now_ms)
+        parts = {"archives": archives, "trials": trials, "ancestors": [*self.ancestors]}
         store = self._origin and self._origin | {"up_since_ms": self.up_since_ms}
         return {key: part for key, part in (parts | {"store": store}).items() if part}
 

@@ -52,17 +52,20 @@ class PeerIdentity:
         self._addresses: dict[str, tuple[str, int] | None] = {}
         """Where each member was when it last accepted this start of this node."""
         self._twins: dict[str, _Twin] = {}
-        self.ancestors: tuple[str, ...] = ()
         try:
             stored = engine.get_meta(_META_NAME)
         except CorruptData:  # The peers have them too.
             return
         if stored:
-            self.ancestors = msgspec.msgpack.decode(stored, type=tuple[str, ...])
-            return
-        if core.reconfiguration.is_voter:  # a founder, or a store of an earlier release
-            self.ancestors = lineage.merge_ancestors([boot.incarnation], boots.list_incarnations())
-        self._save()
+            core.archive.ancestors = msgspec.msgpack.decode(stored, type=tuple[str, ...])
+        elif core.reconfiguration.is_voter:  # a founder, or a store of an earlier release
+            self._save(lineage.merge_ancestors([boot.incarnation], boots.list_incarnations()))
+        else:
+            self._save(())
+
+    @property
+    def ancestors(self) -> tuple[str, ...]:
+        return self._core.archive.ancestors
 
     def explain_refusal(
         self, peer: Hello, me: Hello, linked: Mapping[str, Linked], now_ms: float
@@ -87,8 +90,7 @@ class PeerIdentity:
         if 0 < peer.up_since_ms < self._core.archive.up_since_ms:
             self._core.archive.up_since_ms = peer.up_since_ms
         if (merged := lineage.merge_ancestors(self.ancestors, peer.ancestors)) != self.ancestors:
-            self.ancestors = merged
-            self._save()
+            self._save(merged)
 
     def _is_twin(self, peer: Hello, member: Linked | None, now_ms: float) -> bool:
         """If the member has only restarted, its old link ends within the idle timeout."""
@@ -126,5 +128,6 @@ class PeerIdentity:
             return ""
         return next((each.name for each in running if lineage.knows_other_start(peer, each)), "")
 
-    def _save(self) -> None:
-        self._engine.put_meta(_META_NAME, msgspec.msgpack.encode(self.ancestors), None)
+    def _save(self, ancestors: tuple[str, ...]) -> None:
+        self._core.archive.ancestors = ancestors
+        self._engine.put_meta(_META_NAME, msgspec.msgpack.encode(ancestors), None)

@@ -7,8 +7,8 @@ another store, unless a running archiver has followed its log to the new place. 
 series, followed by those of its rebuilds.
 
 Invariants: a series follows another only if it has the same fingerprint and name, was restored or
-copied from it, and the other has had no backup and no restore point since. A running cluster's own
-backups never include those of a series that follows it.
+copied from it or has replaced all its stores, and the other has had no backup and no restore point
+since. A running cluster's own backups never include those of a series that follows it.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.repair.recovery.lineage import merge_ancestors
 from dynamo.repair.recovery.rollback_detection import KnownBoots
 from dynamo.terminal import escape_controls
 from dynamo_client._cluster.statuses import parse_statuses
@@ -81,6 +82,8 @@ class Origin(msgspec.Struct, frozen=True):
     holds: tuple[Hold, ...] = ()
     shares: tuple[str, int] | None = None
     """A series, and the number of its last backup before another copy of the stores took it."""
+    ancestors: tuple[str, ...] = ()
+    """The cluster's oldest incarnations."""
 
 
 class Identity(NamedTuple):
@@ -92,6 +95,7 @@ class Identity(NamedTuple):
     restored_from: str = ""
     """The `Manifest.sha256` of the backup that it was restored from."""
     stores: Mapping[str, Store] = MappingProxyType({})
+    ancestors: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -213,15 +217,15 @@ class Clusters:
         stores = {
             actor: each._replace(boots=each.boots[-1:]) for actor, each in identity.stores.items()
         }
-        origin = Origin(identity.name, stores=stores)
+        origin = Origin(identity.name, stores=stores, ancestors=identity.ancestors)
         if own is not None and own.is_overtaken:
             shares = own.series[-1], parse_number(own.ids[-1])
-            return self._name_series(identity), Origin(origin.name, stores=stores, shares=shares)
+            return self._name_series(identity), msgspec.structs.replace(origin, shares=shares)
         series = own.series[-1] if own else self._name_series(identity)
         if own is not None:
             holds = self._plan_holds(own, identity, taken)
             origin = msgspec.structs.replace(
-                own.origin, name=origin.name, stores=stores, holds=holds
+                own.origin, name=origin.name, stores=stores, holds=holds, ancestors=origin.ancestors
             )
         if origin.follows:
             return series, origin
@@ -288,7 +292,10 @@ class Clusters:
             if source is None or source == own or saved.cluster != identity.fingerprint:
                 continue
             is_restored = saved.sha256[:SOURCE_CHARS] == identity.restored_from[:SOURCE_CHARS]
-            if is_restored or not identity.actors.isdisjoint(saved.writers.values()):
+            writers = saved.writers.values()
+            ancestors = {*source.origin.ancestors, *(each.partition("/")[2] for each in writers)}
+            is_descendant = not ancestors.isdisjoint(identity.ancestors)
+            if is_restored or is_descendant or not identity.actors.isdisjoint(writers):
                 newest = self.find_newest(source)
                 is_earlier = own is None or parse_number(newest) < parse_number(own.ids[0])
                 is_namesake = len({source.origin.name, identity.name} - {""}) < 2
@@ -390,7 +397,8 @@ def identify(status: Mapping[str, Any]) -> Identity:
     stores = {
         node.actor: Store(*msgspec.structs.astuple(node.store)) for node in nodes if node.store
     }
-    return Identity(status["cluster"], actors, name, restored_from, stores)
+    ancestors = merge_ancestors(*(node.ancestors for node in nodes))
+    return Identity(status["cluster"], actors, name, restored_from, stores, ancestors)
 
 
 def _assign_series(catalog: Catalog) -> dict[str, str]:
