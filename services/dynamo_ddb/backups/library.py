@@ -5,6 +5,7 @@ The location is their only record, so a new cluster with the same location can r
 
 import asyncio
 from base64 import b64decode, b64encode
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import structlog
@@ -12,12 +13,12 @@ import structlog
 from dynamo_client import CorruptData, Database, InvalidRequest
 from dynamo_client.backups.single_table import (
     FOLDER,
+    Deletions,
     Residency,
     TableArchive,
     TableBackup,
     describe_owner,
     has_encrypting_node,
-    is_deletable,
     load_keyring,
 )
 from dynamo_ddb.auth.callers import Access, Caller
@@ -87,6 +88,7 @@ class BackupLibrary:
         if options.location is not None:
             keyring = None if options.key_file is None else load_keyring(options.key_file)
             self._archive = TableArchive(f"{options.location.rstrip('/')}/{FOLDER}", keyring)
+            self._deletions = Deletions(database, self._archive)
 
     def open_archive(self) -> TableArchive:
         """Return the archive, with the keys that the key file has now."""
@@ -132,23 +134,20 @@ class BackupLibrary:
         """Return a complete backup. Raises CorruptData or InvalidRequest for its manifest."""
         if self._archive is None:
             return None
-        attempt = (await self._archive.list_attempts()).get(id)
-        stored = None if attempt is None else await self._archive.read_manifest(id, attempt)
+        attempts, marked = await self._archive.list_with_deletions()
+        if id not in attempts or (id in marked and id in await self._deletions.find_hidden(marked)):
+            return None
+        stored = await self._archive.read_manifest(id, attempts[id])
         return None if stored is None else Backup.from_manifest(stored)
 
     async def list_backups(self) -> list[Backup]:
         """Return the complete backups whose manifests are intact, oldest first."""
         if self._archive is None:
             return []
-        listed = [*(await self._archive.list_attempts()).items()]
-        found = {each: self._manifests[each] for each in listed if each in self._manifests}
-        missing = [each for each in listed if each not in found]
-        for start in range(0, len(missing), CONCURRENT_READS):
-            chunk = missing[start : start + CONCURRENT_READS]
-            read = await asyncio.gather(*(_read_intact(self._archive, *each) for each in chunk))
-            found |= {(stored.id, stored.attempt): stored for stored in read if stored}
-        self._manifests = dict([*found.items()][:CACHED_MANIFESTS_MAX])
-        return [Backup.from_manifest(found[each]) for each in listed if each in found]
+        attempts, marked = await self._archive.list_with_deletions()
+        hidden = await self._deletions.find_hidden(marked)
+        stored = await self._read_manifests(attempts)
+        return [Backup.from_manifest(each) for each in stored if each.id not in hidden]
 
     async def authorize(self, caller: Caller, access: Access, backup: Backup) -> None:
         """Raise AccessDeniedException. A grant does not cover earlier tables of its name."""
@@ -165,19 +164,49 @@ class BackupLibrary:
 
     async def delete(self, backup: Backup) -> None:
         """Raise BackupInUseException for the backup of another cluster, such as the original."""
-        stored = [each.stored for each in await self.list_backups() if each.stored]
-        if not await is_deletable(self._database, backup.id, stored):
+        if backup.stored is None:
+            await self.open_archive().delete(backup.id)
+            return
+        stored = await self._read_manifests(await self.open_archive().list_attempts())
+        outcome = await self._deletions.delete(backup.stored, stored)
+        command = f"`dynamo backup delete LOCATION --backup {backup.id} --yes`"
+        if outcome == "refused":
             raise BackupInUseException(
                 f"Backup was taken by another cluster, which may still need it: {backup.arn}. If "
-                f"that one is gone, run `dynamo backup delete LOCATION --backup {backup.id} --yes`"
+                f"that one is gone, run {command}"
             )
-        await self.open_archive().delete(backup.id)
+        if outcome == "deferred":
+            structlog.get_logger().warning(
+                "a deleted backup may be another cluster's; its files stay for 7 days",
+                id=backup.id,
+                to_free_them_now=command,
+            )
 
     async def prune(self) -> None:
-        """Delete expired backups of deleted tables."""
-        for backup in await self.list_backups():
-            if backup.is_expired:
-                await self.open_archive().delete(backup.id)
+        """Delete expired backups of deleted tables, and settle deferred deletions."""
+        if self._archive is None:
+            return
+        attempts, marked = await self._archive.list_with_deletions()
+        for stored in await self._read_manifests(attempts):
+            if Backup.from_manifest(stored).is_expired:
+                await self._archive.delete(stored.id)
+            elif stored.id in marked and await self._deletions.settle(stored):
+                structlog.get_logger().warning(
+                    "keeping a backup that another cluster, such as a clone, has deleted",
+                    id=stored.id,
+                )
+
+    async def _read_manifests(self, attempts: Mapping[str, int]) -> list[TableBackup]:
+        assert self._archive is not None
+        listed = [*attempts.items()]
+        found = {each: self._manifests[each] for each in listed if each in self._manifests}
+        missing = [each for each in listed if each not in found]
+        for start in range(0, len(missing), CONCURRENT_READS):
+            chunk = missing[start : start + CONCURRENT_READS]
+            read = await asyncio.gather(*(_read_intact(self._archive, *each) for each in chunk))
+            found |= {(stored.id, stored.attempt): stored for stored in read if stored}
+        self._manifests = dict([*found.items()][:CACHED_MANIFESTS_MAX])
+        return [found[each] for each in listed if each in found]
 
 
 async def _read_intact(archive: TableArchive, id: str, attempt: int) -> TableBackup | None:

@@ -18,10 +18,11 @@ from dynamo_client.backups.restoring.committed_items import Batches
 from dynamo_client.backups.restoring.loader import discard_table, fill_table, write_items
 from dynamo_client.backups.restoring.restore_control import can_close_tables
 from dynamo_client.backups.single_table.archive import FOLDER, TableArchive, TableBackup
+from dynamo_client.backups.single_table.deletions import Deletions
 from dynamo_client.backups.single_table.exact_time import find_complete_ms
 from dynamo_client.backups.single_table.expiry import expire_archive
 from dynamo_client.backups.single_table.history import list_periods, read_past_table
-from dynamo_client.backups.single_table.ownership import describe_owner, is_deletable
+from dynamo_client.backups.single_table.ownership import describe_owner
 from dynamo_client.backups.single_table.reader import read_table
 from dynamo_client.database import Database
 
@@ -31,6 +32,7 @@ __all__ = [
     "GATEWAY_RECOVERY",
     "Archiver",
     "Batches",
+    "Deletions",
     "KeyUnavailable",
     "LocationError",
     "Residency",
@@ -46,7 +48,6 @@ __all__ = [
     "find_complete_ms",
     "has_encrypting_node",
     "has_protocol_12",
-    "is_deletable",
     "list_periods",
     "load_keyring",
     "read_past_table",

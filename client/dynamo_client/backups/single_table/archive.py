@@ -3,6 +3,7 @@
     ID.ATTEMPT/items.N        parts, as in `repository.streams`, but not sorted
     ID.ATTEMPT/backup.json    the manifest, written last and deleted first
     ID.ATTEMPT/damaged        left by a `dynamo backup verify` that failed
+    ID.ATTEMPT/deleted        a deletion that other clusters may contest (`deletions`)
 
 Each attempt to write a backup has its own directory, so a writer that has been replaced cannot
 damage its successor's files. The last attempt with a manifest is the backup.
@@ -44,7 +45,7 @@ FOLDER = "dynamodb"
 BATCH_BYTES = 256 << 10
 """Encoded items that are decoded at once."""
 
-_DAMAGED = "damaged"
+_DAMAGED, _DELETED = "damaged", "deleted"
 _FILE = re.compile(r"(?P<id>[0-9][0-9a-f-]+)\.(?P<attempt>[0-9]{1,9})/(?P<name>[^/]+)")
 
 
@@ -78,6 +79,23 @@ class TableArchive:
     async def list_attempts(self) -> dict[str, int]:
         """Return the attempt of each complete backup, by id."""
         return _find_attempts(await asyncio.to_thread(self._list_files))
+
+    async def list_with_deletions(self) -> tuple[dict[str, int], dict[str, int]]:
+        """Return the result of `list_attempts`, and the part of it that has a deletion mark."""
+        files = await asyncio.to_thread(self._list_files)
+        attempts = _find_attempts(files)
+        marked = {(m["id"], int(m["attempt"])) for m in files if m["name"] == _DELETED}
+        return attempts, dict(marked & attempts.items())
+
+    async def read_deletion(self, id: str, attempt: int) -> bytes:
+        """Return the content of a backup's deletion mark; empty if it has none."""
+        try:
+            return await asyncio.to_thread(self._location.read, _name_file(id, attempt, _DELETED))
+        except MissingFile:
+            return b""
+
+    async def write_deletion(self, id: str, attempt: int, content: bytes) -> None:
+        await asyncio.to_thread(self._location.replace, _name_file(id, attempt, _DELETED), content)
 
     async def read_manifest(self, id: str, attempt: int) -> TableBackup | None:
         """Return None if the backup has been deleted. Raises CorruptData or InvalidRequest."""

@@ -4,7 +4,7 @@ Invariant: a cluster deletes another's backup only as its presumed successor: it
 fingerprint and name, and the other has taken none since its own first, nor for REBUILD_GRACE.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -27,6 +27,11 @@ class Owner(msgspec.Struct, frozen=True):
     """By actor id, each store's place and start."""
     time_ms: int
     """When those starts were running."""
+    uptimes: frozenset[int | str] = frozenset()
+    """Each store's `up_since_ms` and `host_boot`, none of which a machine image keeps."""
+
+    def list_starts(self) -> set[tuple[str, int]]:
+        return {(actor, boot) for actor, (_, boot) in self.stores.items()}
 
     def list_places(self) -> set[tuple[str, str, str]]:
         return {(self.fingerprint, actor, place) for actor, (place, _) in self.stores.items()}
@@ -35,19 +40,26 @@ class Owner(msgspec.Struct, frozen=True):
 async def describe_owner(db: Database) -> dict[str, Any] | None:
     """Return the `cluster` for a new backup's description. Raises DynamoError."""
     time_ms = db.time_ms()
-    owner = _build_owner(identify(await db.status()), time_ms)
+    owner = build_owner(identify(await db.status()), time_ms)
     return dict(msgspec.to_builtins(owner)) if owner.stores else None
 
 
-async def is_deletable(db: Database, id: str, backups: Collection[TableBackup]) -> bool:
-    """Return whether the cluster may delete one of a location's backups. Raises DynamoError."""
-    owners = {each.id: owner for each in backups if (owner := _read_owner(each))}
-    return id not in owners or may_delete(identify(await db.status()), id, owners, db.time_ms())
+def is_own(identity: Identity, owner: Owner) -> bool:
+    """Return whether `owner` describes the running cluster, or the original of its image."""
+    return bool(_find_own(identity, {"": owner}))
+
+
+def is_surely_own(identity: Identity, id: str, owners: Mapping[str, Owner]) -> bool:
+    """Return whether a backup is the cluster's own, and some machine has stayed up since."""
+    if id not in _find_own(identity, owners):
+        return False
+    then, now = owners[id], build_owner(identity, 0)
+    return bool(then.uptimes & now.uptimes or then.list_starts() & now.list_starts())
 
 
 def may_delete(identity: Identity, id: str, owners: Mapping[str, Owner], now_ms: int) -> bool:
     """Return whether a backup is the running cluster's own, or its retired predecessor's."""
-    own = _find_own(identity, owners, now_ms)
+    own = _find_own(identity, owners)
     if id in own:
         return True
     kin = {
@@ -62,12 +74,12 @@ def may_delete(identity: Identity, id: str, owners: Mapping[str, Owner], now_ms:
     return is_succeeded and now_ms - last_ms >= REBUILD_GRACE.total_seconds() * 1000
 
 
-def _find_own(identity: Identity, owners: Mapping[str, Owner], now_ms: int) -> set[str]:
+def _find_own(identity: Identity, owners: Mapping[str, Owner]) -> set[str]:
     """Nodes are replaced in time, so the stores of each own backup lead to earlier ones.
 
     The backups before one of a machine image are that copy's too.
     """
-    own, places = set[str](), _build_owner(identity, now_ms).list_places()
+    own, places = set[str](), build_owner(identity, 0).list_places()
     is_shared = False
     for id, owner in sorted(owners.items(), key=lambda each: -each[1].time_ms):
         if places.isdisjoint(owner.list_places()):
@@ -90,12 +102,16 @@ def _is_forked(store: Store, boot: int, time_ms: int) -> bool:
     return has_overlapped or not store.has_started_as(boot)
 
 
-def _build_owner(identity: Identity, time_ms: int) -> Owner:
+def build_owner(identity: Identity, time_ms: int) -> Owner:
+    """Describe the running cluster."""
     stores = {actor: (each.place, each.boots[-1]) for actor, each in identity.stores.items()}
-    return Owner(identity.fingerprint, identity.name, stores, time_ms)
+    marks = ((each.up_since_ms, each.host_boot) for each in identity.stores.values())
+    uptimes = frozenset[int | str](mark for pair in marks for mark in pair if mark)
+    return Owner(identity.fingerprint, identity.name, stores, time_ms, uptimes)
 
 
-def _read_owner(backup: TableBackup) -> Owner | None:
+def read_owner(backup: TableBackup) -> Owner | None:
+    """Return the cluster that took a backup, if that is recorded."""
     try:
         return msgspec.convert(backup.description.get("cluster"), Owner)
     except msgspec.ValidationError:
