@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from dynamo.health.clones import check_clones
 from dynamo.health.findings import ClusterReport, Finding
 from dynamo.health.loss_summary import name_tables
 from dynamo.health.losses import LossModel
@@ -19,6 +20,7 @@ HINTS_WARNING_SHARE = 0.8
 def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
     """Find members that are down, rebuilding, flapping or cut off from each other."""
     yield from check_workers(cluster)
+    yield from check_clones(cluster)
     regions = list_states(cluster)  # `check_regions` reports what concerns a whole region
     away = {node for region in regions if region.state == "away" for node in region.nodes}
     cut_from = {node: region.cut_from for region in regions for node in region.nodes}

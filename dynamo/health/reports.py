@@ -279,6 +279,10 @@ class HostFacts(Struct, frozen=True):
     tls_reload_failed: bool = False
     machine: str = ""
     """Equal for all processes under one running kernel, even in containers; empty if unknown."""
+    refused_peer: str = ""
+    """Why it has lately taken a node for a clone's."""
+    moved_peers: dict[str, str] = {}
+    """The old and new host of each member that it has lately accepted on another one."""
 
 
 class TrafficSample(Struct, frozen=True, array_like=True):

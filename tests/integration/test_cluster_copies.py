@@ -2,21 +2,26 @@
 
 import json
 import shutil
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from secrets import token_hex
+from time import monotonic
 from typing import Any
 
 import pytest
 from backup_checks import dynamo, numbers, one_node
 from cluster_process import until
+from doctor_checks import Doctor
 from recovery_simulation import archiving
 
 from dynamo.config import builtin
 from dynamo.process.ports import reserve_port
 from dynamo.repair.recovery.boot import Boot
 from dynamo.storage.memory.engine import MemoryEngine
+from dynamo.wire import Hello
 from dynamo_client import Database, InvalidRequest, backups, connect
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters
@@ -25,13 +30,15 @@ from dynamo_client.backups.repository.retention import Retention, find_expired
 from dynamo_client.backups.single_table import expire_archive, list_periods
 from dynamo_node import LocalCluster
 from dynamo_node.runtime import assembly
+from dynamo_node.runtime.node import Node, RolledBack
 from dynamo_node.runtime.peer_boots import PeerBoots
-from dynamo_node.runtime.peer_identity import Linked, PeerIdentity
+from dynamo_node.runtime.peer_identity import COPIES_MAX, Linked, PeerIdentity
 
 pytestmark = pytest.mark.slow
 
 CONFIG = replace(builtin(1, id="a" * 16), partitions=16)
 PAIR = replace(builtin(2, id="a" * 16), partitions=16)
+OTHER = "127.0.0.2"
 
 
 async def save(db: Database, location: Path, value: str, **options: Any) -> Any:
@@ -179,10 +186,7 @@ async def test_a_separately_founded_node_does_not_pass_for_a_member_that_is_down
 async def test_a_copied_node_does_not_pass_for_a_member_that_is_down(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    original, copy = (LocalCluster(path=tmp_path / each, config=PAIR) for each in ("real", "copy"))
-    async with original:
-        pass
-    shutil.copytree(tmp_path / "real", tmp_path / "copy")
+    original, copy = await copy_pair(tmp_path)
     seed = copy.config.node("n1").seed
     async with original, connect(f"{original.seeds},{seed}") as db, copy:
         await db.table("session").put("price", "real")
@@ -197,19 +201,151 @@ async def test_a_copied_node_does_not_pass_for_a_member_that_is_down(
         assert (await db.table("session").get("price", r=2)).value == "real"
 
 
+async def copy_pair(tmp_path: Path) -> tuple[LocalCluster, LocalCluster]:
+    """Return a stopped cluster, and one on copies of its directories."""
+    original, copy = (LocalCluster(path=tmp_path / each, config=PAIR) for each in ("real", "copy"))
+    async with original:
+        pass
+    shutil.copytree(tmp_path / "real", tmp_path / "copy")
+    return original, copy
+
+
+@pytest.mark.parametrize("event", ["the member restarts", "its copy gets a new disk"])
+async def test_a_copy_cannot_report_a_member_as_rolled_back(tmp_path: Path, event: str) -> None:
+    original, copy = await copy_pair(tmp_path)
+    if event == "its copy gets a new disk":
+        shutil.rmtree(tmp_path / "copy" / "n2")
+    async with original, copy:
+        await original.stop("n1")
+        if event == "the member restarts":
+            await original.stop("n2")
+            async with assembly.running_node(original.config, "n2", bootstrap=False) as member:
+                await check_copy_is_refused(original, copy, member)
+        else:
+            await check_copy_is_refused(original, copy, original.node("n2"))
+
+
+async def check_copy_is_refused(original: LocalCluster, copy: LocalCluster, member: Node) -> None:
+    await copy.stop("n2")  # Its n1 now tries the address that n2 had in the original.
+    await until(lambda: member.failed.done() or is_refusing(member), "an attempt")
+    assert not member.failed.done()
+    await original.start("n1")
+    await until(lambda: member.is_linked("n1"), "the real n1")
+
+
+def is_refusing(node: Node) -> bool:
+    return "is of a copy of this cluster" in node.identity.describe_refusal(monotonic() * 1000)
+
+
+async def test_a_node_that_joined_a_copy_is_refused(tmp_path: Path) -> None:
+    original, copy = await copy_pair(tmp_path)
+    async with original, copy:
+        joined = copy.node("n1").hello_to("n2")._replace(name="n3", address=("n3", 7400), epoch=9)
+        assert "with another n2" in original.node("n2").explain_refusal(joined)
+
+
+async def test_a_rolled_back_disk_believes_a_moved_peer_once_it_is_configured(
+    tmp_path: Path,
+) -> None:
+    original, moved = await copy_pair(tmp_path)
+    async with moved:
+        await moved.stop("n2")
+        async with assembly.running_node(original.config, "n2", bootstrap=False) as old:
+            await until(lambda: is_refusing(old), "a refusal")
+            assert not old.failed.done()
+        nodes = moved.config.node("n1"), original.config.node("n2")
+        with suppress(RolledBack):
+            config = replace(original.config, nodes=nodes)
+            async with assembly.running_node(config, "n2", bootstrap=False) as old:
+                await until(old.failed.done, "the report")
+        assert isinstance(old.failed.exception(), RolledBack)
+
+
+async def test_doctor_reports_a_lone_copy_and_the_return_of_its_original(tmp_path: Path) -> None:
+    original, copy = await copy_pair(tmp_path)
+    n1, n2 = original.config.nodes
+    config = replace(original.config, nodes=(replace(copy.config.node("n1"), address=OTHER), n2))
+    doctor = Doctor(n2.seed)
+    run = partial(assembly.running_node, bootstrap=False)
+    async with run(original.config, "n2") as member, AsyncExitStack() as clone:
+        await clone.enter_async_context(run(config, "n1"))
+        await doctor.until(lambda report: f"n1 has moved from 127.0.0.1 to {OTHER}" in str(report))
+        with suppress(RolledBack):
+            async with AsyncExitStack() as stack:
+                async with doctor.turns_red("nodes", f"n1 at {n1.seed} has called while another"):
+                    returned = await stack.enter_async_context(run(original.config, "n1"))
+                await clone.aclose()
+                await until(returned.failed.done, "the original learns that it was replaced")
+        async with run(original.config, "n1") as rebuilt:
+            await until(lambda: member.is_linked("n1") and rebuilt.is_serving(), "its rebuild")
+
+
+async def test_a_client_without_links_warns_that_it_follows_a_copy(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    original, copy = await copy_pair(tmp_path)
+    async with original, connect(f"{original.seeds},{copy.seeds}") as db:
+        await db.table("session").put("price", "real")
+        for name in original.names:
+            await original.stop(name)
+        async with copy:
+            await until(lambda: "whose disk is a copy or rolled back" in caplog.text, "a warning")
+
+
+class Witness:
+    """The identity checks of n2, on a store that outlives them."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        self.member, self._me = (cluster.node(name).hello(None) for name in cluster.names)
+        self._core, self._engine = cluster.node("n2").core, MemoryEngine()
+        self.restart()
+
+    def restart(self) -> None:
+        boot = Boot(self._me.incarnation, 1, 0, frozenset())
+        self._identity = PeerIdentity(self._core, self._engine, PeerBoots(self._engine), boot)
+
+    def meet_beside(self, member: Hello, caller: Hello, *, is_heard: bool = True) -> None:
+        for attempt in range(4):
+            linked = {"n1": Linked(member, attempt if is_heard else min(attempt, 1))}
+            assert self._identity.explain_refusal(caller, self._me, linked, attempt * 60_000.0)
+
+    def refuses(self, caller: Hello) -> bool:
+        return bool(self._identity.explain_refusal(caller, self._me, {}, 240_000.0))
+
+
+def start_again(node: Hello, delay_ms: int = 0) -> Hello:
+    history = (*node.boot_history, node.boot)
+    return node._replace(boot=node.boot + (1 << 40) + delay_ms, boot_history=history)
+
+
 @pytest.mark.parametrize("is_heard", [True, False], ids=["a copy", "a restart"])
 async def test_a_copy_that_ran_beside_a_member_cannot_replace_it_later(is_heard: bool) -> None:
     async with LocalCluster(config=PAIR) as cluster:
-        member, me = (cluster.node(name).hello(None) for name in cluster.names)
-        core = cluster.node("n2").core
-    boot = Boot(me.incarnation, 1, 0, frozenset())
-    identity = PeerIdentity(core, MemoryEngine(), PeerBoots(MemoryEngine()), boot)
-    caller = member._replace(boot=member.boot + (1 << 40), boot_history=(member.boot,))
-    for attempt in range(4):
-        linked = Linked(member, attempt if is_heard else min(attempt, 1))
-        assert identity.explain_refusal(caller, me, {"n1": linked}, attempt * 60_000.0)
-    assert bool(identity.explain_refusal(caller, me, {}, 240_000.0)) == is_heard
-    assert not identity.explain_refusal(member, me, {}, 240_000.0)
+        witness = Witness(cluster)
+    member, caller = witness.member, start_again(witness.member)
+    witness.meet_beside(member, caller, is_heard=is_heard)
+    assert witness.refuses(caller) == is_heard
+    witness.meet_beside(member, start_again(member, 1), is_heard=False)
+    witness.restart()
+    assert witness.refuses(start_again(caller)) == is_heard
+    assert not witness.refuses(start_again(member, 1))
+
+
+async def test_an_original_that_ran_beside_its_accepted_copy_can_return() -> None:
+    async with LocalCluster(config=PAIR) as cluster:
+        witness = Witness(cluster)
+    original = start_again(witness.member)._replace(address=cluster.config.addresses()["n1"])
+    witness.meet_beside(start_again(witness.member, 1)._replace(address=(OTHER, 7400)), original)
+    assert not witness.refuses(original)
+
+
+async def test_the_oldest_copy_is_forgotten() -> None:
+    async with LocalCluster(config=PAIR) as cluster:
+        witness = Witness(cluster)
+    copies = [start_again(witness.member, number) for number in range(COPIES_MAX + 1)]
+    for copy in copies:
+        witness.meet_beside(witness.member, copy)
+    assert [witness.refuses(copy) for copy in copies] == [False, *[True] * COPIES_MAX]
 
 
 def list_expired(location: Path, days: float, cluster: int = -1) -> list[int]:

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Sequence
 
 from dynamo.repair.recovery import lineage
+from dynamo.repair.recovery.rollback_detection import KnownBoots
 from dynamo.wire import Hello
 
 log = logging.getLogger("dynamo_client")
@@ -33,9 +34,10 @@ class CloneGuard:
                     self._warned = node.incarnation
                     log.warning("not connecting: %s", reason)
                 return reason
-        if is_foreign:
+        if is_foreign or self._is_forked(node):
             self._accepted.clear()
-            problem = f"following {node.name} at {address}, whose cluster was founded again"
+            cause = "cluster was founded again" if is_foreign else "disk is a copy or rolled back"
+            problem = f"following {node.name} at {address}, whose {cause}"
             log.warning("%s; if it is a clone, %s", problem, lineage.REMEDY)
         self._accepted[node.name] = node
         return ""
@@ -43,6 +45,14 @@ class CloneGuard:
     def forget(self, node: str) -> None:
         """Drop a node that has left the ring."""
         self._accepted.pop(node, None)
+
+    def _is_forked(self, node: Hello) -> bool:
+        last = self._accepted.get(node.name)
+        if last is not None and KnownBoots(last.incarnation, last.boot).is_rolled_back(
+            node.incarnation, node.boot
+        ):
+            return True
+        return any(lineage.knows_other_start(each, node) for each in self._accepted.values())
 
     def _is_founded_separately(self, node: Hello) -> bool:
         known = self._accepted.values()

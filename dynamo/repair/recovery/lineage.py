@@ -55,6 +55,11 @@ def knows_other_disk(witness: Handshake, node: Handshake) -> bool:
     return any(name == node.name and disk != node.incarnation for name, disk, _ in known)
 
 
+def knows_later_disk(witness: Handshake, node: Handshake) -> bool:
+    """Return whether `witness` last met an incarnation of the node that began after this one."""
+    return any(name == node.name and disk > node.incarnation for name, disk, _ in witness.witnessed)
+
+
 def knows_other_start(witness: Handshake, node: Handshake) -> bool:
     """Return whether `witness` met a start of the node's store that is not in the node's past."""
     return any(

@@ -3,6 +3,7 @@
 The rules are in `dynamo.membership.addresses`.
 """
 
+import time
 from random import Random
 
 import structlog
@@ -106,7 +107,10 @@ class Discovery:
             address = self._book.confirmed.get(peer)
             if address is not None and address != members.get(peer, address):
                 # A LocalCluster has new ports at each start.
-                report = log.info if address[0] == members[peer][0] else log.warning
+                report = log.info
+                if address[0] != members[peer][0]:
+                    report, hosts = log.warning, f"from {members[peer][0]} to {address[0]}"
+                    self._node.identity.record_move(peer, hosts, time.monotonic() * 1000)
                 report(
                     "peer has a new address",
                     peer=peer,

@@ -82,6 +82,8 @@ class DiagnosticsSource:
             certificate_expiry_s=node.tls.credentials.expiry if node.tls else {},
             tls_reload_failed=bool(node.tls and node.tls.reload_error),
             machine=self._machine,
+            refused_peer=node.identity.describe_refusal(time.monotonic() * 1000),
+            moved_peers=node.identity.describe_moves(time.monotonic() * 1000),
         )
 
     def _measure_disk(self) -> int:

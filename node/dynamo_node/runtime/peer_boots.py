@@ -33,6 +33,10 @@ class PeerBoots:
             return None
         return max(known.number, hello.boot + 1)
 
+    def has_met(self, peer: str) -> bool:
+        """Return whether a start of this peer is on record."""
+        return peer in self._known
+
     def is_new_disk(self, hello: Hello) -> bool:
         """Return whether the peer's name was last seen with another incarnation."""
         known = self._known.get(hello.name)

@@ -426,6 +426,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/repair/test_boot_history.py::test_a_full_history_fits_in_the_handshake",
     ),
     Bound(
+        "copied stores that a node remembers",
+        ("dynamo_node.runtime.peer_identity:COPIES_MAX",),
+        "the oldest is forgotten",
+        "",
+        "integration/test_cluster_copies.py::test_the_oldest_copy_is_forgotten",
+    ),
+    Bound(
         "starts in a node's boot history",
         ("dynamo.repair.recovery.rollback_detection:BOOT_HISTORY_MAX",),
         "the oldest is evicted",
