@@ -19,8 +19,8 @@ def report_expiry(found: bool, expiry_ms: int) -> datetime | None:
         raise NotFound("the item is missing or has expired, so it has no expiry")
     if not expiry_ms:
         raise InvalidRequest(
-            "the expiry did not come with this item, as from a node before 0.4.0; "
-            "call table.expires_at(key)"
+            "the expiry did not come with this item, because this version was already replaced "
+            "or a node is older than 0.4.0; call table.expires_at(key)"
         )
     return to_datetime(expiry_ms)
 
@@ -69,8 +69,7 @@ class Item(Generic[V]):
     def expires_at(self) -> datetime | None:
         """When the last value expires, or None if it never does. Raises NotFound.
 
-        Raises InvalidRequest after an `update` that starts a TTL, except in a strong table, and in
-        the watch of a strong or transactional table.
+        Raises InvalidRequest if the expiry is unknown, as from a node before 0.4.0.
         """
         return report_expiry(self.found, self._expiry_ms)
 

@@ -564,10 +564,12 @@ class StrongTable(Generic[V, MaybeV]):
 
         return StrongEntries(read, decode, key_scan, limit, operations.is_wide(key_scan))
 
-    async def _read_by_item_key(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:
+    async def _read_by_item_key(
+        self, key: ItemKey, deadline_ms: float
+    ) -> tuple[bytes | None, int, int]:
         *_, partition_key, sort_key = parse_item_key(key)
         place = self._operations.place(self._id, partition_key, sort_key)
-        return (await self._operations.get_register(place, deadline_ms))[:2]
+        return await self._operations.get_register(place, deadline_ms)
 
     def _prepare(
         self, key: Key, sort_key: Key, timeout_ms: float | None

@@ -12,6 +12,7 @@ from typing_extensions import TypeVar
 from dynamo.codecs.codec import V
 from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest, Unavailable
 from dynamo.messages.query import QueryResponse
+from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.model.keep import Keep
 from dynamo.model.ranges import KeyRange
 from dynamo.model.system_tables import describe_direct_write
@@ -26,7 +27,7 @@ from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.expiry import build_unread_error
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
 from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
-from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl
+from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms
 from dynamo_client.codecs import RAW, Codec, decode_values
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
@@ -500,11 +501,14 @@ class Table(Generic[V, Current]):
             return found
         context = found.context
         del found  # or the garbage collector scans the old values of every update in flight
+        reported = [NOT_REPORTED]
+        handle = handle._replace(on_written=reported.append)
         context = await operations.put(handle, key, sort_key, value, context, w, time_limit)
-        return Item([value], context, self._find_written_expiry_ms(handle.ttl))
+        expiry_ms = parse_reported_ms(reported[-1]) or self._find_written_expiry_ms(handle.ttl)
+        return Item([value], context, expiry_ms)
 
     def _find_written_expiry_ms(self, ttl: object) -> int:
-        """Return 0, for unknown, if the write starts a TTL: the coordinator's clock decides it."""
+        """Infer an expiry that was not reported; 0, for unknown, if the write starts a TTL."""
         if isinstance(ttl, ExpiresAt):
             return ttl.expiry_ms
         return NEVER if ttl == "never" or (ttl is None and not self._has_ttl()) else 0

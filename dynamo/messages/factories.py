@@ -44,8 +44,8 @@ def unpack_put(batch: BatchPut, id: int, write: BatchWriteFields) -> Put:
     return new_tuple(Put, fields)
 
 
-def put_response(id: int, context: bytes, stamp: Stamp) -> PutResponse:
-    return new_tuple(PutResponse, (PUT_RESPONSE, id, context, stamp))
+def put_response(id: int, context: bytes, stamp: Stamp, expires_ms: int) -> PutResponse:
+    return new_tuple(PutResponse, (PUT_RESPONSE, id, context, stamp, expires_ms))
 
 
 def replica_put(id: int, key: ItemKey, record: bytes, base: bytes) -> ReplicaPut:

@@ -255,9 +255,11 @@ class PutResponse(NamedTuple):
     id: int
     context: bytes
     stamp: Stamp
+    expires_ms: int = 0
+    """When the written value expires, in ms since 1970; 0 if it never does. Protocol 12."""
 
 
-PUT_RESPONSE = declare(PutResponse, 30)
+PUT_RESPONSE = declare(PutResponse, 30, absent=(NOT_REPORTED,))
 
 
 class GetResponse(NamedTuple):

@@ -18,7 +18,7 @@ import mmh3
 import msgpack
 
 from dynamo.errors import DynamoError, Failure, InvalidContext, Unavailable
-from dynamo.messages.query import Expiries, PageItem, QueryResponse, strong_item
+from dynamo.messages.query import PageItem, QueryResponse, strong_item
 from dynamo.messages.stream import WatchResponse
 from dynamo.messages.strong import BallotFields
 from dynamo.messages.ttl import NOT_REPORTED
@@ -28,7 +28,7 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.scheduler import Scheduler
-from dynamo.operations.strong_pages import READS_AT_ONCE, ReadItem
+from dynamo.operations.strong_pages import READS_AT_ONCE
 from dynamo.operations.watch_position import UNKNOWN, WatchPosition
 from dynamo.records.codec import parse_context
 
@@ -60,7 +60,7 @@ class ItemChanges(NamedTuple, Generic[Position]):
     position: Position
     has_more: bool = False
     expires_ms: int = NOT_REPORTED
-    """That of a plain item's version. A strong item's history keeps no expiry."""
+    """That of the last version. A strong item's history keeps none for the earlier ones."""
 
 
 class Backfill(NamedTuple):
@@ -74,6 +74,8 @@ Poll: TypeAlias = Callable[[bytes, bool], Awaitable[WatchResponse]]
 """(cursor, whether to wait for a write) -> the keys written after it. An empty cursor means now."""
 ReadVersions: TypeAlias = Callable[[PendingRead, BallotFields], Awaitable[VersionsResponse]]
 """(item, ballot of its last delivered version) -> its later versions."""
+ReadRegister: TypeAlias = Callable[[ItemKey], Awaitable[tuple[bytes | None, int, int]]]
+"""A linearizable read that returns the value or None, the version, and `expires_ms`."""
 
 
 class ChangeStream(Generic[Position]):
@@ -106,8 +108,8 @@ class ChangeStream(Generic[Position]):
         self.key_filter: Callable[[ItemKey], bool] = lambda _: True
         self.ready: deque[PageItem] = deque()
         """Changes to deliver. The consumer takes them from the left."""
-        self.expiries: Expiries = {}
-        """Those of the items in `ready`."""
+        self._expiries: dict[tuple[ItemKey, bytes], int] = {}
+        """By the key and the context or version of the changes in `ready`."""
         self.lag = 0
         """Writes that a node had yet to report at the last poll."""
 
@@ -126,6 +128,10 @@ class ChangeStream(Generic[Position]):
     def is_full(self) -> bool:
         """Whether further polls may evict positions, and so allow repeats."""
         return len(self._positions) >= POSITIONS_MAX
+
+    def find_expires_ms(self, change: PageItem) -> int:
+        """Return the expiry of a change in `ready`, or of one taken since the last read."""
+        return self._expiries.get((change[0], change[2]), NOT_REPORTED)
 
     async def start(self) -> None:
         """Obtain a cursor if there is none. No later write is missed."""
@@ -165,9 +171,10 @@ class ChangeStream(Generic[Position]):
             self._retry(partial(self._read, read, self._positions.get(read.key))) for read in reads
         )
         if not self.ready:
-            self.expiries = {}
+            self._expiries = {}
         for read, changes in zip(reads, results, strict=True):
-            self.expiries[read.key] = changes.expires_ms
+            if changes.versions:
+                self._expiries[read.key, changes.versions[-1][2]] = changes.expires_ms
             self.ready.extend(changes.versions)
             self._positions[read.key] = changes.position
             self._positions.move_to_end(read.key)
@@ -234,7 +241,7 @@ async def read_overlapping(
 
 
 async def read_history(
-    get: ReadItem, get_versions: ReadVersions, read: PendingRead, position: WatchPosition | None
+    get: ReadRegister, get_versions: ReadVersions, read: PendingRead, position: WatchPosition | None
 ) -> ItemChanges[WatchPosition]:
     """Return every version of a strong item after `position`, or else after the cursor.
 
@@ -242,9 +249,9 @@ async def read_history(
     """
     # A round that changed nothing leaves a position, but has delivered no version.
     if read.is_backfill and (position is None or not position.number):
-        payload, number = await get(read.key)
+        payload, number, expires_ms = await get(read.key)
         current = [] if payload is None else [strong_item(read.key, number, payload)]
-        return ItemChanges(current, WatchPosition(number))
+        return ItemChanges(current, WatchPosition(number), expires_ms=expires_ms)
     position = position or WatchPosition()
     if position.covers(read.mark):
         return ItemChanges([], position)  # another owner has reported the same write
@@ -254,7 +261,12 @@ async def read_history(
         raise advanced.error()
     versions, position = advanced
     items = [strong_item(read.key, number, payload) for number, payload in versions]
-    return ItemChanges(items, position, has_more=response.left)
+    expires_ms = NOT_REPORTED
+    if versions and not position.is_deleted and not response.left:
+        _, current_number, current_expires_ms = await get(read.key)
+        if current_number == position.number:
+            expires_ms = current_expires_ms
+    return ItemChanges(items, position, response.left, expires_ms)
 
 
 def digest_context(context: bytes) -> bytes:

@@ -904,7 +904,7 @@ class Entry(_message.Message):
     one. Use it to detect repeats in a Watch.
     """
     expires_ms: _builtins.int
-    """As in GetResponse; also -1 in the Watch of a strong table, whose history keeps no expiry."""
+    """As in GetResponse; also -1 for a strong version that was replaced before the Watch read it."""
     @_builtins.property
     def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """As in GetResponse. Both this and `fields` are empty only for a deletion in a Watch."""

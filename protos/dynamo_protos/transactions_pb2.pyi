@@ -199,10 +199,13 @@ class TxItem(_message.Message):
     SORT_KEY_FIELD_NUMBER: _builtins.int
     VALUE_FIELD_NUMBER: _builtins.int
     ETAG_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     sort_key: _builtins.bytes
     etag: _builtins.bytes
     """Identifies the value, or that the item is missing, for `TxAction.if_etag`."""
+    expires_ms: _builtins.int
+    """The time in the value's `TxTableSpec.expiry` field, in ms since 1970; 0 if the item stays."""
     @_builtins.property
     def value(self) -> Global___TxValue:
         """Absent if the item is missing."""
@@ -214,10 +217,11 @@ class TxItem(_message.Message):
         sort_key: _builtins.bytes = ...,
         value: Global___TxValue | None = ...,
         etag: _builtins.bytes = ...,
+        expires_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["etag", b"etag", "key", b"key", "sort_key", b"sort_key", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["etag", b"etag", "expires_ms", b"expires_ms", "key", b"key", "sort_key", b"sort_key", "value", b"value"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -87,10 +87,10 @@ class ChangeIterator(Generic[T]):
 
     def take(self) -> T:
         """Return the next buffered change. Raises CannotDecode, which skips that change."""
-        item_key, payloads, context = self._stream.ready.popleft()
+        item_key, payloads, context = change = self._stream.ready.popleft()
         *_, key, sort_key = parse_item_key(item_key)
         values = self._decode(payloads) if payloads else []
-        expiry_ms = parse_reported_ms(self._stream.expiries[item_key])
+        expiry_ms = parse_reported_ms(self._stream.find_expires_ms(change))
         return self._change_type(key, sort_key, values, context, expiry_ms)
 
 

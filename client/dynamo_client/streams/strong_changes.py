@@ -21,7 +21,11 @@ from dynamo_client.streams.strong_entries import StrongEntry
 
 
 class StrongChange(StrongEntry[V]):
-    """One version of a strong item. A deletion has no values."""
+    """One version of a strong item. A deletion has no values.
+
+    `expires_at` raises InvalidRequest for a version that was replaced before the watch read it. A
+    later change of the item then follows.
+    """
 
     __slots__ = ()
 
@@ -45,7 +49,7 @@ class StrongChanges(ChangeIterator[StrongChange[V]]):
 def open_strong_stream(
     operations: Operations,
     handle: TableHandle,
-    get: Callable[[ItemKey, float], Awaitable[tuple[bytes | None, int]]],
+    get: Callable[[ItemKey, float], Awaitable[tuple[bytes | None, int, int]]],
     *,
     timeout_ms: float,
     cursor: bytes | None,
@@ -54,7 +58,7 @@ def open_strong_stream(
 ) -> ChangeStream[WatchPosition]:
     """Connect a strong table's change stream to the client's requests.
 
-    `get(key, deadline_ms)` returns an item's value and version.
+    `get(key, deadline_ms)` returns an item's value, version and `expires_ms`.
     """
     new_deadline_ms = partial(operations.deadline_ms, timeout_ms)
 

@@ -7,6 +7,7 @@ An item is in one shard, so its changes arrive in order.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from math import gcd
 from typing import Any, Generic, Self, TypeVar
@@ -14,14 +15,15 @@ from typing import Any, Generic, Self, TypeVar
 import msgspec
 
 from dynamo.codecs.codec import V
-from dynamo.errors import CursorTooOld, InvalidRequest, Unavailable
+from dynamo.errors import AccessDenied, CursorTooOld, InvalidRequest, Unavailable, UnknownTable
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.engine.catalog import TableRef, unknown_table
 from dynamo.transactions.engine.change_log import hash_for_shard
 from dynamo.transactions.errors import TableNotReady, TransactionConflict
-from dynamo.transactions.schema import LogInfo, TableInfo
+from dynamo.transactions.schema import LogInfo, TableInfo, TableSpec
 from dynamo.transactions.storage.layout import shorten_key
 from dynamo.transactions.tables import EngineTables
+from dynamo.transactions.upkeep.sweep import find_expiry_ms
 from dynamo.transactions.values import LogRecord
 from dynamo_client.item import Entry
 from dynamo_client.streams.group import SliceFilter
@@ -44,9 +46,11 @@ class TransactionalChange(Entry[V]):
 
     __slots__ = ("_conversion", "_old", "is_expiry", "time_ms", "version")
 
-    def __init__(self, record: LogRecord, version: str, conversion: Conversion) -> None:
+    def __init__(
+        self, record: LogRecord, version: str, conversion: Conversion, expiry_ms: int = 0
+    ) -> None:
         values = [] if record.new is None else [conversion.load(record.new)]
-        super().__init__(record.key, record.sort_key, values, b"")
+        super().__init__(record.key, record.sort_key, values, b"", expiry_ms)
         self._conversion, self._old = conversion, record.old
         self.version = version
         """Names the change, to recognize repeats after resuming. Empty for an existing item."""
@@ -70,6 +74,7 @@ class TransactionalChanges(Generic[V]):
         cursor: bytes | None,
         existing: Records | None,
         start: Callable[[], float],
+        wall_ms: Callable[[], int],
         patience_ms: float,
     ) -> None:
         """`existing` yields stored values, and `start` returns a new request's deadline.
@@ -78,6 +83,9 @@ class TransactionalChanges(Generic[V]):
         """
         self._choose_tables, self._ref, self._conversion = choose_tables, ref, conversion
         self._start, self._patience_s = start, patience_ms / 1000
+        self._wall_ms = wall_ms
+        self._spec: TableSpec | None = None
+        """The latest settings; None if the table was dropped before they were read."""
         self._log_id, self._taken = ("", []) if cursor is None else _parse_cursor(cursor)
         self._read, self._ends = [*self._taken], dict[int, int]()
         self._existing, self._slice = existing, SliceFilter(0, 1)
@@ -139,11 +147,13 @@ class TransactionalChanges(Generic[V]):
     def take(self) -> TransactionalChange[V]:
         """Return the next buffered change. Raises CannotDecode, which skips that change."""
         shard, record = self._buffer.popleft()
+        spec = self._spec
+        expiry_ms = 0 if spec is None else find_expiry_ms(spec, record.new, self._wall_ms())
         if shard == _EXISTING:
-            return TransactionalChange(record, "", self._conversion)
+            return TransactionalChange(record, "", self._conversion, expiry_ms)
         self._taken[shard] = record.sequence
         version = f"{self._log_id}/{shard}/{record.sequence}"
-        return TransactionalChange(record, version, self._conversion)
+        return TransactionalChange(record, version, self._conversion, expiry_ms)
 
     async def _find_end(self) -> tuple[str, list[int]]:
         log, name = (await self._describe()).log, self._ref.name
@@ -157,6 +167,7 @@ class TransactionalChanges(Generic[V]):
         return log.id, await self._read_ends(log, [*range(log.shards)])
 
     async def _copy(self, existing: Records) -> None:
+        self._spec = self._spec or (await self._describe()).spec
         records = await existing.take_batch(PAGE_RECORDS)
         for key, sort_key, value in records:
             self._add(_EXISTING, LogRecord(0, key, sort_key, None, value, 0, False))
@@ -186,6 +197,10 @@ class TransactionalChanges(Generic[V]):
             )
         except CursorTooOld:
             raise self._build_too_old() from None
+        if behind:
+            with suppress(UnknownTable, AccessDenied):  # a dropped table's log stays readable
+                info = await self._describe()
+                self._spec = info.spec if info.id == log.table_id else self._spec
         for shard, page in zip(behind, pages, strict=True):
             self._read[shard], self._ends[shard] = page.position, max(page.position, ends[shard])
             for record in page.records:

@@ -12,7 +12,7 @@ from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import TableId
-from dynamo.operations.strong_pages import resolve_page
+from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
 from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.port import (
@@ -247,7 +247,7 @@ class ClusterStore(RetryingStore):
             return await self._operations.page(_open_rows(table.id), span, limit, None, time_limit)
         page = await self._operations.keys(table.id, span, limit, deadline_ms)
         read = self._open_registers(table.id)._read_by_item_key
-        return await resolve_page(page, limit, lambda key: read(key, deadline_ms))
+        return await resolve_with_expiries(page, limit, lambda key: read(key, deadline_ms))
 
     async def _refresh_view(self) -> bool:
         """Share a refresh that starts after this call; return whether a majority replied."""

@@ -17,6 +17,7 @@ from dynamo.transactions.errors import ConditionFailed
 from dynamo.transactions.storage.bounds import find_range
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import EngineTables
+from dynamo.transactions.upkeep.sweep import find_expiry_ms
 from dynamo.transactions.values import Record, Update, Updated, Written
 from dynamo_client._requests.arguments import as_flag, as_key, as_list
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
@@ -32,7 +33,6 @@ from dynamo_client.table import Condition as Condition
 from dynamo_client.table import Key, as_key_pairs, check_watch_cursor
 from dynamo_client.transactions.changes import TransactionalChange, TransactionalChanges
 from dynamo_client.transactions.conversion import IDENTITY, Conversion
-from dynamo_client.transactions.expiry import find_expiry_ms
 from dynamo_client.transactions.records import Cursors
 from dynamo_client.transactions.records import Records as Records
 from dynamo_client.transactions.remote import Replace
@@ -354,6 +354,7 @@ class TransactionalTable(Generic[V, MaybeV]):
             cursor=cursor,
             existing=stored.scan(timeout_ms=timeout_ms) if existing else None,
             start=partial(self._start, timeout_ms),
+            wall_ms=self._transactions._engine.store.wall_ms,
             patience_ms=patience_ms,
         )
 

@@ -370,7 +370,8 @@ class GroupedPuts:
         items = [item for item in group.items if item is not None]
         for item in items:
             id, built = item.put.id, item.built
-            _answer(group.batch, id, put_response(id, built.context, built.stamp), results)
+            response = put_response(id, built.context, built.stamp, built.expires_ms)
+            _answer(group.batch, id, response, results)
         if items:
             state.admission.leave(self._payer(group.batch), len(items))
         state.metrics.put_ok.observe(now_ms - group.started_ms, len(items))

@@ -462,7 +462,8 @@ class PutCoordinator(Component):
         if self._state.region is not None:
             self._state.note_latency(table_of_key(put.key), now_ms - put.started_ms)
             self._ship(put, now_ms)
-        response = put_response(put.request_id, put.built.context, put.built.stamp)
+        built = put.built
+        response = put_response(put.request_id, built.context, built.stamp, built.expires_ms)
         decisions: list[Decision] = [send(put.source, response)]
         for node, cause in put.causes:
             if cause in EPOCH_MISMATCH:  # Send the hints that `refused` deferred.

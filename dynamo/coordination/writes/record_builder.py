@@ -24,7 +24,7 @@ from dynamo.crdt.changes import increments_counter
 from dynamo.crdt.entries import Removal, decode_changes
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
 from dynamo.messages.kv import OutcomeRequest, Put
-from dynamo.messages.ttl import KEEP_MS, validate_put_ttl
+from dynamo.messages.ttl import FOREVER_MS, KEEP_MS, NOT_REPORTED, validate_put_ttl
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import IMPLAUSIBLE_AHEAD_MS, LOGICAL_BITS, STAMP_AHEAD, stamp_ms
 from dynamo.model.keys import table_of_key
@@ -38,6 +38,7 @@ from dynamo.records.codec import (
     encode_context,
     encode_record,
 )
+from dynamo.records.expiry_times import NEVER
 from dynamo.records.idempotency import is_keyed
 from dynamo.records.overwrite import decode_single_value
 from dynamo.records.patch import make_patch
@@ -98,7 +99,7 @@ AWAITS_REGIONS: Final = Failure(
 class BuiltRecord:
     """The encoded record to replicate, and the context and stamp to acknowledge."""
 
-    __slots__ = ("base", "context", "counted", "data", "gaps", "patch", "stamp")
+    __slots__ = ("base", "context", "counted", "data", "expires_ms", "gaps", "patch", "stamp")
 
     def __init__(self, data: bytes, context: bytes, stamp: Stamp, gaps: int, base: bytes) -> None:
         """`gaps` is the highest gap count of any actor; `base` is the previous record's digest."""
@@ -108,6 +109,8 @@ class BuiltRecord:
         """A delta from the previous record, if that is much shorter."""
         self.counted = 0
         """This node's newest dot counter if the write increments a counter, otherwise 0."""
+        self.expires_ms = 0
+        """As in `PutResponse`."""
 
 
 def check_put(state: CoordinatorState, request: Put, wall_ms: int) -> Failure | None:
@@ -509,7 +512,13 @@ def _finish_record(
     state.recent.remember(key, CachedRecord(data, record, after, context))
     gaps = record.history.gaps
     gaps_max = max(map(len, gaps.values())) if gaps else 0
-    return BuiltRecord(data, context, Stamp(after.stamp), gaps_max, base)
+    built = BuiltRecord(data, context, Stamp(after.stamp), gaps_max, base)
+    if request.ttl_ms or table.ttl_ms or record.expiries:
+        # A value that has been replaced already has no entry, like one that never expires.
+        missing_ms = 0 if (request.ttl_ms or table.ttl_ms) in (0, FOREVER_MS) else NOT_REPORTED
+        expiry_ms = record.expiries.get(request.operation, missing_ms)
+        built.expires_ms = 0 if expiry_ms == NEVER else expiry_ms
+    return built
 
 
 def _operation_ids(table: TableConfig, request: Put) -> tuple[OperationId, ...]:

@@ -23,6 +23,7 @@ from dynamo.errors import (
 )
 from dynamo.messages.permissions import Access, Need
 from dynamo.process import offload
+from dynamo.records.expiry_times import NEVER
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import CommitRequest, Target
 from dynamo.transactions.engine.selection import Query, Scan, check_segment
@@ -47,6 +48,7 @@ from dynamo.transactions.service.requests import Item, Outcome, Request, Row, en
 from dynamo.transactions.storage.bounds import BOUNDS
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import ACTIONS_MAX, EngineTables, needs_backfill
+from dynamo.transactions.upkeep.sweep import find_expiry_ms
 from dynamo.transactions.values import LogPage, Record, Written
 
 REQUEST_BYTES_MAX = 8 << 20
@@ -123,6 +125,17 @@ class TransactionService:
             self._open[user] -= 1
             if not self._open[user]:
                 del self._open[user]
+
+    async def find_expires_ms(self, table: str, payload: bytes | None, timeout_ms: float) -> int:
+        """Return when a value that `serve` has returned expires, or 0. Raises DynamoError."""
+        if payload is None:
+            return 0
+        engine = self._get_engine()
+        opened = await engine.catalog.open(TableRef(table), engine.store.now_ms() + timeout_ms)
+        if (spec := opened.info.spec).expiry is None:
+            return 0
+        expiry_ms = find_expiry_ms(spec, requests.decode(payload), engine.store.wall_ms())
+        return 0 if expiry_ms == NEVER else expiry_ms
 
 
 class _Call:

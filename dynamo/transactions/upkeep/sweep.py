@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.operations.overload import is_disk_full
 from dynamo.process import offload
+from dynamo.records.expiry_times import NEVER
 from dynamo.transactions.engine import edits
 from dynamo.transactions.engine.background import TIMEOUT_MS
 from dynamo.transactions.engine.catalog import (
@@ -24,7 +25,7 @@ from dynamo.transactions.engine.catalog import (
 from dynamo.transactions.engine.indexes import list_named_rows
 from dynamo.transactions.engine.ranges import list_envelopes
 from dynamo.transactions.engine.wiring import Engine
-from dynamo.transactions.schema import Field, extract_field, parse_number
+from dynamo.transactions.schema import Field, TableSpec, extract_field, parse_number
 from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import (
     Envelope,
@@ -140,6 +141,12 @@ def find_expiry_s(field: Field, value: Any, now_s: int) -> int | None:
         ):
             return ceil(time_s)
     return None
+
+
+def find_expiry_ms(spec: TableSpec, value: Any, now_ms: int) -> int:
+    """Return the time after which the nodes delete an item, or NEVER."""
+    time_s = None if spec.expiry is None else find_expiry_s(spec.expiry, value, now_ms // 1000)
+    return NEVER if time_s is None else time_s * 1000
 
 
 async def _read_pages(

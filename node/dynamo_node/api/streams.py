@@ -5,7 +5,7 @@ resumes from the last cursor at any node.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -70,7 +70,8 @@ class Page(NamedTuple):
     items: Sequence[PageItem]
     cursor: bytes
     lag: int = 0
-    expiries: Mapping[ItemKey, int] = {}
+    expiries_ms: Sequence[int] = ()
+    """The `expires_ms` of each item."""
 
 
 class TableStream:
@@ -123,12 +124,13 @@ class TableStream:
             count += len(found)
             for items, is_last in _split_by_size(found):
                 position = (rest and rest.span.edge) if is_last else items[-1][0]
-                yield Page(items, encode_cursor(position) if position else b"", 0, expiries)
+                expiries_ms = [expiries.get(key, 0) for key, _, _ in items]
+                yield Page(items, encode_cursor(position) if position else b"", 0, expiries_ms)
 
     async def watch(self, cursor: bytes) -> AsyncIterator[Page]:
         """Yield the changes after a cursor. Empty pages keep an idle table's cursor fresh."""
         is_strong = self.table.is_strong
-        history = partial(read_history, self._get_strong, self._get_versions)
+        history = partial(read_history, self._get_register, self._get_versions)
         stream: ChangeStream[Any] = ChangeStream(
             ASYNCIO,
             self._poll,
@@ -151,7 +153,8 @@ class TableStream:
             for items, _ in _split_by_size(list(stream.ready)):
                 for _ in range(len(items)):
                     stream.ready.popleft()
-                yield Page(items, stream.cursor or b"", stream.lag, stream.expiries)
+                expiries_ms = tuple(map(stream.find_expires_ms, items))
+                yield Page(items, stream.cursor or b"", stream.lag, expiries_ms)
             if is_active:
                 idle_left_ms = start_countdown(IDLE_MS)
             # A strong stream ends before it evicts a position, so it never repeats a version.
@@ -167,9 +170,6 @@ class TableStream:
         keys = QueryKeys(QUERY_KEYS, 0, timeout_ms, 0, *span, limit)
         page = await self._api.send(keys, QueryResponse, timeout_ms)
         return await resolve_with_expiries(page, limit, self._get_register)
-
-    async def _get_strong(self, item: ItemKey) -> tuple[bytes | None, int]:
-        return (await self._get_register(item))[:2]
 
     async def _get_register(self, item: ItemKey) -> tuple[bytes | None, int, int]:
         _, table, key, sort_key = parse_item_key(item)

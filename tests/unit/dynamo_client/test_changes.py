@@ -113,10 +113,10 @@ async def test_failed_read_skips_no_existing_strong_item() -> None:
         items = tuple((each, (), b"") for each in keys)
         return QueryResponse(QUERY_RESPONSE, 1, items, ItemKey(b""), Stamp(0))
 
-    async def get(item: ItemKey) -> tuple[bytes, int]:
+    async def get(item: ItemKey) -> tuple[bytes, int, int]:
         if item == keys[1] and failures:
             raise failures.pop().error()
-        return b"value", 1
+        return b"value", 1, 0
 
     async def get_versions(*_: object) -> VersionsResponse:
         return VersionsResponse(VERSIONS_RESPONSE, 1, (), (1, 0, "n1"), False)
@@ -136,8 +136,8 @@ async def test_failed_read_skips_no_existing_strong_item() -> None:
 
 
 async def test_round_without_a_change_hides_no_existing_strong_item() -> None:
-    async def get(item: ItemKey) -> tuple[bytes, int]:
-        return b"value", 3
+    async def get(item: ItemKey) -> tuple[bytes, int, int]:
+        return b"value", 3, 0
 
     async def get_versions(*_: object) -> VersionsResponse:
         return VersionsResponse(VERSIONS_RESPONSE, 1, (), (1, 5, "n1"), False)

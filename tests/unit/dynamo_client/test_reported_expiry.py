@@ -1,5 +1,6 @@
 """Every interface reports an item's expiry with its value, and none guesses an unknown one."""
 
+import asyncio
 import json
 import time
 from collections.abc import Iterator
@@ -10,12 +11,12 @@ from typing import Any
 import grpc
 import pytest
 from fake_cluster import fake_cluster
-from frames_client import CLIENT, SESSION, FramesClient
+from frames_client import CLIENT, SESSION, FramesClient, put
 from typer.testing import CliRunner
 
 from dynamo.messages.batch import BATCH_GET, BATCH_RESPONSE, BatchGet
 from dynamo.messages.downgrade import drop_new_fields
-from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, Get
+from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, PUT_RESPONSE, Get
 from dynamo.messages.query import QUERY, QUERY_RESPONSE, Query, QueryResponse
 from dynamo.messages.strong import STRONG_GET, STRONG_RESPONSE, StrongGet
 from dynamo.messages.ttl import NOT_REPORTED
@@ -35,6 +36,8 @@ from dynamo_protos import (
     pipeline_pb2_grpc,
     strong_pb2,
     strong_pb2_grpc,
+    transactions_pb2,
+    transactions_pb2_grpc,
 )
 
 pytestmark = pytest.mark.slow
@@ -91,11 +94,43 @@ def test_items_have_their_expiry(
         scanned = {entry.key: entry.expires_at for entry in table.scan()}
         assert scanned == {b"expiring": expiries[name], b"permanent": None}
         changes = list(islice(table.watch(existing=True), 2))
-        if name == "ledger":
-            with pytest.raises(InvalidRequest, match=r"table\.expires_at"):
-                _ = changes[0].expires_at
-        else:
-            assert {change.key: change.expires_at for change in changes} == scanned
+        assert {change.key: change.expires_at for change in changes} == scanned
+
+
+async def test_a_strong_watch_reports_the_expiry_of_the_current_version_only() -> None:
+    async with LocalCluster(1) as cluster, connect(cluster.seeds) as db:
+        ledger = db.strong("ledger")
+        changes = ledger.watch()
+        await changes.begin()
+        for ttl in "2h", "never":
+            await ledger.put("k", 1, ttl=ttl)
+            assert (await anext(changes)).expires_at == await ledger.expires_at("k")
+        await ledger.put("k", 2, ttl="1h")
+        await ledger.put("k", 3)
+        replaced, current = await anext(changes), await anext(changes)
+        assert (replaced.value, current.value, current.expires_at) == (2, 3, None)
+        with pytest.raises(InvalidRequest, match="replaced"):
+            _ = replaced.expires_at
+
+
+@pytest.mark.parametrize("on_nodes", [False, True])
+def test_a_transactional_watch_reports_the_expiry(cluster: ThreadedCluster, on_nodes: bool) -> None:
+    name, until = f"holds{on_nodes:d}", int(time.time()) + 7200
+    expiry = datetime.fromtimestamp(until, UTC)
+    with sync.connect(cluster.seeds) as db:
+        if on_nodes:
+            db.transactions.use_nodes()
+        db.transactions.create_table(name, change_log=True, expiry=sync.Field("until", "number"))
+        holds = db.transactions.table(name)
+        changes = holds.watch()
+        changes.begin()
+        holds.put("k", {})
+        holds.put("k", {"until": until})
+        assert [change.expires_at for change in islice(changes, 2)] == [None, expiry]
+        assert next(holds.watch(existing=True)).expires_at == expiry
+        db.transactions.alter_table(name, lambda spec: spec._replace(expiry=None))
+        holds.put("k", {"until": until + 1})
+        assert next(changes).expires_at is None
 
 
 @pytest.mark.parametrize("name", ["cart", "session", "ledger"])
@@ -105,14 +140,21 @@ async def test_an_update_reports_the_expiry_that_it_leaves(name: str) -> None:
         assert (await table.update("k", lambda _: 1)).expires_at is None
         started = await table.update("k", lambda _: 2, ttl="2h")
         expiry = await table.expires_at("k")
-        if name == "ledger":
-            assert started.expires_at == expiry
-        else:
-            with pytest.raises(InvalidRequest, match=r"table\.expires_at"):
-                _ = started.expires_at
+        assert started.expires_at == expiry
         assert expiry is not None
         assert (await table.update("k", lambda _: 3)).expires_at == expiry
         assert (await table.update("k", lambda _: 4, ttl="never")).expires_at is None
+
+
+@pytest.mark.parametrize("options", [{}, {"session": True}], ids=str)
+async def test_concurrent_updates_report_the_ttl_of_their_table(options: Any) -> None:
+    async with LocalCluster(3) as cluster, connect(cluster.seeds, **options) as db:
+        await db.create_table("tokens", ttl="2h")
+        tokens, keys = db.table("tokens"), [f"k{number}" for number in range(8)]
+        items = await asyncio.gather(*(tokens.update(key, lambda _: 1, w=3) for key in keys))
+        expiries = [await tokens.expires_at(key) for key in keys]
+        assert [item.expires_at for item in items] == expiries
+        assert None not in expiries
 
 
 async def test_an_item_that_its_page_leaves_unresolved_has_its_expiry() -> None:
@@ -169,6 +211,46 @@ async def test_grpc_reports_the_expiry() -> None:
                 assert {item.expires_ms for item in items} == {expires_ms}
 
 
+async def test_grpc_reports_the_expiry_in_watches_and_transactional_items() -> None:
+    async with LocalCluster(1) as cluster, connect(cluster.seeds) as db:
+        me, until = cluster.config.node("n1"), int(time.time()) + 7200
+        await db.transactions.create_table("seats", expiry=sync.Field("until", "number"))
+        for key, value in ("expiring", {"until": until}), ("permanent", {}):
+            await db.transactions.table("seats").put(key, value)
+        ledger = db.strong("ledger")
+        changes = ledger.watch()
+        await changes.begin()
+        await ledger.put("k", 1, ttl="1h")
+        await ledger.put("k", 2, ttl="2h")
+        async with (
+            run_servers(cluster.node("n1"), me),
+            grpc.aio.insecure_channel(f"127.0.0.1:{me.grpc_port}") as channel,
+        ):
+            stub = transactions_pb2_grpc.TransactionsStub(channel)
+            expected = {b"expiring": until * 1000, b"permanent": 0}
+            keys = [transactions_pb2.TxKey(table="seats", key=key) for key in expected]
+            for items in (
+                [await stub.Get(transactions_pb2.TxGetRequest(item=key)) for key in keys],
+                (await stub.Read(transactions_pb2.TxReadRequest(items=keys))).items,
+                [
+                    item
+                    for key in expected
+                    for item in (
+                        await stub.Query(
+                            transactions_pb2.TxQueryRequest(table="seats", key={"bytes_value": key})
+                        )
+                    ).items
+                ],
+            ):
+                assert {item.key: item.expires_ms for item in items} == expected
+            request = kv_pb2.WatchRequest(table="ledger", cursor=changes.cursor)
+            page = await kv_pb2_grpc.KVStub(channel).Watch(request).read()
+        expiry = await ledger.expires_at("k")
+        assert expiry is not None
+        expires_ms = round(expiry.timestamp() * 1000)
+        assert [change.expires_ms for change in page.items] == [NOT_REPORTED, expires_ms]
+
+
 async def read_over_grpc(channel: Any, name: str, key: bytes) -> list[Any]:
     kv, get = kv_pb2_grpc.KVStub(channel), kv_pb2.GetRequest(table=name, key=key)
     pages = kv.Query(kv_pb2.QueryRequest(table=name, key=key))
@@ -192,19 +274,21 @@ async def test_a_released_client_gets_only_the_fields_that_it_knows(
     port, item = int(cluster.seeds.rpartition(":")[2]), (b"expiring", b"")
     async with FramesClient(port, CLIENT._replace(version_max=version)) as client:
         client.send(
+            put(b"deleted", None, id=5, table=SESSION),
             Get(GET, 1, 30_000, 0, SESSION, *item, 0),
             StrongGet(STRONG_GET, 2, 30_000, 0, LEDGER, *item),
             BatchGet(BATCH_GET, 3, 30_000, 0, SESSION, (item,), 0, False, False),
             Query(QUERY, 4, 30_000, 0, *build_scan_range(SESSION, 1).span, 1, 0),
         )
         found: dict[int, Any] = {}
-        while not {GET_RESPONSE, STRONG_RESPONSE, BATCH_RESPONSE, QUERY_RESPONSE} <= found.keys():
+        kinds = {GET_RESPONSE, STRONG_RESPONSE, BATCH_RESPONSE, QUERY_RESPONSE, PUT_RESPONSE}
+        while not kinds <= found.keys():
             raw = await client.next_raw()
             assert raw is not None
             found[raw[0]] = raw
     responses = found[GET_RESPONSE], found[STRONG_RESPONSE], found[BATCH_RESPONSE][2][0]
     assert [len(each) - extra for each in responses] == [5, 6, 5]
-    assert len(found[QUERY_RESPONSE]) - extra == 5
+    assert [len(found[kind]) - extra for kind in (QUERY_RESPONSE, PUT_RESPONSE)] == [5, 4]
 
 
 @pytest.mark.parametrize("name", ["session", "ledger"])
@@ -222,6 +306,9 @@ async def test_a_released_node_leaves_the_expiry_unknown(name: str) -> None:
         ):
             assert (item.value, describe_expiry(item)) == (1, {"expires_at": "unknown"})
         assert await table.expires_at("k") == expiry
+        assert not isinstance((await table.batch_put([("other", 1)]))[0], Exception)
+        started = await table.update("k", lambda _: 2, ttl="1h")
+        assert describe_expiry(started) == {"expires_at": "unknown"}
 
 
 @pytest.mark.parametrize("is_released", [False, True])

@@ -71,7 +71,9 @@ _LOST_TO_FUTURE: Final = Failure(
     Code.WRITE_TOO_OLD, "the stored value has a future timestamp; write again", unknown=True
 )
 """Sends a write on to `put`, which orders it after that value."""
-_PUT_RESPONSE_TYPES: Final = (int, int, bytes, int)
+_PUT_RESPONSE_TYPES: Final = (int, int, bytes, int, int)
+_OLD_PUT_RESPONSE_TYPES: Final = _PUT_RESPONSE_TYPES[:-1]
+"""Before protocol 12."""
 
 WriteResult: TypeAlias = bytes | DynamoError
 """A write's new context or its error."""
@@ -384,8 +386,8 @@ class BatchOperations(Operations):
             response: tuple[Any, ...] = results[at]
             if (
                 has_types(response, _PUT_RESPONSE_TYPES, _PUT_RESPONSE_TYPES)
-                and response[0] == PUT_RESPONSE
-            ):
+                or has_types(response, _OLD_PUT_RESPONSE_TYPES, _OLD_PUT_RESPONSE_TYPES)
+            ) and response[0] == PUT_RESPONSE:
                 clock.wrote((id, places.keys[at], places.sort_keys[at]), response[3], now_ms)
                 results[at] = response[2]
                 if clock.has_items_ahead():

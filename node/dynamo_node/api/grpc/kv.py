@@ -209,11 +209,11 @@ def render_item(table: TableConfig, item: StoredItem) -> kv_pb2.GetResponse:
 
 def _render_entries(table: TableConfig, page: Page) -> list[kv_pb2.Entry]:
     entries = []
-    for item_key, payloads, context in page.items:
+    for (item_key, payloads, context), expires_ms in zip(page.items, page.expiries_ms, strict=True):
         *_, key, sort_key = parse_item_key(item_key)
         entry = kv_pb2.Entry(key=key, sort_key=sort_key)
-        if payloads and item_key in page.expiries:
-            entry.expires_ms = page.expiries[item_key]
+        if payloads and expires_ms:
+            entry.expires_ms = expires_ms
         if table.is_strong:
             entry.number = int.from_bytes(context, "big")
             entry.version = entry.number if payloads else 0

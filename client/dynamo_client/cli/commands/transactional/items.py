@@ -6,12 +6,12 @@ from dynamo.codecs.json_view import format_value
 from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.table_model import TableModel
 from dynamo.transactions.errors import ConditionFailed
+from dynamo.transactions.upkeep.sweep import find_expiry_ms
 from dynamo_client._requests.batch.write import Write
 from dynamo_client._requests.ttl import to_datetime
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 from dynamo_client.cli.result import CommandResult, Target, format_expiry, not_found, note_expiry
 from dynamo_client.database import Database
-from dynamo_client.transactions.expiry import find_expiry_ms
 
 
 async def get(db: Database, model: TableModel, target: Target) -> CommandResult:

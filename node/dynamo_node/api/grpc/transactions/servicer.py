@@ -44,7 +44,9 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
     @unary(default_ms=TIMEOUT_MS)
     async def Get(self, request: pb.TxGetRequest, timeout_ms: int) -> pb.TxItem:
         payload = await self._serve(requests.Get(_parse_key(request.item)), timeout_ms)
-        return await _render_item(ValueConverter(), request.item, payload)
+        return await self._render_item(
+            ValueConverter(), request.item.table, request.item, payload, timeout_ms
+        )
 
     @unary(default_ms=TIMEOUT_MS)
     async def Read(self, request: pb.TxReadRequest, timeout_ms: int) -> pb.TxReadResponse:
@@ -54,8 +56,11 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
         if outcome.reasons:
             reason = "the items kept changing until the deadline; retry in 50 ms"
             raise Failure(Code.OVERLOADED, reason, retry_after_ms=50).error()
-        pairs = zip(request.items, outcome.values, strict=True)
-        return pb.TxReadResponse(items=[await _render_item(values, *pair) for pair in pairs])
+        items = [
+            await self._render_item(values, item.table, item, payload, timeout_ms)
+            for item, payload in zip(request.items, outcome.values, strict=True)
+        ]
+        return pb.TxReadResponse(items=items)
 
     @unary(is_write=True, default_ms=TIMEOUT_MS)
     async def Write(self, request: pb.TxWriteRequest, timeout_ms: int) -> pb.TxWriteResponse:
@@ -174,10 +179,27 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
         if request.page_token:
             select = replace(select, after=parse_token(request.page_token, select))
         page, values = await self._serve(select, timeout_ms), ValueConverter()
-        items = [await _render_item(values, row, row.value) for row in page.rows]
+        items = [
+            await self._render_item(values, request.table, row, row.value, timeout_ms)
+            for row in page.rows
+        ]
         return pb.TxPage(
             items=items, next_page_token=page.after and encode_token(page.after, select)
         )
+
+    async def _render_item(
+        self,
+        values: ValueConverter,
+        table: str,
+        name: pb.TxKey | requests.Row,
+        payload: bytes | None,
+        timeout_ms: int,
+    ) -> pb.TxItem:
+        assert self._service is not None, "it has returned the item"
+        item = pb.TxItem(key=name.key, sort_key=name.sort_key, etag=requests.compute_etag(payload))
+        item.expires_ms = await self._service.find_expires_ms(table, payload, timeout_ms)
+        await values.render(payload, item.value)
+        return item
 
     async def _serve(self, request: requests.Request, timeout_ms: int) -> Any:
         self.api.check_accepting()
@@ -218,11 +240,3 @@ async def _parse_action(values: ValueConverter, action: pb.TxAction, field: str)
         tuple(comparisons),
         action.return_old,
     )
-
-
-async def _render_item(
-    values: ValueConverter, name: pb.TxKey | requests.Row, payload: bytes | None
-) -> pb.TxItem:
-    item = pb.TxItem(key=name.key, sort_key=name.sort_key, etag=requests.compute_etag(payload))
-    await values.render(payload, item.value)
-    return item
