@@ -36,6 +36,7 @@ from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.batch.strong_puts import RegisterWrite, put_in_batches
 from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
+from dynamo_client._requests.codec_checks import begin_update
 from dynamo_client._requests.coordinated import FirstAttempt
 from dynamo_client._requests.expiry import build_unread_error, read_register_expiry
 from dynamo_client._requests.operations import (
@@ -343,12 +344,11 @@ class StrongTable(Generic[V, MaybeV]):
             lock.require_time(self._operations.left_ms(deadline_ms))
             last_write, backoff = lock.last_write, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
             lock.last_write = None
-            item = (
-                await self._get(place, deadline_ms)
-                if last_write is None
-                else self._item(*last_write)
-            )
+            read = partial(self._operations.get_register, place, deadline_ms)
+            stored = await read() if last_write is None else (*last_write, NOT_REPORTED)
             while True:
+                codec = begin_update(self.codec)
+                item = _decode_item(codec, *stored)
                 value = fn(item.get())
                 if inspect.isawaitable(value):
                     value = await value
@@ -356,9 +356,9 @@ class StrongTable(Generic[V, MaybeV]):
                     if last_write is None:
                         return item
                     # No write will confirm the previous result, so it needs a read.
-                    item, last_write = await self._get(place, deadline_ms), None
+                    stored, last_write = await read(), None
                     continue
-                payload, last_write = encode_value(self.codec, value), None
+                payload, last_write = encode_value(codec, value), None
                 left_ms = self._operations.left_ms(deadline_ms)
                 try:
                     written = await self._write(place, deadline_ms, payload, item.version, ttl)
@@ -371,7 +371,7 @@ class StrongTable(Generic[V, MaybeV]):
                 if self._operations.left_ms(deadline_ms) <= backoff.pause_ms:
                     raise Failure(Code.DEADLINE_EXCEEDED, _CONTENDED).error()
                 await asyncio.sleep(backoff.draw_s(JITTER, share_min=0))
-                item = await self._get(place, deadline_ms)  # the conflict's item is stale by now
+                stored = await read()  # the conflict's item is stale by now
 
     async def batch_get(
         self,
@@ -685,8 +685,7 @@ class StrongTable(Generic[V, MaybeV]):
     def _item(
         self, payload: bytes | None, version: int, expires_ms: int = NOT_REPORTED
     ) -> StrongItem:
-        value = None if payload is None else decode_value(self.codec, payload)
-        return StrongItem(value, version, parse_reported_ms(expires_ms))
+        return _decode_item(self.codec, payload, version, expires_ms)
 
     def __repr__(self) -> str:
         return f"StrongTable({self.name!r}, codec={self.codec.name})"
@@ -711,6 +710,11 @@ async def _fence(
     if response.code is Code.WRITE_TOO_OLD:
         return None
     raise response.error()
+
+
+def _decode_item(codec: Codec, payload: bytes | None, version: int, expires_ms: int) -> StrongItem:
+    value = None if payload is None else decode_value(codec, payload)
+    return StrongItem(value, version, parse_reported_ms(expires_ms))
 
 
 def _encode_ttl(ttl: object) -> int:

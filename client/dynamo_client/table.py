@@ -24,6 +24,7 @@ from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.write import Write, WriteTuple
+from dynamo_client._requests.codec_checks import begin_update
 from dynamo_client._requests.expiry import build_unread_error
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
 from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
@@ -486,8 +487,11 @@ class Table(Generic[V, Current]):
         time_limit: TimeLimit,
         ttl: Ttl,
     ) -> Item:
-        operations, handle = self._operations, self._handle._replace(ttl=ttl)
-        found = await operations.get(handle, key, sort_key, r, time_limit)
+        operations, codec = self._operations, begin_update(self._handle.codec)
+        handle = self._handle._replace(codec=codec, ttl=ttl)
+        # Decoded here, because a session may read stale values first.
+        found = await operations.get(handle._replace(codec=RAW), key, sort_key, r, time_limit)
+        found.values = decode_values(codec, found.values)
         if ttl == KEEP or (ttl is None and found._expiry_ms != NEVER and not self._has_ttl()):
             kept = await self._find_kept_expiry(found, key, sort_key, r, time_limit, ttl)
             handle = handle._replace(ttl=kept)

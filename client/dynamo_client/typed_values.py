@@ -5,6 +5,7 @@ can read them. msgspec converts and validates; it passes Pydantic models to Pyda
 """
 
 import warnings
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
@@ -16,6 +17,7 @@ import msgspec
 from dynamo.codecs.codec import V
 from dynamo.errors import InvalidRequest
 from dynamo_client._requests.round_trip import find_loss
+from dynamo_client._requests.unknown_fields import UnknownFields
 from dynamo_client.codecs import MSGPACK, Codec
 
 _STORED_TYPES = (bytes, bytearray, datetime, date, time, timedelta, Decimal, UUID)
@@ -34,7 +36,8 @@ def typed(value_type: Any) -> Codec[Any, Any]:
 
     A table with this codec is generic in that type. Writing a value that is not valid for it raises
     CannotEncode, and reading one raises CannotDecode. Writing one that would read back
-    differently warns with LossyValue. Raises InvalidRequest for an unsupported type.
+    differently warns with LossyValue. An `update` keeps the stored fields that the type lacks.
+    Raises InvalidRequest for an unsupported type.
     """
     name = value_type.__name__ if isinstance(value_type, type) else repr(value_type)
     try:
@@ -61,9 +64,7 @@ class _Converter:
                 self._uses_pydantic = True
 
     def encode(self, value: Any) -> bytes:
-        plain = _dump_custom(value) if _is_pydantic(type(value)) else value
-        plain = msgspec.to_builtins(plain, builtin_types=_STORED_TYPES, enc_hook=_dump_custom)
-        payload = MSGPACK.encode(plain)
+        payload = _dump(value)
         # Dataclasses do not check their fields; never store what reads reject.
         if loss := find_loss(value, self.decode(payload), self._name):
             warnings.warn(loss, LossyValue, stacklevel=1)
@@ -74,6 +75,65 @@ class _Converter:
         if self._uses_pydantic:
             return _load_custom(self._type, plain)
         return msgspec.convert(plain, self._type, dec_hook=_load_custom)
+
+    def begin_update(self) -> "_Update":
+        return _Update(self)
+
+
+class _Update:
+    """The codec of one attempt of an update. It writes back the fields that its reads ignored."""
+
+    def __init__(self, converter: _Converter) -> None:
+        self._converter, self._unknown = converter, UnknownFields()
+
+    def decode(self, payload: bytes) -> Any:
+        value = self._converter.decode(payload)
+        with suppress(TypeError, ValueError):  # the update may replace what cannot be written back
+            self._unknown.remember(value, MSGPACK.decode(_dump(value)), MSGPACK.decode(payload))
+        return value
+
+    def encode(self, value: Any) -> bytes:
+        payload = self._converter.encode(value)
+        if not self._unknown:
+            return payload
+        names = [field.name for field in self._unknown.find(value, MSGPACK.decode(payload))]
+        for loss in self._unknown.losses[:1]:
+            warnings.warn(loss, LossyValue, stacklevel=1)
+        expected: bytes | None = self._read_back(payload)
+        if expected != self._read_back(payload):  # a validator uses the time or a random number
+            expected = None
+        if extended := self._extend(value, payload, set(names), expected):
+            return extended
+        # A validator reads some of them, such as a renamed field, which would undo the update.
+        kept, extended = set[str](), payload
+        for name in dict.fromkeys(names):
+            if longer := self._extend(value, payload, kept | {name}, expected):
+                kept, extended = kept | {name}, longer
+        return extended
+
+    def _extend(
+        self, value: Any, payload: bytes, names: set[str], expected: bytes | None
+    ) -> bytes | None:
+        """Return the payload with these fields, or None if it would not read back as `expected`."""
+        dump = MSGPACK.decode(payload)
+        for field in self._unknown.find(value, dump):
+            if field.name in names:
+                field.add()
+        extended = MSGPACK.encode(dump)
+        try:
+            read = self._read_back(extended)
+        except (ValueError, msgspec.ValidationError):
+            return None
+        return extended if expected in (None, read) else None
+
+    def _read_back(self, payload: bytes) -> bytes:
+        return _dump(self._converter.decode(payload))
+
+
+def _dump(value: Any) -> bytes:
+    plain = _dump_custom(value) if _is_pydantic(type(value)) else value
+    plain = msgspec.to_builtins(plain, builtin_types=_STORED_TYPES, enc_hook=_dump_custom)
+    return MSGPACK.encode(plain)
 
 
 def _is_pydantic(value_type: Any) -> bool:

@@ -9,7 +9,7 @@ from typing import Any
 from dynamo.codecs.values import JSON, MSGPACK, Codec, decode_value, encode_value
 from dynamo.errors import CannotDecode, CannotEncode
 from dynamo.transactions.values import KEEP, Written
-from dynamo_client._requests.codec_checks import check_codec, name_format
+from dynamo_client._requests.codec_checks import begin_update, check_codec, name_format
 
 _STRUCTURED = {codec.name: codec for codec in (MSGPACK, JSON)}
 
@@ -53,6 +53,20 @@ class Conversion:
 
 
 IDENTITY = Conversion(MSGPACK)
+
+
+class UpdateConversion:
+    """Converts the argument of an update function and then its result, any number of times."""
+
+    def __init__(self, codec: Codec) -> None:
+        self._codec, self._attempt = codec, IDENTITY
+
+    def load(self, stored: Any) -> Any:
+        self._attempt = Conversion(begin_update(self._codec))
+        return self._attempt.load(stored)
+
+    def store(self, value: Any) -> Any:
+        return self._attempt.store(value)
 
 
 class _LoadedWritten(Written):

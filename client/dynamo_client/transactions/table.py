@@ -32,7 +32,7 @@ from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.table import Condition as Condition
 from dynamo_client.table import Key, as_key_pairs, check_watch_cursor
 from dynamo_client.transactions.changes import TransactionalChange, TransactionalChanges
-from dynamo_client.transactions.conversion import IDENTITY, Conversion
+from dynamo_client.transactions.conversion import IDENTITY, Conversion, UpdateConversion
 from dynamo_client.transactions.records import Cursors
 from dynamo_client.transactions.records import Records as Records
 from dynamo_client.transactions.remote import Replace
@@ -413,7 +413,10 @@ class TransactionalTable(Generic[V, MaybeV]):
 
     def _defer(self, fn: Update) -> Update:
         """Turn a caller's function into one of stored values."""
-        return Deferred(fn, load=self._conversion.load, store=self._conversion.store)
+        if self._conversion.is_identity:
+            return Deferred(fn)
+        conversion = UpdateConversion(self.codec)
+        return Deferred(fn, load=conversion.load, store=conversion.store)
 
     def _replace_if(
         self, stored: Any, condition: Condition | None, if_absent: bool = False
