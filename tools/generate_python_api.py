@@ -214,8 +214,8 @@ def _format_row(*cells: str) -> str:
 
 def _unparse(annotation: ast.expr | None) -> str:
     if isinstance(annotation, ast.Constant):
-        return str(annotation.value)  # a forward reference, or None
-    text = ast.unparse(annotation) if annotation else ""
+        return str(annotation.value).replace("lazy.", "")  # a forward reference, or None
+    text = ast.unparse(annotation).replace("lazy.", "") if annotation else ""
     return text if "Literal" in text else text.replace("'", "")
 
 

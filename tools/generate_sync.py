@@ -135,7 +135,7 @@ def _render_wrapper(function: Function, target: Target) -> str:
         )
     call = f"{target.delegate}.{function.name}({_forward_arguments(function.args)})"
     returns = ast.unparse(result)
-    class_name = returns.strip("'").partition("[")[0]
+    class_name = returns.strip("'").removeprefix("lazy.").partition("[")[0]
     if class_name == "Coroutine":
         returns = returns.removeprefix("Coroutine[Any, Any, ").removesuffix("]")
     preamble = ""

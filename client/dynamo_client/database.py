@@ -15,7 +15,7 @@ import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable, UnknownTable
@@ -58,6 +58,7 @@ from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
 from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
 from dynamo_client._requests.single import DirectCall
+from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client._runtime.event_loop import find_green_selector_module
 from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.codecs import CODECS, MSGPACK, Codec
@@ -65,14 +66,6 @@ from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.merging import Merge, check_merge
 from dynamo_client.strong import StrongTable, strong_outcome
 from dynamo_client.table import InternalTable, Table
-
-if TYPE_CHECKING:
-    from dynamo.config import NodeConfig
-    from dynamo.operations.load.summary import LoadReport
-    from dynamo_client.security import Security
-    from dynamo_client.session import Session
-    from dynamo_client.transactions.manager import Transactions
-    from dynamo_client.transactions.optimistic import Transaction
 
 T = TypeVar("T")
 
@@ -174,9 +167,9 @@ class Database:
         self._router: Router | None = None
         self._operations: BatchOperations | None = None
         self._session_option = session
-        self._session: Session | None = None
+        self._session: lazy.Session | None = None
         self._guard: ForkGuard | None = None
-        self._transactions: Transactions | None = None
+        self._transactions: lazy.Transactions | None = None
 
     async def __aenter__(self) -> "Database":
         if self._router is not None:
@@ -220,14 +213,14 @@ class Database:
         return self._require_router().regions.current or None
 
     @property
-    def security(self) -> "Security":
+    def security(self) -> "lazy.Security":
         """Users, roles, access keys, rate limits and the audit log."""
         from dynamo_client.security import Security
 
         return Security(self, self._require_router())
 
     @property
-    def transactions(self) -> "Transactions":
+    def transactions(self) -> "lazy.Transactions":
         """Tables with multi-item transactions, secondary indexes and a change log."""
         router = self._require_router()
         if self._transactions is None:
@@ -243,7 +236,7 @@ class Database:
         return self._transactions
 
     async def transact(
-        self, fn: Callable[["Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
+        self, fn: Callable[["lazy.Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`."""
         return await self.transactions.transact(fn, timeout_ms=timeout_ms)
@@ -324,7 +317,7 @@ class Database:
         """Return whether the table must be opened with `strong`. Raises UnknownTable."""
         return self._find_table(name).is_strong
 
-    def session(self, token: bytes = b"") -> "Session":
+    def session(self, token: bytes = b"") -> "lazy.Session":
         """Start a session with read-your-writes and monotonic reads at any R.
 
         `token` resumes an earlier session. Raises InvalidRequest if it is malformed.
@@ -398,7 +391,7 @@ class Database:
 
     async def load_report(
         self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0
-    ) -> "LoadReport":
+    ) -> "lazy.LoadReport":
         """Return the load of the last 2 to 60 `seconds`, by table, key and client.
 
         It covers one `table`, or all that the user may read. The nodes count the stored items on
@@ -411,7 +404,7 @@ class Database:
 
     async def configure_log(
         self, *, level: str | None = None, slow_ms: int | None = None, node: str | None = None
-    ) -> "LoadReport":
+    ) -> "lazy.LoadReport":
         """Set the log `level`, or the duration from which a request is slow, until a restart.
 
         It applies to one `node` with its workers, or to all. The result has only `members` and
@@ -454,7 +447,7 @@ class Database:
         return await change_regions(self._router_for_request(), INIT_REGION, (name,), timeout_ms)
 
     async def add_region(
-        self, name: str, nodes: Iterable["NodeConfig"], *, timeout_ms: float = 5000
+        self, name: str, nodes: Iterable["lazy.NodeConfig"], *, timeout_ms: float = 5000
     ) -> str:
         """Add a region of nodes that wait to join. They are members once `target()` is None."""
         fields = (name, *describe_nodes(name, nodes))

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
+from typing import Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
@@ -47,18 +47,12 @@ from dynamo_client._requests.operations import (
     write_error,
 )
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_reported_ms, parse_ttl_ms, to_datetime
+from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import report_expiry
 from dynamo_client.table import Condition, Key, as_key_pairs, check_watch_cursor
 from dynamo_client.unsupported import STRONG, explain_missing_calls, refuse_options
-
-if TYPE_CHECKING:
-    from dynamo_client.locks import Lock
-    from dynamo_client.streams.group import Group, Leases
-    from dynamo_client.streams.group import Options as GroupOptions
-    from dynamo_client.streams.strong_changes import StrongChange, StrongChanges
-    from dynamo_client.streams.strong_entries import StrongEntries
 
 ANY_VERSION, NO_VALUE, NEVER = -1, 0, -2
 """Special expected versions (dynamo.messages.strong.StrongPut)."""
@@ -464,7 +458,7 @@ class StrongTable(Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> "StrongEntries[V]":
+    ) -> "lazy.StrongEntries[V]":
         """Like `Table.query`; each item is read linearizably and has a `version`."""
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
@@ -480,7 +474,7 @@ class StrongTable(Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> "StrongEntries[V]":
+    ) -> "lazy.StrongEntries[V]":
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
@@ -493,7 +487,7 @@ class StrongTable(Generic[V, MaybeV]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
-    ) -> "StrongChanges[V]":
+    ) -> "lazy.StrongChanges[V]":
         """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
         check_watch_cursor(cursor, existing)
         operations, handle = self._operations, TableHandle(self._id, self.codec)
@@ -513,8 +507,8 @@ class StrongTable(Generic[V, MaybeV]):
         return StrongChanges(stream, decode)
 
     def group(
-        self, name: str, leases: "Leases", **options: "Unpack[GroupOptions]"
-    ) -> "Group[StrongChange[V]]":
+        self, name: str, leases: "lazy.Leases", **options: "Unpack[lazy.GroupOptions]"
+    ) -> "lazy.Group[lazy.StrongChange[V]]":
         """Return a member of a consumer group, like `Table.group`."""
         from dynamo_client.streams.group import Group
 
@@ -528,7 +522,7 @@ class StrongTable(Generic[V, MaybeV]):
         wait_ms: float = 60_000,
         holder: V | None = None,
         sort_key: Key = b"",
-    ) -> "Lock":
+    ) -> "lazy.Lock":
         """Return a context manager that holds an item as a lock, and renews its lease.
 
         If the holder crashes, the lock is free after `ttl`. Entering waits up to `wait_ms`; 0 tries
@@ -544,7 +538,7 @@ class StrongTable(Generic[V, MaybeV]):
 
     def _entries(
         self, selection: RangeSelection, limit: int | None, timeout_ms: float | None
-    ) -> "StrongEntries[V]":
+    ) -> "lazy.StrongEntries[V]":
         operations = self._operations
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
 

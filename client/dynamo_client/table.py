@@ -5,7 +5,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Never, TypeAlias, Unpack
+from typing import Any, Generic, Never, TypeAlias, Unpack
 
 from typing_extensions import TypeVar
 
@@ -29,19 +29,12 @@ from dynamo_client._requests.expiry import build_unread_error
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
 from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
 from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms
+from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import RAW, Codec, decode_values
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
 from dynamo_client.merging import Merge, MergingDecoder, merge_siblings, read_merged
 from dynamo_client.unsupported import EVENTUAL, explain_missing_calls, refuse_options
-
-if TYPE_CHECKING:
-    from dynamo_client._requests.document import Document, Options
-    from dynamo_client.documents import Counter, Map, Set
-    from dynamo_client.streams.changes import Change, Changes
-    from dynamo_client.streams.entries import Entries
-    from dynamo_client.streams.group import Group, Leases
-    from dynamo_client.streams.group import Options as GroupOptions
 
 Key = str | bytes
 """A str key is encoded as UTF-8."""
@@ -295,7 +288,7 @@ class Table(Generic[V, Current]):
         r: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> "Entries[V]":
+    ) -> "lazy.Entries[V]":
         """Iterate over one partition key's items in sort key order.
 
         Selects up to `limit` items with start <= sort key < stop that begin with `prefix`. `ge` is
@@ -318,7 +311,7 @@ class Table(Generic[V, Current]):
         r: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> "Entries[V]":
+    ) -> "lazy.Entries[V]":
         """Iterate over all items, grouped by partition key. Arguments are as for `query`.
 
         A scan is not a snapshot: each item is read at some time during the scan.
@@ -334,7 +327,7 @@ class Table(Generic[V, Current]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
-    ) -> "Changes[V]":
+    ) -> "lazy.Changes[V]":
         """Iterate over changes, starting now or after the `cursor` of an earlier watch.
 
         Every acknowledged write, or one that supersedes it, is delivered at least once, and an
@@ -356,8 +349,8 @@ class Table(Generic[V, Current]):
         return Changes(stream, self._decode)
 
     def group(
-        self, name: str, leases: "Leases", **options: "Unpack[GroupOptions]"
-    ) -> "Group[Change[V]]":
+        self, name: str, leases: "lazy.Leases", **options: "Unpack[lazy.GroupOptions]"
+    ) -> "lazy.Group[lazy.Change[V]]":
         """Return a consumer group member, which is a context manager and an iterator.
 
         The strong table `leases` stores the group's assignments and cursors. Options are
@@ -369,7 +362,7 @@ class Table(Generic[V, Current]):
 
     def _entries(
         self, selection: RangeSelection, limit: int | None, r: int | None, timeout_ms: float | None
-    ) -> "Entries[V]":
+    ) -> "lazy.Entries[V]":
         operations, handle = self._operations, self._handle
         time_limit = self._time_limit(timeout_ms)
 
@@ -384,25 +377,25 @@ class Table(Generic[V, Current]):
             return MergedEntries(read, decode, scan, limit, operations.is_wide(scan))
         return Entries(read, self._decode, scan, limit, operations.is_wide(scan))
 
-    def counter(self, key: Key, **options: "Unpack[Options]") -> "Counter":
+    def counter(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Counter":
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
         from dynamo_client.documents import Counter
 
         return Counter(self._document(key, options))
 
-    def set(self, key: Key, **options: "Unpack[Options]") -> "Set[V]":
+    def set(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Set[V]":
         """Return a CRDT set. Raises like `counter`."""
         from dynamo_client.documents import Set
 
         return Set(self._document(key, options))
 
-    def map(self, key: Key, **options: "Unpack[Options]") -> "Map[V]":
+    def map(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Map[V]":
         """Return a CRDT map. Raises like `counter`."""
         from dynamo_client.documents import Map
 
         return Map(self._document(key, options))
 
-    def _document(self, key: Key, options: "Options") -> "Document":
+    def _document(self, key: Key, options: "lazy.Options") -> "lazy.Document":
         if not self._documents:
             raise InvalidRequest(
                 f"{self.name} has plain values; counters, sets and maps need a `crdt` table"

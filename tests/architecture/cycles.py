@@ -12,8 +12,13 @@ ANNOTATION_IMPORTS = {
     ("dynamo.rpc.grpcio.server", "dynamo.rpc.listener"),
     ("dynamo.rpc.nghttp2.call", "dynamo.rpc.nghttp2.connection"),
     ("dynamo.rpc.nghttp2.connection", "dynamo.rpc.listener"),
-    ("dynamo_client.transactions.optimistic", "dynamo_client.transactions.manager"),
-    ("dynamo_client.transactions.table", "dynamo_client.transactions.manager"),
+    ("dynamo_client._runtime.lazy_types", "dynamo_client.lazy.transactions"),
+    ("dynamo_client._runtime.lazy_types", "dynamo_client.locks"),
+    ("dynamo_client._runtime.lazy_types", "dynamo_client.session"),
+    ("dynamo_client._runtime.lazy_types", "dynamo_client.transactions.manager"),
+    ("dynamo_client._runtime.lazy_types", "dynamo_client.transactions.optimistic"),
+    ("dynamo_client.sync.lazy_types", "dynamo_client.sync.iterators"),
+    ("dynamo_client.sync.lazy_types", "dynamo_client.sync.transactions"),
     ("dynamo_shop.gateway.route", "dynamo_shop.gateway.visit"),
 }
 """The (importer, imported) pairs that may close a cycle, under `if TYPE_CHECKING` only."""

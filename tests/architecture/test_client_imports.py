@@ -1,6 +1,6 @@
 """A program that only reads and writes does not pay for importing the rest of the client.
 
-If this fails, import the module in the method that needs it, and under `if TYPE_CHECKING` for
+If this fails, import the module in the method that needs it, and list the class in `lazy_types` for
 annotations. `dynamo-bench peers --library` measures the cost.
 """
 

@@ -20,7 +20,7 @@ def export_lazily(package: str, names_by_module: Mapping[str, str]) -> None:
             namespace[name] = getattr(import_module(modules[name]), name)
             return namespace[name]
         # Releases imported their submodules, so programs may say `dynamo_client.documents.Map`.
-        if name.isidentifier() and find_spec(f"{package}.{name}"):
+        if "__path__" in namespace and name.isidentifier() and find_spec(f"{package}.{name}"):
             return import_module(f"{package}.{name}")
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 

@@ -3,13 +3,14 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.security.access_keys import AccessKey
 from dynamo.wire.in_process import InProcessNode
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.operations import Reads
+from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.database import Database, connect
 from dynamo_client.errors import Closed
@@ -17,10 +18,6 @@ from dynamo_client.lazy.tables import LazyStrongTable, LazyTable, forward
 from dynamo_client.merging import Merge
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Table
-
-if TYPE_CHECKING:
-    from dynamo_client.lazy.transactions import LazyTransactions
-    from dynamo_client.transactions.optimistic import Transaction
 
 T = TypeVar("T")
 
@@ -51,7 +48,7 @@ class Client:
         self._recreate = partial(type(self), *seeds, **options)
         self._codec = options.get("codec", MSGPACK)
         self._connections: dict[asyncio.AbstractEventLoop, _Connection] = {}
-        self._transactions: LazyTransactions | None = None
+        self._transactions: lazy.LazyTransactions | None = None
 
     async def database(self) -> Database:
         """Return the running loop's connection, for sessions and other `Database` methods."""
@@ -109,7 +106,7 @@ class Client:
         return LazyStrongTable(name, codec or self._codec, resolve)
 
     @property
-    def transactions(self) -> "LazyTransactions":
+    def transactions(self) -> "lazy.LazyTransactions":
         """The transactional tables, with the methods of `Transactions`."""
         if self._transactions is None:
             from dynamo_client.lazy.transactions import LazyTransactions
@@ -118,7 +115,7 @@ class Client:
         return self._transactions
 
     async def transact(
-        self, fn: Callable[["Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
+        self, fn: Callable[["lazy.Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`."""
         return await (await self.transactions._resolve()).transact(fn, timeout_ms=timeout_ms)

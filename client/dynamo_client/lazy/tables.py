@@ -12,8 +12,7 @@ from dynamo_client._requests.document import Document, DocumentAccess, Options
 from dynamo_client.codecs import Codec
 from dynamo_client.documents import Counter, Map, Set
 from dynamo_client.streams import changes
-from dynamo_client.streams.group import Group
-from dynamo_client.streams.group import Options as GroupOptions
+from dynamo_client.streams.group import Group, GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Current, Key, Table

@@ -107,7 +107,7 @@ class Watch(Protocol[T_co]):
         """Open a stream after the cursor, or one that starts with the existing items."""
 
 
-class Options(TypedDict, total=False):
+class GroupOptions(TypedDict, total=False):
     """The options of `group`. The first consumer fixes the number of slices."""
 
     existing: bool

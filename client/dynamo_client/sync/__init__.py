@@ -76,12 +76,11 @@ from dynamo_client.errors import (
 from dynamo_client.item import Entry, Item
 from dynamo_client.merging import BlockingMerge
 from dynamo_client.strong import Conflict, StrongItem, StrongWrite
+from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.sync.table import Session, Table
 
 if TYPE_CHECKING:
-    from dynamo.config import NodeConfig
-    from dynamo.operations.load.summary import LoadReport
     from dynamo.transactions.schema import (
         Composite,
         Field,
@@ -93,7 +92,6 @@ if TYPE_CHECKING:
         encode_number,
     )
     from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
-    from dynamo_client.lazy.client import ClientOptions
     from dynamo_client.locks import LeaseLost, LockHeld
     from dynamo_client.streams.changes import Change
     from dynamo_client.streams.strong_changes import StrongChange
@@ -338,20 +336,22 @@ class Database:
         return self._database.region
 
     @property
-    def security(self) -> "Security":
+    def security(self) -> "lazy.Security":
         """Users, roles, access keys, rate limits and the audit log."""
         from dynamo_client.sync.security import Security
 
         return Security(self._connector)
 
     @property
-    def transactions(self) -> "Transactions":
+    def transactions(self) -> "lazy.Transactions":
         """Tables with multi-item transactions, secondary indexes and a change log."""
         from dynamo_client.sync.transactions import Transactions
 
         return Transactions(self._connector)
 
-    def transact(self, fn: Callable[["Transaction"], T], *, timeout_ms: float | None = None) -> T:
+    def transact(
+        self, fn: Callable[["lazy.Transaction"], T], *, timeout_ms: float | None = None
+    ) -> T:
         """Run `fn` in this thread as a serializable transaction, again after a conflict."""
         return self.transactions.transact(fn, timeout_ms=timeout_ms)
 
@@ -397,7 +397,7 @@ class Database:
 
     def load_report(
         self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0
-    ) -> "LoadReport":
+    ) -> "lazy.LoadReport":
         """Return the load of the last 2 to 60 `seconds`, by table, key and client."""
         return self._connector.wait(
             lambda: self._database.load_report(table, seconds=seconds, wait_s=wait_s)
@@ -405,7 +405,7 @@ class Database:
 
     def configure_log(
         self, *, level: str | None = None, slow_ms: int | None = None, node: str | None = None
-    ) -> "LoadReport":
+    ) -> "lazy.LoadReport":
         """Set the log `level`, or the duration from which a request is slow, until a restart."""
         return self._connector.wait(
             lambda: self._database.configure_log(level=level, slow_ms=slow_ms, node=node)
@@ -420,7 +420,7 @@ class Database:
         return self._connector.wait(lambda: self._database.init_region(name, timeout_ms=timeout_ms))
 
     def add_region(
-        self, name: str, nodes: Iterable["NodeConfig"], *, timeout_ms: float = 5000
+        self, name: str, nodes: Iterable["lazy.NodeConfig"], *, timeout_ms: float = 5000
     ) -> str:
         """Add a region of nodes that wait to join. They are members once `target()` is None."""
         return self._connector.wait(
@@ -487,7 +487,9 @@ class Client(Database):
     connection raises; the next one tries again.
     """
 
-    def __init__(self, *seeds: str | InProcessNode, **options: "Unpack[ClientOptions]") -> None:
+    def __init__(
+        self, *seeds: str | InProcessNode, **options: "Unpack[lazy.ClientOptions]"
+    ) -> None:
         """Validate the arguments, which are those of `connect`, without any I/O."""
         template = asynchronous.connect(*seeds, **options, session=False)
         super().__init__(template)

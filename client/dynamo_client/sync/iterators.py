@@ -1,15 +1,13 @@
 """Blocking iterators for queries, scans and watches. Each is for one thread at a time."""
 
-from typing import TYPE_CHECKING, Generic, Self, TypeVar, cast
+from typing import Generic, Self, TypeVar, cast
 
 from dynamo.codecs.codec import V
 from dynamo_client.item import Entry
 from dynamo_client.streams import changes, entries, strong_changes
 from dynamo_client.streams.strong_entries import StrongEntry
+from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import Caller
-
-if TYPE_CHECKING:
-    from dynamo_client.transactions import changes as logs
 
 T = TypeVar("T")
 
@@ -36,7 +34,7 @@ class _ChangeIterator(Generic[T]):
     def __init__(
         self,
         caller: Caller,
-        source: "changes.Changes | strong_changes.StrongChanges | logs.TransactionalChanges",
+        source: "changes.Changes | strong_changes.StrongChanges | lazy.TransactionalChanges",
     ) -> None:
         self._caller, self._source = caller, source
 
@@ -79,5 +77,5 @@ class StrongChanges(_ChangeIterator[strong_changes.StrongChange[V]]):
     """An endless stream of a strong table's changes."""
 
 
-class TransactionalChanges(_ChangeIterator["logs.TransactionalChange[V]"], Generic[V]):
+class TransactionalChanges(_ChangeIterator["lazy.TransactionalChange[V]"], Generic[V]):
     """An endless stream of a transactional table's changes."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import TYPE_CHECKING, Generic, Never, Unpack
+from typing import Generic, Never, Unpack
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import DynamoError
@@ -15,16 +15,10 @@ from dynamo_client._requests.ttl import Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client.codecs import Codec
 from dynamo_client.strong import StrongItem, StrongWrite
+from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update
 from dynamo_client.table import Condition, Key
 from dynamo_client.unsupported import STRONG, explain_missing_calls
-
-if TYPE_CHECKING:
-    from dynamo_client.streams.group import Options as GroupOptions
-    from dynamo_client.streams.strong_changes import StrongChange
-    from dynamo_client.sync.group import Group
-    from dynamo_client.sync.iterators import StrongChanges, StrongEntries
-    from dynamo_client.sync.locks import Lock
 
 
 @explain_missing_calls(STRONG)
@@ -247,7 +241,7 @@ class StrongTable(Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> "StrongEntries[V]":
+    ) -> "lazy.StrongEntries[V]":
         """Like `Table.query`; each item is read linearizably and has a `version`."""
         from dynamo_client.sync.iterators import StrongEntries
 
@@ -278,7 +272,7 @@ class StrongTable(Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> "StrongEntries[V]":
+    ) -> "lazy.StrongEntries[V]":
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         from dynamo_client.sync.iterators import StrongEntries
 
@@ -294,7 +288,7 @@ class StrongTable(Generic[V, MaybeV]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
-    ) -> "StrongChanges[V]":
+    ) -> "lazy.StrongChanges[V]":
         """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
         from dynamo_client.sync.iterators import StrongChanges
 
@@ -306,8 +300,8 @@ class StrongTable(Generic[V, MaybeV]):
         )
 
     def group(
-        self, name: str, leases: "StrongTable", **options: "Unpack[GroupOptions]"
-    ) -> "Group[StrongChange[V]]":
+        self, name: str, leases: "StrongTable", **options: "Unpack[lazy.GroupOptions]"
+    ) -> "lazy.Group[lazy.StrongChange[V]]":
         """Return a member of a consumer group, like `Table.group`."""
         from dynamo_client.sync.group import Group, unwrap_leases
 
@@ -323,7 +317,7 @@ class StrongTable(Generic[V, MaybeV]):
         wait_ms: float = 60000,
         holder: V | None = None,
         sort_key: Key = b"",
-    ) -> "Lock":
+    ) -> "lazy.Lock":
         """Return a context manager that holds an item as a lock, and renews its lease."""
         from dynamo_client.sync.locks import Lock
 

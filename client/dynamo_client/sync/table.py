@@ -17,6 +17,7 @@ from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
 from dynamo_client.merging import BlockingMerge
+from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update_in_steps
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.table import Current, Key
@@ -24,12 +25,6 @@ from dynamo_client.unsupported import EVENTUAL, explain_missing_calls
 
 if TYPE_CHECKING:
     from dynamo_client import session as asynchronous_session
-    from dynamo_client._requests.document import Options
-    from dynamo_client.streams.changes import Change
-    from dynamo_client.streams.group import Options as GroupOptions
-    from dynamo_client.sync.documents import Counter, Map, Set
-    from dynamo_client.sync.group import Group
-    from dynamo_client.sync.iterators import Changes, Entries
 
 
 class Session:
@@ -279,7 +274,7 @@ class Table(Generic[V, Current]):
         r: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> "Entries[V]":
+    ) -> "lazy.Entries[V]":
         """Iterate over one partition key's items in sort key order."""
         from dynamo_client.sync.iterators import Entries
 
@@ -312,7 +307,7 @@ class Table(Generic[V, Current]):
         r: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> "Entries[V]":
+    ) -> "lazy.Entries[V]":
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         from dynamo_client.sync.iterators import Entries
 
@@ -328,7 +323,7 @@ class Table(Generic[V, Current]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
-    ) -> "Changes[V]":
+    ) -> "lazy.Changes[V]":
         """Iterate over changes, starting now or after the `cursor` of an earlier watch."""
         from dynamo_client.sync.iterators import Changes
 
@@ -340,8 +335,8 @@ class Table(Generic[V, Current]):
         )
 
     def group(
-        self, name: str, leases: "StrongTable", **options: "Unpack[GroupOptions]"
-    ) -> "Group[Change[V]]":
+        self, name: str, leases: "StrongTable", **options: "Unpack[lazy.GroupOptions]"
+    ) -> "lazy.Group[lazy.Change[V]]":
         """Return a consumer group member, which is a context manager and an iterator."""
         from dynamo_client.sync.group import Group, unwrap_leases
 
@@ -349,19 +344,19 @@ class Table(Generic[V, Current]):
             self._connector.connection(), self._table.group(name, unwrap_leases(leases), **options)
         )
 
-    def counter(self, key: Key, **options: "Unpack[Options]") -> "Counter":
+    def counter(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Counter":
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
         from dynamo_client.sync.documents import Counter
 
         return Counter(self._connector, lambda: self._table.counter(key, **options))
 
-    def set(self, key: Key, **options: "Unpack[Options]") -> "Set[V]":
+    def set(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Set[V]":
         """Return a CRDT set. Raises like `counter`."""
         from dynamo_client.sync.documents import Set
 
         return Set(self._connector, lambda: self._table.set(key, **options))
 
-    def map(self, key: Key, **options: "Unpack[Options]") -> "Map[V]":
+    def map(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Map[V]":
         """Return a CRDT map. Raises like `counter`."""
         from dynamo_client.sync.documents import Map
 

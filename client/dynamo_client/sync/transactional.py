@@ -14,7 +14,7 @@ from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.codec_checks import check_codec
 from dynamo_client._runtime.connector import Connector
 from dynamo_client.codecs import MSGPACK, Codec
-from dynamo_client.streams.group import Options as GroupOptions
+from dynamo_client.streams.group import GroupOptions
 from dynamo_client.sync.calls import Caller
 from dynamo_client.sync.group import Group, unwrap_leases
 from dynamo_client.sync.iterators import TransactionalChanges

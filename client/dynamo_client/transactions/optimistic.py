@@ -3,7 +3,7 @@ that every item that was read still has the same value."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeAlias
+from typing import Any, Generic, NamedTuple, Self, TypeAlias
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import InvalidRequest
@@ -12,12 +12,10 @@ from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.values import KEEP, Update, Updated
 from dynamo_client._requests.codec_checks import check_codec
+from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import MSGPACK, Codec, decode_value, encode_value
 from dynamo_client.table import Key
 from dynamo_client.transactions.table import TransactionalTable, require_value
-
-if TYPE_CHECKING:
-    from dynamo_client.transactions.manager import Transactions
 
 _Name = tuple[str, bytes, bytes]
 
@@ -29,7 +27,7 @@ class UnboundTable(Generic[V, MaybeV]):
         self._target, self.codec = table, MSGPACK if codec is None else check_codec(codec)
         self.name = table.name if isinstance(table, TableInfo) else table
 
-    def _bind(self, transactions: "Transactions") -> TransactionalTable:
+    def _bind(self, transactions: "lazy.Transactions") -> TransactionalTable:
         return transactions.table(self._target, self.codec)
 
 
@@ -63,7 +61,7 @@ class Transaction:
     """One run of the function that `transact` was given. It sees its own writes."""
 
     def __init__(
-        self, timeout_ms: float | None = None, transactions: "Transactions | None" = None
+        self, timeout_ms: float | None = None, transactions: "lazy.Transactions | None" = None
     ) -> None:
         self._timeout_ms, self._transactions = timeout_ms, transactions
         self._tables: dict[_Name, TransactionalTable] = {}
@@ -137,7 +135,7 @@ class Transaction:
         return name
 
 
-def require_table(table: object, transactions: "Transactions | None") -> TransactionalTable:
+def require_table(table: object, transactions: "lazy.Transactions | None") -> TransactionalTable:
     if isinstance(table, UnboundTable) and transactions is not None:
         return table._bind(transactions)
     if not isinstance(table, TransactionalTable):

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Never, Unpack
+from typing import Any, Generic, Never, Unpack
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import CannotDecode, DynamoError, InvalidRequest, ValueTooLarge
@@ -25,10 +25,10 @@ from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.bounds import Bounds as Bounds
 from dynamo_client._requests.bounds import merge_bounds
 from dynamo_client._requests.callbacks import Deferred
+from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import MSGPACK, Codec, encode_value
 from dynamo_client.item import report_expiry
-from dynamo_client.streams.group import Group, Leases
-from dynamo_client.streams.group import Options as GroupOptions
+from dynamo_client.streams.group import Group, GroupOptions, Leases
 from dynamo_client.table import Condition as Condition
 from dynamo_client.table import Key, as_key_pairs, check_watch_cursor
 from dynamo_client.transactions.changes import TransactionalChange, TransactionalChanges
@@ -38,9 +38,6 @@ from dynamo_client.transactions.records import Records as Records
 from dynamo_client.transactions.remote import Replace
 from dynamo_client.transactions.scan_order import keep_order
 from dynamo_client.unsupported import TRANSACTIONAL, explain_missing_calls, refuse_options
-
-if TYPE_CHECKING:
-    from dynamo_client.transactions.manager import Transactions
 
 BATCH_KEYS_MAX = 100
 """Items of a batch that are read or written together. A `batch_get` checks its size only between
@@ -62,7 +59,9 @@ class TransactionalTable(Generic[V, MaybeV]):
     also raise OutcomeUnknown, and TransactionConflict if transactions hold the item for too long.
     """
 
-    def __init__(self, transactions: "Transactions", ref: TableRef, codec: Codec = MSGPACK) -> None:
+    def __init__(
+        self, transactions: "lazy.Transactions", ref: TableRef, codec: Codec = MSGPACK
+    ) -> None:
         self.name, self._ref, self._transactions = ref.name, ref, transactions
         self.codec, self._conversion = codec, IDENTITY if codec is MSGPACK else Conversion(codec)
         self._start = transactions._start
