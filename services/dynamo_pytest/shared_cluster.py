@@ -3,7 +3,8 @@
 Invariant: a test finds the configured tables, as new, and nothing that an earlier test stored.
 A table that was written or altered is dropped and created again, so its tombstones, versions and
 change history go too. Whatever dropping tables cannot undo makes the next test start a new cluster:
-a stopped node, other members or users, or a table that may not be dropped.
+a stopped node, other members or users, or a table that may not be dropped. A cluster with
+authorization is shared only if the DYNAMO_TLS_ variables name an administrator's certificate.
 """
 
 from collections.abc import Callable
@@ -40,8 +41,11 @@ class SharedCluster:
             return self._cluster
         self.close()
         cluster = self._stack.enter_context(build())
-        with _connect(cluster) as db:
-            self._tables, self._fixed_state = db.tables(), _read_fixed_state(db)
+        try:
+            with _connect(cluster) as db:
+                self._tables, self._fixed_state = db.tables(), _read_fixed_state(db)
+        except DynamoError:  # without credentials, nothing shows whether a test changed the users
+            return cluster
         cluster.take_written_tables()
         self._cluster, self._settings = cluster, settings
         return cluster

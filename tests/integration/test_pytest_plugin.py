@@ -8,6 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.certificates import CertificateDirectory
+from dynamo_node.config.loader import load
+
 CONFIG = """
 cluster: {name: shop, id: local}
 nodes: {a: {port: 7400}}
@@ -78,10 +81,12 @@ def test_tests_on_a_shared_cluster_are_isolated(tmp_path, workers):
         f"[pytest]\ndynamo_shared = true\npythonpath = {support}\n"
     )
     shutil.copy(support / "shared_cluster_project.py", tmp_path / "test_app.py")
+    users = shutil.copy(support / "shared_cluster_users.yml", tmp_path)
+    CertificateDirectory(tmp_path / "certs").initialize(load(Path(users)).nodes)
     command = [sys.executable, "-m", "pytest", "-q", "-Werror", "--strict-markers", "--tb=short"]
     command += ["-p", "dynamo_pytest", "-p", "xdist", f"-n{workers}", "--dist=each"]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     done = subprocess.run(
         command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600
     )
-    assert f"\n{15 * max(workers, 1)} passed in" in done.stdout, done.stdout + done.stderr
+    assert f"\n{26 * max(workers, 1)} passed in" in done.stdout, done.stdout + done.stderr

@@ -3,11 +3,15 @@
 Each first checks that it sees nothing of the others, and then leaves behind all that it can.
 """
 
+import asyncio
 import time
 from contextlib import closing
 
 import pytest
 from ddb_clients import create_client, poll
+
+from dynamo.certificates import CertificateDirectory
+from dynamo_client import connect, sync
 
 TABLE = {
     "TableName": "users",
@@ -16,6 +20,7 @@ TABLE = {
     "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
 }
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}
+ROOT = CertificateDirectory("certs").client_files()
 twice = pytest.mark.parametrize("repeat", range(2))
 clusters = []
 
@@ -117,6 +122,58 @@ def test_a_stopped_node(dynamo_cluster, dynamo_db, is_reused, repeat):
     assert not dynamo_db.table("cart").get("a").found
     dynamo_db.table("cart").put("a", 1)
     dynamo_cluster.stop("n2")
+
+
+@pytest.fixture
+def root_in_environment(monkeypatch):
+    for name in "ca", "cert", "key":
+        monkeypatch.setenv(f"DYNAMO_TLS_{name.upper()}", str(getattr(ROOT, name)))
+
+
+def change_users(cluster, change):
+    with sync.connect(cluster.seeds, tls=ROOT, timeout_ms=30_000, connect_timeout_ms=30_000) as db:
+        found = db.security.describe()
+        assert found["users"] == found["roles"] == found["table_limits"] == {}
+        if change == "user":
+            db.security.create_user("ann")
+        elif change == "role":
+            db.security.create_role("reader")
+        elif change == "limit":
+            db.security.limit_table("catalog", 1)
+
+
+@pytest.mark.dynamo(config="shared_cluster_users.yml")
+@twice
+def test_changed_users_that_the_plugin_cannot_see(dynamo_cluster, is_reused, repeat):
+    assert not is_reused
+    change_users(dynamo_cluster, "user")
+
+
+@pytest.mark.dynamo(config="shared_cluster_users.yml")
+@pytest.mark.parametrize("change", ["user", "role", "limit", "nothing", "nothing again"])
+def test_changed_users(root_in_environment, dynamo_cluster, is_reused, change):
+    assert is_reused == (change == "nothing again")
+    change_users(dynamo_cluster, change)
+
+
+@pytest.mark.dynamo(nodes=2)
+@pytest.mark.parametrize("change", ["begun", "finished", "nothing", "nothing again"])
+def test_changed_members(dynamo_url, dynamo_db, is_reused, change):
+    assert is_reused == (change == "nothing again")
+    assert dynamo_db.target() is None
+    assert [member.weight for member in dynamo_db.ring().members] == [1, 1]
+    assert not dynamo_db.table("cart").get("a").found
+    dynamo_db.table("cart").put("a", 1)
+
+    async def change_weight():
+        async with connect(dynamo_url) as db:
+            response = await db.change_members("weight", "n2", 2.0, timeout_ms=30_000)
+            assert response.verdict == "won"
+
+    if change in ("begun", "finished"):
+        asyncio.run(change_weight())
+    if change == "finished":
+        poll(lambda: dynamo_db.ring().members[1].weight == 2 and dynamo_db.target() is None)
 
 
 @pytest.mark.dynamo(nodes=1, regions="eu,us")
