@@ -305,7 +305,7 @@ class Database:
 
     def strong(self, name: str, codec: Codec[V, MaybeV] | None = None) -> StrongTable[V, MaybeV]:
         """Open a table with `conflict_rule: strong`. Raises UnknownTable or InvalidRequest."""
-        config = self._find_table(name)
+        config = self._find_table(name, lambda known: known.is_strong)
         if not config.is_strong:
             raise InvalidRequest(f"{name} is not a strong table; open it with db.table")
         assert self._operations is not None, "the database is open"
@@ -315,7 +315,7 @@ class Database:
 
     def is_strong(self, name: str) -> bool:
         """Return whether the table must be opened with `strong`. Raises UnknownTable."""
-        return self._find_table(name).is_strong
+        return self._find_table(name, lambda _: False).is_strong
 
     def session(self, token: bytes = b"") -> "lazy.Session":
         """Start a session with read-your-writes and monotonic reads at any R.
@@ -596,10 +596,19 @@ class Database:
         if table is not None and (warning := describe_ignored(table, fields)):
             warnings.warn(warning, IgnoredSetting, stacklevel=3)
 
-    def _find_table(self, name: str) -> TableConfig:
-        if name not in self.view().by_name:
-            self._lookup.refresh_if_stale()
-        return self.view().table(name)
+    def _find_table(self, name: str, is_expected: Callable[[TableConfig], bool]) -> TableConfig:
+        """Refresh a stale view if it lacks the table, or has one that may have been replaced."""
+        known = self.view().by_name.get(name)
+        if known is not None and (is_expected(known) or not self._lookup.is_on_loop):
+            return known
+        is_current = self._lookup.refresh_if_stale()
+        try:
+            return self.view().table(name)
+        except UnknownTable as error:
+            if is_current:
+                raise
+            remedy = "if it is new, `await db.require_table(name)` first"
+            raise UnknownTable(f"{error}; the nodes could not be asked, so {remedy}") from None
 
     def _choose_timeout_ms(self, timeout_ms: float | None) -> float:
         return self._timeout_ms if timeout_ms is None else as_timeout_ms(timeout_ms)
@@ -622,7 +631,7 @@ class Database:
         strict: bool,
         merge: Merge | None,
     ) -> Table:
-        config = self._find_table(name)
+        config = self._find_table(name, lambda known: not known.is_strong)
         codec, timeout_ms = self._choose_codec(config, codec), self._timeout_ms
         if config.is_strong:
             raise InvalidRequest(f"{name} is a strong table; open it with db.strong")

@@ -6,6 +6,7 @@ clients. A client that misses a name fetches the table list before it raises Unk
 
 import asyncio
 import selectors
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -26,9 +27,10 @@ from dynamo_client._cluster.view import View
 LOOKUP_TIMEOUT_MS = 500
 """How long to wait for a node. Raising it lets a hung node delay the caller longer; lowering it
 makes UnknownTable more likely just after a table is created on a slow cluster."""
-BLOCKING_PAUSE_MS = 1000
-"""The pause after a blocking lookup that found nothing new. It limits how much wrong table names
-can stall a busy event loop."""
+STALL_SHARE, STALL_BURST_MS = 0.1, 250.0
+"""Blocking lookups that find nothing new may take this share of the time, and this long in a burst.
+Raising them lets wrong table names stall a busy event loop more; lowering them lets such names use
+up the lookup of a new table."""
 
 
 class TableLookup:
@@ -37,7 +39,8 @@ class TableLookup:
     def __init__(self, router: Router) -> None:
         self._router = router
         self._loop = asyncio.get_running_loop()
-        self._paused_until_ms = 0.0
+        self._repaid_ms = 0.0
+        """When the fruitless lookups so far will have taken only their share of the time."""
 
     async def wait_for_propagation(self) -> None:
         """Wait until the responsive nodes have this client's epoch, or the timeout passes."""
@@ -64,28 +67,39 @@ class TableLookup:
         )
         return await self._ask([peer for peer in reached if peer.link is not None])
 
-    def refresh_if_stale(self) -> None:
+    @property
+    def is_on_loop(self) -> bool:
+        return asyncio._get_running_loop() is self._loop
+
+    def refresh_if_stale(self) -> bool:
         """Refresh without `await`, if a new epoch is announced or unread data may announce one.
 
-        This blocks the event loop, so the request needs its own thread and connection.
+        Return False if that was needed but not possible. It blocks the event loop, so the request
+        needs its own thread and connection.
         """
-        if self._loop.is_running() and asyncio._get_running_loop() is not self._loop:
-            return  # another thread is using the router
+        if self._loop.is_running() and not self.is_on_loop:
+            return False  # another thread is using the router
         router = self._router
         links = [link for link in self._responsive_links().values() if link.address]
+        started_ms = time.monotonic() * 1000  # uvloop's clock stands still while it is blocked
         if not router.is_behind:
-            is_paused = router.calls.now_ms() < self._paused_until_ms
-            links = [] if is_paused else _find_readable(links)
+            if not (links := _find_readable(links)):
+                return True
+            if (self._repaid_ms - started_ms) * STALL_SHARE > STALL_BURST_MS:
+                return False
         if not links:
-            return
+            return False
         seeds = tuple(Seed(*split_address(link.address)) for link in links)
-        before = router.view
+        before, is_current = router.view, False
         # RuntimeError: no thread could be started.
         with suppress(DynamoError, OSError, RuntimeError), ThreadPoolExecutor(1) as pool:
             fetched = pool.submit(lambda: asyncio.run(_fetch_once(seeds, router.links)))
             router.adopt(fetched.result())
+            is_current = not router.is_behind
         if router.view is before:
-            self._paused_until_ms = router.calls.now_ms() + BLOCKING_PAUSE_MS
+            took_ms = time.monotonic() * 1000 - started_ms
+            self._repaid_ms = max(self._repaid_ms, started_ms) + took_ms / STALL_SHARE
+        return is_current
 
     def _responsive_links(self) -> dict[Peer, Link]:
         now_ms, peers = self._router.calls.now_ms(), self._router.links.peers.values()

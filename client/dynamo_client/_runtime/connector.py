@@ -3,8 +3,10 @@
 import os
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Generic, TypeVar, cast
 
+from dynamo.errors import InvalidRequest, Unavailable
 from dynamo_client._runtime.loop_thread import (
     LoopThread,
     Owner,
@@ -123,6 +125,11 @@ def bind_table(
         database = connection.database
         if name not in database.view().by_name:
             connection.wait(lambda: database.require_table(name))
+        try:
+            return open_table(database)
+        except InvalidRequest:  # the table may just have been replaced by one of another kind
+            with suppress(Unavailable):
+                connection.wait(database.tables)
         return open_table(database)
 
     return PerConnection(connector, create)
