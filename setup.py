@@ -100,6 +100,7 @@ HOT_MODULES = [
     "client/dynamo_client/_requests/coordinated.py",
     "client/dynamo_client/_requests/batch/operations.py",
     "client/dynamo_client/_requests/batch/strong_puts.py",
+    "client/dynamo_client/_requests/batch/grouped_puts.py",
     "client/dynamo_client/_requests/batch/sub_batch.py",
     "client/dynamo_client/_requests/arguments.py",
     "client/dynamo_client/_requests/ttl.py",

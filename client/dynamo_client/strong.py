@@ -33,7 +33,7 @@ from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
 from dynamo_client._requests.batch.operations import BatchOperations
-from dynamo_client._requests.batch.strong_puts import RegisterWrite, put_in_batches
+from dynamo_client._requests.batch.strong_puts import FirstOutcome, RegisterWrite, put_in_batches
 from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
 from dynamo_client._requests.codec_checks import begin_update
@@ -583,9 +583,8 @@ class StrongTable(Generic[V, MaybeV]):
         payload: bytes | None,
         expected: int,
         ttl: Ttl = None,
-        first: FirstAttempt | None = None,
     ) -> int:
-        return (await self._write(place, deadline_ms, payload, expected, ttl, first)).version
+        return (await self._write(place, deadline_ms, payload, expected, ttl)).version
 
     async def _write(
         self,
@@ -595,21 +594,30 @@ class StrongTable(Generic[V, MaybeV]):
         expected: int,
         ttl: Ttl = None,
         first: FirstAttempt | None = None,
+        *,
+        may_group: bool = True,
     ) -> StrongResponse:
+        """A write that a batch has left over may not join a group, and may have a `first`."""
         operations, ahead_ms, trailer = self._operations, 0, (_encode_ttl(ttl),)
         if first is None:
             operations.check(place, payload)
             operations.reject_if_overloaded(deadline_ms)
+        operation = operations.new_operation(0) if first is None else first.operation
+        response: Any = first
+        if may_group:
+            write = new_tuple(RegisterWrite, (place, expected, payload, trailer[0]))
+            if (grouped := operations.strong_puts.add(write, operation, deadline_ms)) is not None:
+                response = await grouped
         stamp_min = 0
-        while True:
-            operation = operations.new_operation(ahead_ms) if first is None else first.operation
-            if stamp_min:
-                operation = restamp(operation, stamp_min)
+        while type(response) is not StrongResponse:
+            first = response if type(response) is FirstAttempt else None
+            if type(response) is Failure:
+                operation = operations.new_operation(ahead_ms)
+                operation = restamp(operation, stamp_min) if stamp_min else operation
             body = (expected, payload, operation)
             response = await operations.call_coordinator(
                 STRONG_PUT, place, body, deadline_ms, is_write=True, trailer=trailer, first=first
             )
-            first = None
             if type(response) is not Failure:
                 break
             if trailer == (KEEP_MS,) and is_refused_by_old_node(response):
@@ -634,11 +642,12 @@ class StrongTable(Generic[V, MaybeV]):
     ) -> list[int | DynamoError]:
         """Return what `_put` would return or raise for each write."""
 
-        async def finish(at: int, first: FirstAttempt | StrongResponse | None) -> int:
+        async def finish(at: int, first: FirstOutcome) -> int:
             if isinstance(first, StrongResponse):
                 raise Conflict(self._parse_item(first))
             place, expected, payload, _ = writes[at]
-            return await self._put(place, deadline_ms, payload, expected, ttls[at], first)
+            fields = place, deadline_ms, payload, expected, ttls[at], first
+            return (await self._write(*fields, may_group=False)).version
 
         return await put_in_batches(self._operations.router, writes, deadline_ms, finish)
 

@@ -39,6 +39,7 @@ from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client._requests.batch.fan_out import check_count, check_size
+from dynamo_client._requests.batch.grouped_puts import PutCoalescer
 from dynamo_client._requests.batch.items import BatchLocations, BatchRead, ReadResult
 from dynamo_client._requests.batch.sub_batch import (
     IN_FLIGHT_ITEMS_MAX,
@@ -102,6 +103,7 @@ class BatchOperations(Operations):
             SubBatchSender(self._calls),
         )
         self._decided = DecidedBallots()
+        self.strong_puts = PutCoalescer(router)
 
     async def get_batch(
         self,

@@ -8,7 +8,7 @@ id, so the retry policy exists only once.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from dynamo.errors import Code, DynamoError, Failure, ProtocolViolation
 from dynamo.messages.batch import ITEMS_AT_ONCE_MAX
@@ -29,6 +29,7 @@ from dynamo.wire import Message
 from dynamo_client._cluster.calls import RECHECK_MS
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, pick_available
+from dynamo_client._cluster.scheduler import Future
 from dynamo_client._requests.batch.fan_out import check_count, gather_results
 from dynamo_client._requests.coordinated import FirstAttempt
 from dynamo_client._requests.operations import ItemLocation
@@ -36,11 +37,13 @@ from dynamo_client._requests.operations import ItemLocation
 WRITES_MIN: Final = 3
 """Fewer writes are cheaper one by one."""
 
-_NOT_SENT: Final = Failure(Code.NOT_SERVING, "the node cannot take the batch")
+NOT_SENT: Final = Failure(Code.NOT_SERVING, "the node cannot take the batch")
 _NO_ANSWER: Final = Failure(Code.DEADLINE_EXCEEDED, "no answer in time", unknown=True)
 
+FirstOutcome: TypeAlias = StrongResponse | FirstAttempt | None
+"""A write's verdict, its attempt that has none, or None if the node has not begun it."""
 
-Finish = Callable[[int, FirstAttempt | StrongResponse | None], Awaitable[int]]
+Finish = Callable[[int, FirstOutcome], Awaitable[int]]
 """Takes a write's position, and its conflict or failed attempt, if any. Returns the new version."""
 
 
@@ -56,9 +59,22 @@ class RegisterWrite(NamedTuple):
 class StrongPutBatch:
     """The writes of one coordinator. Its future is done when no more responses are awaited."""
 
-    def __init__(self, router: Router, peer: Peer, place: ItemLocation, deadline_ms: float) -> None:
-        """`place` is that of any write, for its table."""
-        self.id, self.future, self.deadline_ms = 0, router.calls.future(), deadline_ms
+    def __init__(
+        self,
+        router: Router,
+        peer: Peer,
+        place: ItemLocation,
+        deadline_ms: float,
+        future: Future | None = None,
+        waiters: list[Future] | None = None,
+    ) -> None:
+        """`place` is that of any write, for its table.
+
+        `waiters` has a future for each write, which gets its outcome if the node answers it.
+        """
+        self.id, self.deadline_ms = 0, deadline_ms
+        self.future: Future = router.calls.future() if future is None else future
+        self._waiters, self._view = waiters, router.view
         self._router, self._calls, self._peer, self._table = router, router.calls, peer, place.table
         self._indexes: list[int] = []
         """Each write's position in the caller's batch."""
@@ -83,23 +99,28 @@ class StrongPutBatch:
         """
         left: dict[int, Any] = {}
         for at, index in enumerate(self._indexes):
-            response, operation = self._responses[at], self._rows[at][4]
-            if response is None:
-                first = FirstAttempt(operation, self._peer, ending, False)
-                left[index] = first if ending.unknown else None
-            elif type(response) is Failure:
-                left[index] = FirstAttempt(operation, self._peer, response, True)
-            elif response.verdict == Verdict.CONFLICT:
-                left[index] = response
-            else:
+            response = self._responses[at]
+            if type(response) is StrongResponse and response.verdict != Verdict.CONFLICT:
                 results[index] = response.version
+            else:
+                left[index] = self.find_outcome(at, ending)
         return left
+
+    def find_outcome(self, at: int, ending: Any) -> Any:
+        """Return the `FirstOutcome` of the write that was added as number `at`, counted from 0."""
+        response = self._responses[at]
+        if response is None:
+            first = FirstAttempt(self._rows[at][4], self._peer, ending, False, self._view)
+            return first if ending.unknown else None
+        if type(response) is Failure:
+            return FirstAttempt(self._rows[at][4], self._peer, response, True, self._view)
+        return response
 
     def advance(self, now_ms: float) -> None:
         router, peer, count = self._router, self._peer, len(self._rows)
         link = peer.link
         if link is None or link.version < PROTOCOL_12 or peer.in_flight + count > IN_FLIGHT_MAX:
-            self._calls.finish(self, _NOT_SENT)
+            self._calls.finish(self, NOT_SENT)
             return
         self._open, self._sent_ms, self._progress_ms = count, now_ms, now_ms
         peer.in_flight += count - 1  # the node's limit counts writes
@@ -127,6 +148,8 @@ class StrongPutBatch:
         self._responses[at], self._progress_ms = response, now_ms
         self._open -= 1
         peer.release_slot()
+        if self._waiters is not None and not self._waiters[at].done():
+            self._waiters[at].set_result(self.find_outcome(at, None))
         if self._open:
             return
         if message[0] == STRONG_RESPONSE:
