@@ -93,15 +93,15 @@ class ItemCheck:
         """Like `load`, without a copy; None if the item is large or may be malformed."""
         if (size := measure_normal_item(value, _QUICK_BYTES)) < 0:
             return None
-        own = [b"", b""]
-        for at, (name, kind) in enumerate(self._key_types):
+        stored = key[0]
+        for name, kind in self._key_types:
             part = value.get(name)
-            if part is None or kind not in part:
+            if part is None or kind not in part or not 0 < len(stored) <= MAX_SORT_KEY_BYTES:
                 return None
-            own[at] = encoded = encode_key_value(part)
-            if not 0 < len(encoded) <= MAX_SORT_KEY_BYTES:
+            if stored != (part["S"].encode() if kind == "S" else encode_key_value(part)):
                 return None
-        return (value, size) if own[0] == key[0] and own[1] == key[1] else None
+            stored = key[1]
+        return None if stored and len(self._key_types) == 1 else (value, size)
 
     def find(self, value: Any, key: StoredKey | None = None) -> Item | None:
         """Return a stored item, or None if it is missing or malformed."""

@@ -55,9 +55,14 @@ def item_key_bytes_max(limits: Limits) -> int:
 
 def parse_item_key(key: ItemKey) -> tuple[PartitionId, TableId, bytes, bytes]:
     """(partition, table, partition key, sort key); the inverse of `item_key`."""
+    partition_key, sort_key = parse_keys_of_item(key)
+    return partition_of_key(key), table_of_key(key), partition_key, sort_key
+
+
+def parse_keys_of_item(key: ItemKey) -> tuple[bytes, bytes]:
+    """Return the partition key and the sort key."""
     end = key.index(_END, 6)
-    partition_key = key[6:end].replace(b"\x00\xff", b"\x00")
-    return partition_of_key(key), table_of_key(key), partition_key, key[end + 2 :]
+    return key[6:end].replace(b"\x00\xff", b"\x00"), key[end + 2 :]
 
 
 def partition_of_key(key: ItemKey) -> PartitionId:

@@ -9,12 +9,11 @@ from typing import Final
 
 import mmh3
 
-from dynamo.errors import CorruptData
 from dynamo.messages.query import NO_VOTE
 from dynamo.model.types import ItemKey
 from dynamo.ports import RecordStore
-from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_acceptor
-from dynamo.strong.register import apply_expiry, decode_register
+from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_acceptor, unpack_register
+from dynamo.strong.register import NO_VALUE
 
 _HASH_BYTES: Final = 16
 _hash: Final = mmh3.mmh3_x64_128_digest
@@ -45,10 +44,15 @@ class PageVotes:
         """
         if vote == NO_VOTE:
             return None
+        if len(vote) == _HASH_BYTES:  # the acceptor has only promised
+            return NO_VALUE, None, 0
         try:
-            register = decode_register(vote[_HASH_BYTES:])
-        except CorruptData:
+            stored = unpack_register(vote[_HASH_BYTES:])
+        except UNPACK_ERRORS:
             return None
-        if apply_expiry(register, self._expiry_clock_ms) is not register:
+        payload, expires_ms = stored.payload, stored.expires_ms
+        if payload is None:
+            return NO_VALUE, None, expires_ms
+        if expires_ms and self._expiry_clock_ms() >= expires_ms:
             return None
-        return register.version, register.payload, register.expires_ms
+        return stored.changes, payload, expires_ms

@@ -33,6 +33,7 @@ from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import (
     decode_envelope,
     decode_image,
+    decode_images,
     is_small,
     load_image,
 )
@@ -105,7 +106,7 @@ class EngineTables:
                 images[at] = None
             elif (envelope := decode_envelope(stored.payload)).is_settled(generation):
                 images[at] = envelope.image
-        values = await offload.compute(lambda: [*map(decode_image, images.values())])
+        values = await offload.compute(decode_images, [*images.values()])
         return dict(zip(images, values, strict=True))
 
     async def update(self, target: Target, fn: Update, deadline_ms: float) -> Written:

@@ -10,8 +10,9 @@ from hypothesis import strategies as st
 from dynamo.codecs.values import MSGPACK, decode_value, encode_value
 from dynamo.dynamodb.definition import TableDefinition
 from dynamo.dynamodb.stored_items import ItemCheck, MalformedItem
+from dynamo.dynamodb.values.size import number_size
 from dynamo.errors import CannotDecode
-from dynamo.transactions.storage.envelope import decode_image
+from dynamo.transactions.storage.envelope import decode_image, decode_images, encode_image
 
 TEXTS = st.sampled_from(["", "a", "é", "1", "1.0", "-0.5", "AA==", "AB==", "S", "x" * 1025])
 LEAVES = st.none() | st.booleans() | st.integers(0, 1) | st.just(b"a") | TEXTS
@@ -59,6 +60,10 @@ def load(check: ItemCheck, value: Any) -> Any:
 @example({"a": {"S": "a", "N": None}})
 @example({"": {"S": "a"}})
 @example({"a": ["S"]})
+@example({"a": {"N": "1200"}, "b": {"N": "-0.5"}})
+@example({"a": {"N": "01"}})
+@example({"a": {"N": 1}})
+@example({"a": "N"})
 @example({"é": {"S": "é"}, "m": {"M": {"l": {"L": [{"N": "10"}, {"SS": ["a"]}]}}}})
 def test_an_item_is_loaded_quickly_unless_the_full_check_would_change_or_refuse_it(
     check: ItemCheck, attributes: dict[Any, Any]
@@ -84,3 +89,24 @@ def test_an_image_decodes_as_the_codec_does(value: Any) -> None:
 def test_a_damaged_image_cannot_be_decoded(image: bytes) -> None:
     with pytest.raises(CannotDecode):
         decode_image(image)
+    with pytest.raises(CannotDecode):
+        decode_images([b"\x01", image])
+
+
+@given(st.lists(STORED, max_size=3))
+@example([1, "x" * 5000, 2])
+def test_a_page_decodes_as_its_images_do(values: list[Any]) -> None:
+    images = [encode_image(value, 52_000, 0) for value in values]  # compresses the example
+    assert repr(decode_images(images)) == repr([*map(decode_image, images)])
+
+
+@given(st.integers(1, 10**38 - 1), st.integers(0, 80))
+def test_a_whole_number_is_one_byte_smaller_than_its_negative(digits: int, zeros: int) -> None:
+    text = str(digits) + "0" * zeros
+    assert min(number_size(text) + 1, 21) == number_size("-" + text)
+
+
+@pytest.mark.parametrize("key", [(b"a", b""), (b"a", b"b"), (b"b", b""), (b"", b"a")])
+def test_an_item_without_a_sort_key_is_loaded_only_under_its_own_key(key: Any) -> None:
+    loaded = ItemCheck(TableDefinition((("pk", "S"),))).load_quickly({"pk": {"S": "a"}}, key)
+    assert (loaded is not None) == (key == (b"a", b""))

@@ -69,6 +69,8 @@ def _binary_size(text: str) -> int:
 
 def number_size(text: str) -> int:
     """One byte, one for each pair of digits counted from the decimal point, and one for a minus."""
+    if text.isdigit() and not text.startswith("0"):  # most numbers
+        return min(1 + (len(text.rstrip("0")) + len(text) % 2 + 1) // 2, 21)
     whole, _, fraction = text.lstrip("-").partition(".")
     digits = (whole + fraction).rstrip("0")
     if not digits:

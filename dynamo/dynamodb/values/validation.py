@@ -61,16 +61,25 @@ def measure_normal_item(raw: Any, size_max: int) -> int:
     """
     if type(raw) is not dict or len(raw) > size_max or "" in raw:
         return -1
-    budget = SizeBudget(size_max, "")
-    texts: list[Any] = []
+    left = size_max
+    texts: list[Any] = list(raw)
     try:
         for value in raw.values():
-            if "S" in value and len(value) == 1:
-                texts.append(value["S"])
-            elif (normal := _normalize(value, 1, budget)) is not value and normal != value:
+            if len(value) != 1:
                 return -1
-        texts.extend(raw)
-        left = budget.left - len("".join(texts).encode())
+            if "S" in value:
+                texts.append(value["S"])
+            elif "N" in value:
+                number = value["N"]
+                if type(number) is not str or normalize_number(number) != number:
+                    return -1
+                left -= number_size(number)
+            else:
+                budget = SizeBudget(left, "")
+                if (normal := _normalize(value, 1, budget)) is not value and normal != value:
+                    return -1
+                left = budget.left
+        left -= len("".join(texts).encode())
     except (DynamoDBError, TypeError, UnicodeEncodeError):
         return -1
     return size_max - left if left >= 0 else -1

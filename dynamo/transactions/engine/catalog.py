@@ -60,6 +60,8 @@ class OpenTable:
         self.expirations = 0
         self.expects_inserts = True
         """Whether the last write of an item that was not remembered found it missing."""
+        self.has_small_items = False
+        """Whether the last page of an index had only small items."""
 
     def place(self, key: bytes, sort_key: bytes) -> Slot:
         return new_tuple(Slot, (self.items, layout.shorten_key(key), sort_key))

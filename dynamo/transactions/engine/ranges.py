@@ -15,7 +15,8 @@ from dynamo.transactions.storage import index_rows, layout
 from dynamo.transactions.storage.envelope import (
     Envelope,
     decode_envelope,
-    decode_image,
+    decode_images,
+    is_small,
     load_image,
     unpack,
 )
@@ -26,6 +27,9 @@ from dynamo.util.tuples import new_tuple
 
 INDEX_PAGE_ROWS = 64
 """Raising it saves round trips; lowering it holds fewer large items at once."""
+SMALL_PAGE_ROWS, SMALL_ITEM_BYTES = 127, 4 << 10
+"""An index query's page after one whose items had at most this size. With the row that shows
+whether more follow, it is as much as a node returns at once."""
 GROUP_PAGE_ROWS = 1024
 """Rows per request for a group of cut keys, whose items are not read. Nodes may return fewer."""
 
@@ -106,7 +110,8 @@ class IndexRange(NamedTuple):
     """The position up to which earlier pages have covered the index."""
 
     async def read(self, limit: int, deadline_ms: float) -> RecordPage:
-        rows, limit = self._select_rows(), min(limit, INDEX_PAGE_ROWS)
+        rows = self._select_rows()
+        limit = min(limit, SMALL_PAGE_ROWS if self.table.has_small_items else INDEX_PAGE_ROWS)
         page = await self.engine.store.read_page(
             self.table.rows, rows, None, limit + 1, deadline_ms
         )
@@ -141,9 +146,10 @@ class IndexRange(NamedTuple):
         after, covered = self.after and _rank(self.after), []
         for each in items:
             rank = each[:2]
-            position = index_rows.find_position(*rank)
-            if position == self.edge or (low and position < low) or (high and position > high):
-                continue
+            if low or high:
+                position = index_rows.find_position(*rank)
+                if position == self.edge or (low and position < low) or (high and position > high):
+                    continue
             if self._selects(rank, after):
                 covered.append(each)
         return covered
@@ -382,6 +388,10 @@ async def _read_records(
         reads = (engine.registers.read(slot, deadline_ms) for slot in rest)
         envelopes.update(zip(rest, await run_all(reads), strict=True))
     found = [(slot, envelope) for slot in slots if (envelope := envelopes[slot]) is not None]
+    if found:
+        images = [envelope.image or b"" for _, envelope in found]
+        is_short = max(map(len, images)) <= SMALL_ITEM_BYTES
+        table.has_small_items = is_short and all(map(is_small, images))  # none is compressed
     return await _build_records(engine, table, found, deadline_ms)
 
 
@@ -405,11 +415,14 @@ def _decode_records(
     found: list[tuple[Slot, Envelope]], images: dict[Slot, bytes | None]
 ) -> list[tuple[Slot, Record]]:
     """`images` take the place of those in their items' envelopes."""
+    current = [envelope.image for _, envelope in found]
+    if images:
+        current = [images.get(slot, envelope.image) for slot, envelope in found]
     records = []
-    for slot, envelope in found:
-        image = images.get(slot, envelope.image) if images else envelope.image
-        if image is not None:
-            fields = envelope.long_key or slot.key, slot.sort_key, decode_image(image)
+    for at, value in enumerate(decode_images(current)):
+        if current[at] is not None:
+            slot, envelope = found[at]
+            fields = envelope.long_key or slot.key, slot.sort_key, value
             records.append((slot, new_tuple(Record, fields)))
     return records
 

@@ -5,6 +5,8 @@ An *image* is an encoded value. A register is deleted once its envelope is empty
 
 import sys
 import zlib
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TypeVar
 
@@ -159,11 +161,16 @@ def decode_envelope(payload: bytes) -> Envelope:
     return replace(envelope, outbox=tuple(outbox))
 
 
-def encode_image(value: Any, register_bytes: int, protocol: int) -> bytes | None:
-    """Encode a value so that two fit a register. Raises CannotEncode, ValueTooLarge."""
+def encode_image(
+    value: Any, register_bytes: int, protocol: int, encoded: bytes | None = None
+) -> bytes | None:
+    """Encode a value so that two fit a register. Raises CannotEncode, ValueTooLarge.
+
+    `encoded` is the value in MSGPACK, if that is at hand.
+    """
     if value is None:
         return None
-    image = encode_value(MSGPACK, value)
+    image = encoded or encode_value(MSGPACK, value)
     offload.charge(len(image))
     limit = max((register_bytes - _OVERHEAD_BYTES) // 2, register_bytes // 4)
     if len(image) <= limit - _MARGIN_BYTES:
@@ -201,6 +208,16 @@ def decode_image(image: bytes | None) -> Any:
         return decode_value(MSGPACK, image)
     offload.charge(sys.maxsize)  # only large values are compressed
     return decode_value(PREEMPTIBLE_MSGPACK, _expand(image))
+
+
+def decode_images(images: Sequence[bytes | None]) -> list[Any]:
+    """Like `decode_image` for each, in one pass if all of them are plain."""
+    plain = [image for image in images if image and _TIMESTAMP_CODE not in image]
+    if len(plain) == len(images):
+        offload.charge(sum(map(len, plain)))
+        with suppress(msgspec.DecodeError, RecursionError, TypeError, ValueError):
+            return [*map(_decode_plain, plain)]  # a compressed image is no MessagePack
+    return [*map(decode_image, images)]
 
 
 async def load_image(image: bytes | None) -> Any:

@@ -20,7 +20,7 @@ from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.keys import (
     escape_key,
     item_key,
-    parse_item_key,
+    parse_keys_of_item,
     partition_of_key,
     table_bounds,
     table_of_key,
@@ -239,6 +239,8 @@ class RetryingStore(Store):
         self._require_usable()
         results = await self._swap_all_once(swaps, self._limit_attempt(ATTEMPT_MS, deadline_ms))
         errors = {at: each for at, each in enumerate(results) if isinstance(each, DynamoError)}
+        if not errors:
+            return results
         retries = [self._retry_swap(swaps[at], error, deadline_ms) for at, error in errors.items()]
         for at, result in zip(errors, await gather_swaps(retries), strict=True):
             results[at] = result
@@ -428,7 +430,7 @@ def _list_entries(
 ) -> list[tuple[Slot, Stored]]:
     entries, is_strong = [], table.is_strong
     for item, payloads, context in items:
-        _, _, key, sort_key = parse_item_key(item)
+        key, sort_key = parse_keys_of_item(item)
         stored = new_tuple(Stored, (payloads[0], int.from_bytes(context) if is_strong else 0))
         entries.append((new_tuple(Slot, (id, key, sort_key)), stored))
     return entries

@@ -49,6 +49,19 @@ async def test_a_scan_of_a_sparse_index_reads_only_its_items(index):
     assert store.requests.total() <= 6
 
 
+@pytest.mark.parametrize(("padding", "pages"), [(0, 1), (5000, 2), (500_000, 2)])
+@virtually
+async def test_an_index_query_takes_longer_pages_only_after_small_items(padding, pages):
+    _, store, jobs = await create_jobs(100, name="{:03}".format)
+    for name in ("000", "099"):  # the largest padding is compressed to a few bytes
+        await jobs.put(f"j{int(name)}", {"kind": "job", "name": name, "padding": "x" * padding})
+    for _ in range(2):
+        store.requests.clear()
+        names = [each.value["name"] async for each in jobs.query_index("dense", "job")]
+        assert names == [f"{number:03}" for number in range(100)]
+    assert store.requests["page"] == pages
+
+
 @virtually
 async def test_an_index_scan_returns_each_item_once_despite_leftover_rows():
     _, store, jobs = await create_jobs(30, failed=range(30))
