@@ -31,6 +31,15 @@ class Checked(NamedTuple):
     value: Item
 
 
+class Computed(NamedTuple):
+    """The gateway's value in a `batch_put`: a function of the stored item, as `update` takes.
+
+    It is not async, and raises nothing.
+    """
+
+    compute: Any
+
+
 class MalformedItem(ValidationException):
     """A stored value is not an item of its table."""
 

@@ -17,6 +17,19 @@ Update = Callable[[Any], Any]
 """Maps a value (None if missing) to a new value, None to delete, or KEEP. It may run many times."""
 
 
+class Replace:
+    """An update function that ignores the old value, which then need not be read or decoded."""
+
+    __slots__ = ("encoded", "value")
+
+    def __init__(self, value: Any, encoded: bytes | None = None) -> None:
+        """`encoded` is the value in MSGPACK, if the caller has that already."""
+        self.value, self.encoded = value, encoded
+
+    def __call__(self, old: Any) -> Any:
+        return self.value
+
+
 class Unchecked(NamedTuple):
     """A restored value. If it is older than an index and invalid for it, the index omits it."""
 

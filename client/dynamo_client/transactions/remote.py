@@ -46,6 +46,7 @@ from dynamo.transactions.values import (
     KEEP,
     LogPage,
     Record,
+    Replace,
     Unchecked,
     Update,
     Written,
@@ -71,16 +72,6 @@ class Transport(Protocol):
 
     async def call(self, request: requests.Request, reply_type: Any, deadline_ms: float) -> Any:
         """Return the service's reply. Raises DynamoError."""
-
-
-class Replace:
-    """An update function that ignores the old value, so the client need not read it."""
-
-    def __init__(self, value: Any) -> None:
-        self.value = value
-
-    def __call__(self, old: Any) -> Any:
-        return self.value
 
 
 class _Proposal(NamedTuple):

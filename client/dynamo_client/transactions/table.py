@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Generic, Never, Unpack
 
 from dynamo.codecs.codec import MaybeV, V
+from dynamo.dynamodb.stored_items import Computed
 from dynamo.errors import CannotDecode, DynamoError, InvalidRequest, ValueTooLarge
 from dynamo.security.transactional import QUALIFIER
 from dynamo.transactions.engine.catalog import TableRef
@@ -18,7 +19,7 @@ from dynamo.transactions.storage.bounds import find_range
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import EngineTables
 from dynamo.transactions.upkeep.sweep import find_expiry_ms
-from dynamo.transactions.values import Record, Update, Updated, Written
+from dynamo.transactions.values import Record, Replace, Update, Updated, Written
 from dynamo_client._requests.arguments import as_flag, as_key, as_list
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
 from dynamo_client._requests.batch.write import Write, WriteTuple
@@ -35,7 +36,6 @@ from dynamo_client.transactions.changes import TransactionalChange, Transactiona
 from dynamo_client.transactions.conversion import IDENTITY, Conversion, UpdateConversion
 from dynamo_client.transactions.records import Cursors
 from dynamo_client.transactions.records import Records as Records
-from dynamo_client.transactions.remote import Replace
 from dynamo_client.transactions.scan_order import keep_order
 from dynamo_client.unsupported import TRANSACTIONAL, explain_missing_calls, refuse_options
 
@@ -171,19 +171,20 @@ class TransactionalTable(Generic[V, MaybeV]):
         updates: dict[tuple[bytes, bytes], Update] = {}
         size = 0
         for key, value, if_absent, sort_key in map(self._parse_write, writes):
-            stored = self._conversion.store(require_value(value))
-            check_size(size := size + len(encode_value(MSGPACK, stored)))
             if (item := parse_keys(key, sort_key)) in updates:
                 raise InvalidRequest(f"item {item!r} appears twice in the batch; keep one write")
-            updates[item] = self._replace_if(stored, None, if_absent)
+            if type(value) is Computed:
+                updates[item] = value.compute
+                continue
+            stored = self._conversion.store(require_value(value))
+            encoded = encode_value(MSGPACK, stored)
+            check_size(size := size + len(encoded))
+            updates[item] = (
+                self._replace_if(stored, None, True) if if_absent else Replace(stored, encoded)
+            )
         if self._conversion.hides_fields:
             await self._require_no_fields(deadline_ms)
-        changes = [(*item, fn) for item, fn in updates.items()]
-        results = await self._write_direct(changes, deadline_ms)
-        left = [at for at in range(len(changes)) if at not in results]
-        puts = [partial(self._write, *changes[at], deadline_ms) for at in left]
-        results.update(zip(left, await gather_results(puts, CONCURRENT_WRITES), strict=True))
-        return [results[at] for at in range(len(changes))]
+        return await self._write_all([(*item, fn) for item, fn in updates.items()], deadline_ms)
 
     async def expires_at(
         self,
@@ -367,7 +368,11 @@ class TransactionalTable(Generic[V, MaybeV]):
         """Return a batch write's key, value, `if_absent` and sort key. Raises InvalidRequest."""
         if not isinstance(fields, tuple) or not 2 <= len(fields) <= 5:
             raise InvalidRequest("each write must be (key, value[, 0 if absent[, sort key]])")
+        if len(fields) == 2:
+            return fields[0], fields[1], False, b""
         key, value, expected, sort_key, ttl = Write(*fields)
+        if expected is None and ttl is None:
+            return key, value, False, sort_key
         if_absent = type(expected) is int and expected == 0
         name = "context" if isinstance(expected, bytes) else "if_version"
         refuse_options(
@@ -393,6 +398,16 @@ class TransactionalTable(Generic[V, MaybeV]):
             return conversion.load_written(await tables.update(target, fn, deadline_ms))
         request = partial(tables.update, target, fn, deadline_ms)
         return conversion.load_written(await self._transactions._run_deferred(request, deadline_ms))
+
+    async def _write_all(
+        self, changes: list[tuple[bytes, bytes, Update]], deadline_ms: float
+    ) -> list[Any]:
+        """Apply functions of stored values to distinct items; return each `Written` or error."""
+        results = await self._write_direct(changes, deadline_ms)
+        if left := [at for at in range(len(changes)) if at not in results]:
+            puts = [partial(self._write, *changes[at], deadline_ms) for at in left]
+            results.update(zip(left, await gather_results(puts, CONCURRENT_WRITES), strict=True))
+        return [results[at] for at in range(len(changes))]
 
     async def _write_direct(
         self, changes: list[tuple[bytes, bytes, Update]], deadline_ms: float

@@ -19,7 +19,7 @@ from dynamo.transactions.storage.envelope import (
 )
 from dynamo.transactions.storage.index_rows import ROW_ID_BYTES
 from dynamo.transactions.storage.port import Store
-from dynamo.transactions.values import KEEP, Record, Unchecked, Update, Written
+from dynamo.transactions.values import KEEP, Record, Replace, Unchecked, Update, Written
 
 NONCE_BYTES = 8
 RETIRED_TOKENS, RETIRED_TOKEN_BYTES = 8, 8
@@ -67,14 +67,19 @@ def upgrade(store: Store, item: ItemLocation, envelope: Envelope) -> Envelope:
 
 def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) -> Proposal:
     """Run an update function on an upgraded envelope. Raises UpdateRejected."""
+    value: Any
+    encoded: bytes | None = None
     try:
-        value = fn(decode_image(envelope.image))
+        if isinstance(fn, Replace):
+            value, encoded = fn.value, fn.encoded
+        else:
+            value = fn(decode_image(envelope.image))
         is_unchecked, check = type(value) is Unchecked, item.table.item_check
         if is_unchecked or type(value) is Checked:
             value, check = value.value, None
         image = envelope.image
         if value is not KEEP:
-            image = encode_image(value, store.register_bytes, store.protocol)
+            image = encode_image(value, store.register_bytes, store.protocol, encoded)
         if check is not None and image is not None and value is not KEEP:
             record = Record(item.key, item.slot.sort_key, decode_image(image))
             value = check.conform(item.table.name, record, decode_image(envelope.image))

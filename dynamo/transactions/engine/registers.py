@@ -42,6 +42,9 @@ OUTBOX_MAX, MARKS_MAX = 256, 64
 """Entries and marks per envelope. At the limit, a write first waits for their removal."""
 PAUSE_MS_MIN, PAUSE_MS_MAX = 2.0, 64.0
 """Bounds of the backoff on a contended item."""
+HOLD_MS = 100.0
+"""How long steps wait behind a direct write of their item. Raising it lets the slowest item of a
+batch delay the writers of its other items; lowering it wastes swaps on slow disks."""
 
 _ENTRY_BYTES = 400
 """The memory of a remembered envelope apart from its keys and payload."""
@@ -133,9 +136,18 @@ class Registers:
         if (await self._catalog.open(table.ref, deadline_ms)).generation != table.generation:
             return {}
         planned = await offload.compute(self._plan_swaps, items, steps, known)
+        planned = [each for each in planned if each[1].slot not in self._waiting]
         if not planned or store.now_ms() >= deadline_ms:
             return {}
-        outcomes = await store.swap_all([swap for _, swap, _ in planned], deadline_ms)
+        swaps = [swap for _, swap, _ in planned]
+        held: dict[Slot, list[_Request]] = {swap.slot: [] for swap in swaps}
+        self._waiting.update(held)  # a step that ran now would only lose its swap
+        timer = asyncio.get_running_loop().call_later(HOLD_MS / 1000, self._release, held)
+        try:
+            outcomes = await store.swap_all(swaps, deadline_ms)
+        finally:
+            timer.cancel()
+            self._release(held)
         results: dict[int, T | DynamoError] = {}
         for (at, swap, result), outcome in zip(planned, outcomes, strict=True):
             if isinstance(outcome, tuple):
@@ -147,6 +159,14 @@ class Registers:
             elif not isinstance(outcome, UnknownTable):  # the table may only have been replaced
                 results[at] = outcome
         return results
+
+    def _release(self, held: dict[Slot, list[_Request]]) -> None:
+        for slot, waiting in held.items():
+            if waiting:
+                self._background.start(self._serve(slot, waiting))
+            else:
+                del self._waiting[slot]
+        held.clear()
 
     def _plan_swaps(
         self, items: Sequence[ItemLocation], steps: Sequence[Step[T]], known: dict[int, Stored]

@@ -1,6 +1,5 @@
 """BatchGetItem and BatchWriteItem. Each item succeeds or fails by itself."""
 
-import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TypeVar
@@ -100,8 +99,7 @@ async def batch_write_item(context: Context, request: Members) -> Members:
     planned = [build(await context.open_table(name, "write")) for name, build in builders]
     _check_actions(context, planned)
 
-    calls = [write.run_within_limits() for write in planned]
-    results = _keep_unprocessed(await asyncio.gather(*calls, return_exceptions=True))
+    results = _keep_unprocessed(await writes.run_unconditional(planned))
     done = []
     unprocessed: Members = {}
     for write, (name, entry), result in zip(planned, sources, results, strict=True):

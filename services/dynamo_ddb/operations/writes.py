@@ -1,9 +1,10 @@
 """Single-item writes as functions of the old item. Every operation that writes builds these."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple
 
-from dynamo.dynamodb.stored_items import Checked, StoredKey
+from dynamo.dynamodb.stored_items import Checked, Computed, StoredKey
 from dynamo.dynamodb.values import MAX_ITEM_BYTES, Item, item_size, items_equal
 from dynamo_client import KEEP, Written
 from dynamo_ddb.auth.callers import Access, Caller
@@ -57,6 +58,35 @@ class Write(NamedTuple):
         if item is None or return_values.startswith("ALL"):
             return item
         return None if self.update is None else self.update.select(item)
+
+
+async def run_unconditional(planned: Sequence[Write]) -> list[Written | BaseException]:
+    """Apply puts and deletes of distinct items independently; return each result or error.
+
+    A table's writes go together, unless its maximum throughput may refuse some of them.
+    """
+    groups: dict[str | int, list[int]] = {}
+    for at, write in enumerate(planned):
+        groups.setdefault(at if write.table.limits else write.table.name, []).append(at)
+    calls = [_run_group([planned[at] for at in group]) for group in groups.values()]
+    outcomes = [await calls[0]] if len(calls) == 1 else await asyncio.gather(*calls)
+    results: dict[int, Written | BaseException] = {}
+    for group, outcome in zip(groups.values(), outcomes, strict=True):
+        results.update(zip(group, outcome, strict=True))
+    return [results[at] for at in range(len(planned))]
+
+
+async def _run_group(group: list[Write]) -> Sequence[Written | BaseException]:
+    try:
+        if len(group) == 1:
+            return [await group[0].run_within_limits()]
+        puts = [
+            (write.stored_key[0], Computed(write.compute), None, write.stored_key[1])
+            for write in group
+        ]
+        return await group[0].table.store.batch_put(puts)
+    except Exception as error:
+        return [error] * len(group)
 
 
 def build_guard(condition: Condition | None, request: Members) -> Guard | None:

@@ -57,6 +57,43 @@ async def test_a_stale_memory_of_an_item_decides_nothing() -> None:
 
 
 @virtually
+async def test_overlapping_batches_of_one_client_waste_no_swap() -> None:
+    cluster = MemoryCluster()
+    client = cluster.connect()
+    table = client.table(await client.create_table("t"))
+    await table.batch_put([(key, 0) for key in KEYS])
+    cluster.stores[client].requests.clear()
+    first, second = await asyncio.gather(
+        table.batch_put([(key, 1) for key in KEYS[:8]]),
+        table.batch_put([(key, 2) for key in KEYS[4:]]),
+    )
+    assert (list_old(first), list_old(second)) == ([0] * 8, [1] * 4 + [0] * 4)
+    assert cluster.stores[client].requests["swap"] == 16
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@virtually
+async def test_a_stalled_batch_does_not_keep_its_items(is_cancelled: bool) -> None:
+    cluster = MemoryCluster()
+    client = cluster.connect()
+    table = client.table(await client.create_table("t"))
+    await table.put("first", 1)
+    stalls_s = [60.0]
+    cluster.stores[client].stalls_s = lambda kind, _: (
+        stalls_s.pop() if kind == "swap" and stalls_s else 0.0
+    )
+    batch = asyncio.create_task(table.batch_put([(key, 1) for key in KEYS], timeout_ms=120_000))
+    await passing(0.02)
+    puts = asyncio.gather(*(table.put(key, 2, timeout_ms=1000) for key in KEYS))
+    await passing(0.02)
+    if is_cancelled:
+        batch.cancel()
+    assert list_old(await puts) == [None] + [1] * (len(KEYS) - 1)
+    if not is_cancelled:
+        assert list_old(await batch) == [2] + [None] * (len(KEYS) - 1)
+
+
+@virtually
 async def test_indexes_and_the_log_get_every_item() -> None:
     cluster = MemoryCluster()
     client = cluster.connect()

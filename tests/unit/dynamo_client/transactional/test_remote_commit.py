@@ -13,8 +13,8 @@ from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import Target
 from dynamo.transactions.errors import ConditionFailed
 from dynamo.transactions.service.requests import Get, Outcome, Reason, Request, Write, encode
-from dynamo.transactions.values import Update, Written
-from dynamo_client.transactions.remote import RemoteTables, Replace
+from dynamo.transactions.values import Replace, Update, Written
+from dynamo_client.transactions.remote import RemoteTables
 
 LOST = OutcomeUnknown(Failure(Code.DEADLINE_EXCEEDED, "n1 did not answer in time"), "")
 FULL = Failure(Code.QUORUM_NOT_REACHED, DISK_FULL).error()

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from ddb_clients import Client, build_index, create_table, placeholders, refused, wire
 
+from dynamo_client.transactions.cluster_store import ClusterStore
 from dynamo_ddb.operations import batches, transactions
 
 pytestmark = pytest.mark.slow
@@ -175,6 +176,31 @@ def test_pages_and_batches_stop_at_their_size_limits(
     for count in (2, 4):
         with refused("ValidationException", "cannot exceed 4MB"):
             ddb.transact_get_items(TransactItems=gets[:count])
+
+
+def test_a_batch_writes_each_table_together(ddb: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    tables, swaps, swap_all = [create_table(ddb), create_table(ddb)], [], ClusterStore.swap_all
+
+    def count(store: ClusterStore, together: Any, deadline_ms: float) -> Any:
+        swaps.append(len(together))
+        return swap_all(store, together, deadline_ms)
+
+    monkeypatch.setattr(ClusterStore, "swap_all", count)
+    items = [wire(pk=key, v=1) for key in "abcd"]
+    puts = [{"PutRequest": {"Item": each}} for each in items]
+    ddb.batch_write_item(RequestItems={tables[0]: puts, tables[1]: puts[:3]})
+    assert sorted(swaps) == [3, 4]
+    deletes = [{"DeleteRequest": {"Key": wire(pk=key)}} for key in ("a", "absent")]
+    writes = [*deletes, puts[1], {"PutRequest": {"Item": wire(pk="c", v=2)}}]
+    response = ddb.batch_write_item(
+        RequestItems={tables[0]: writes}, ReturnConsumedCapacity="TOTAL"
+    )
+    assert (response["UnprocessedItems"], response["ConsumedCapacity"][0]["CapacityUnits"]) == (
+        {},
+        4,
+    )
+    found = [sorted(ddb.scan(TableName=each)["Items"], key=str) for each in tables]
+    assert found == [[items[1], wire(pk="c", v=2), items[3]], items[:3]]
 
 
 def test_an_invalid_batch_writes_nothing(ddb: Client, plain: str) -> None:
