@@ -15,8 +15,10 @@ from cluster_process import DEADLINE_S, SMALL_NODE, Program, free_port, pause, r
 from dynamo.config import SecurityConfig, builtin
 from dynamo.encryption.key_file import create_key_file
 from dynamo_client import Unavailable, connect
+from dynamo_node import LocalCluster
 from dynamo_node.config.renderer import render
 from dynamo_node.recovery.quarantine import move_aside
+from dynamo_node.runtime.auto_start import AutoOptions, AutoStart
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -189,6 +191,17 @@ async def test_with_seeds_a_total_loss_founds_nothing(hosts: Hosts) -> None:
     hosts.start("n3", options=("--join", f"127.0.0.1:{hosts.port}"))
     await hosts.until_logged("n3 will only join an existing cluster", "n1", "n2")
     await hosts.until_logged("no running node can be reached", "n3")
+
+
+async def test_a_node_that_left_before_its_next_attempt_to_join_stays_out() -> None:
+    config = replace(builtin(4), partitions=16)
+    async with LocalCluster(config=config) as cluster, connect(cluster.seeds) as db:
+        node, other = cluster.node("n4"), cluster.node("n1")
+        assert (await db.change_members("leave", "n4")).verdict == "won"
+        await until(lambda: "n4" not in {*node.core.members(), *other.core.members()}, "the leave")
+        await AutoStart(cluster.config, "n4", AutoOptions(), asyncio.Future()).join(node)
+        assert "n4" not in other.core.members()
+        assert not node.failed.done()
 
 
 @pytest.mark.long

@@ -17,7 +17,7 @@ import structlog
 
 from dynamo.config import ClusterConfig, ConfigError
 from dynamo.errors import ProtocolViolation
-from dynamo.kernel.node_core import build_initial_topology
+from dynamo.kernel.node_core import WAS_MEMBER, build_initial_topology
 from dynamo.membership.founding import Found, Founding, Rebuild, Running, Wait, Waiting
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
 from dynamo.model.types import NodeId
@@ -103,18 +103,23 @@ class AutoStart:
             return deciding.result()
 
     async def join(self, node: Node) -> None:
-        """Ask the members to add this node, until it is one. Only one change can run at a time."""
+        """Ask the members to add this node, until it is one. Only one change can run at a time.
+
+        It may have joined and been removed between two attempts, and must then stay out.
+        """
         me = self._me
         host = self._host or me.configured_host
         region = (self._region,) if self._region else ()
         options = region if me.workers == 1 else (self._region, me.workers)
         fields = (me.name, host, self._zone, me.weight, me.address, me.port, *options)
-        while me.name not in node.core.topology.members:
+        while not _has_joined(node):
             hellos, failures = await self._survey(node.core.members())
             reason = "; ".join(failures) or "no member is running"
             for seed in _running_by_epoch(hellos):
                 try:
                     topology = await fetch_topology(seed, self._config, self._tls)
+                    if _has_joined(node):
+                        return
                     if me.name in topology.members:
                         reason = "the members have added it but not yet connected to it"
                     elif hellos[seed].name in topology.members:
@@ -221,6 +226,10 @@ def _read_report(hello: Hello) -> Waiting | Running:
     if hello.incarnation:
         return Running(hello.roster)
     return Waiting(hello.token, hello.zone, hello.roster, hello.host)
+
+
+def _has_joined(node: Node) -> bool:
+    return node.me in node.core.topology.members or bool(node.engine.get_meta(WAS_MEMBER))
 
 
 def _running_by_epoch(hellos: dict[str, Hello]) -> list[str]:
