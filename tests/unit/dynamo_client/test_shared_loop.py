@@ -34,6 +34,15 @@ def db(cluster: ClusterThread) -> Iterator[Database]:
         yield db
 
 
+@pytest.fixture
+def explicit_collections() -> Iterator[None]:
+    """Python discards an interrupt in a finalizer, and cannot warn of an unawaited coroutine that
+    it collects inside a named tuple's constructor, which has no builtins."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
 def hooked(db: Database, hook: Callable[[], object]) -> Table:
     """Return a table whose puts call `hook` in the thread that starts the request."""
 
@@ -160,7 +169,6 @@ def interrupt_at(point: int, error: BaseException, request: Callable[[], object]
             raise error
 
     raised = None
-    gc.disable()  # Python discards an exception that is raised in a finalizer
     try:
         sys.setprofile(profile)
         request()
@@ -168,7 +176,6 @@ def interrupt_at(point: int, error: BaseException, request: Callable[[], object]
         raised = caught
     finally:
         sys.setprofile(None)
-        gc.enable()
     if next(places) <= point:
         assert raised is None
         return False
@@ -177,6 +184,7 @@ def interrupt_at(point: int, error: BaseException, request: Callable[[], object]
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("explicit_collections")
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize(
     ("kind", "stride"),
@@ -198,6 +206,7 @@ def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
     gc.collect()  # coroutines that were interrupted before they began warn here, not later
 
 
+@pytest.mark.usefixtures("explicit_collections")
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeoutError])
 def test_an_interrupt_of_a_request_that_is_handed_over_reaches_the_caller(
