@@ -9,6 +9,7 @@ from simulated_loop import Simulation
 from simulated_regions import CART, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
+from dynamo.dynamodb import jobs
 from dynamo.errors import Unavailable
 from dynamo.kernel import wiring
 from dynamo.model.system_tables import GATEWAY_JOBS, SHARED
@@ -175,7 +176,7 @@ def test_the_shared_tables_leave_a_region_that_is_removed(others: list[str]) -> 
         await eu.transactions.create_table("near")
         await us.transactions.create_table("far", regions={"us": 3})
         for name in others:
-            await eu.transactions.create_table(name)
+            await eu.transactions.create_table(name, **jobs.SPEC._asdict())
         await settle(simulation)
         for name in (SHARED[0], *(f"tx.{name}" for name in others)):
             assert "ap" in (await eu.tables())[name]["regions"]
