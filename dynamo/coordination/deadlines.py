@@ -4,18 +4,41 @@ Invariant: no request starts after its deadline, counted from when it was sent. 
 may have retried elsewhere and the value may have been overwritten more often than a record
 remembers operation ids, so the late attempt would resurrect it. The check also sheds useless work
 from a node that is behind.
+
+A client's direct read of a replica carries no deadline, so the default timeout applies. A client
+that has time left after the refusal asks another replica, and then a coordinator.
 """
 
-from typing import Any
+from math import inf
+from typing import Any, Final
 
 from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.coordination.state import CoordinatorState
-from dynamo.messages.events import Effect, Received, Send
-from dynamo.messages.kv import failed
+from dynamo.messages.batch import REPLICA_GETS
+from dynamo.messages.events import Effect, Received, Send, Source
+from dynamo.messages.kv import REPLICA_GET, REPLICA_REFUSED, ReplicaRefused, failed
+from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.registry import SPECS
 
 AGE_CHECK_MIN_MS = 50.0
 """Younger frames skip the check, since short delays are normal on a busy node."""
+
+_DIRECT_READS: Final = (REPLICA_GET, REPLICA_GETS, REGISTER_GETS)
+
+
+def find_age_limit_ms(source: Source, raw: tuple[Any, ...], state: CoordinatorState) -> float:
+    """Return the age from which an unparsed message is rejected, or infinity.
+
+    Malformed messages have no limit, so that they reach `parse`.
+    """
+    if len(raw) < 3 or type(raw[0]) is not int or type(raw[1]) is not int:
+        return inf
+    if raw[0] in _DIRECT_READS and type(source) is int:
+        return max(state.timeout_ms(0), AGE_CHECK_MIN_MS)
+    spec = SPECS.get(raw[0])
+    if spec is None or not spec.has_deadline or type(raw[2]) is not int:
+        return inf
+    return max(state.timeout_ms(raw[2]), AGE_CHECK_MIN_MS)
 
 
 def reject_late(event: Received, state: CoordinatorState) -> tuple[Received, list[Effect]]:
@@ -23,15 +46,18 @@ def reject_late(event: Received, state: CoordinatorState) -> tuple[Received, lis
     accepted: list[tuple[Any, ...]] = []
     rejections: list[Effect] = []
     for raw in event.messages:
-        # Malformed messages pass through, for `parse` to reject.
-        spec = SPECS.get(raw[0]) if len(raw) > 2 else None
-        if spec is not None and spec.has_deadline and type(raw[1]) is type(raw[2]) is int:
-            kind, id, deadline_ms, *fields = raw
-            left_ms = state.timeout_ms(deadline_ms) - int(event.age_ms)
-            if left_ms <= 0:
-                state.metrics.deadline_exceeded += 1
-                rejections.append(Send(event.source, failed(id, ARRIVED_LATE)))
-                continue
-            raw = (kind, id, left_ms, *fields)
-        accepted.append(raw)
+        limit_ms = find_age_limit_ms(event.source, raw, state)
+        if event.age_ms >= limit_ms:
+            state.metrics.deadline_exceeded += 1
+            rejections.append(Send(event.source, _build_rejection(raw[0], raw[1])))
+        elif limit_ms == inf or raw[0] in _DIRECT_READS:
+            accepted.append(raw)
+        else:
+            accepted.append((raw[0], raw[1], int(limit_ms) - int(event.age_ms), *raw[3:]))
     return Received(event.source, accepted), rejections
+
+
+def _build_rejection(kind: int, id: int) -> tuple[Any, ...]:
+    if kind in _DIRECT_READS:
+        return ReplicaRefused(REPLICA_REFUSED, id, "the read arrived after the default timeout")
+    return failed(id, ARRIVED_LATE)

@@ -3,7 +3,8 @@
     request ─▶ key read recently, or its pages cached? ─ yes ─▶ the core
                         └ no ─▶ parked while the disk reads ─▶ the core, with its age
 
-To the core a parked request is one that spent longer in the network.
+To the core a parked request is one that spent longer in the network. One whose deadline has passed
+goes to the core at once, to be rejected without any read.
 
 Invariant: a message overtakes an earlier one from its sender only if both are among the reads,
 writes and responses listed here and they share no key. Any other message, such as a new epoch,
@@ -14,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from dynamo.coordination.deadlines import AGE_CHECK_MIN_MS, find_age_limit_ms
 from dynamo.coordination.state import CoordinatorState
 from dynamo.kernel.read_sets import ReadSet, find_read_set
 from dynamo.messages.batch import REPLICA_GETS
@@ -52,6 +54,8 @@ class _Parked(NamedTuple):
     size: int
     sent_ms: float
     due_ms: float
+    age_limit_ms: float
+    """The age from which the core rejects the message."""
 
 
 class ColdReadGate:
@@ -89,11 +93,14 @@ class ColdReadGate:
         source, warm = event.source, self._warm
         is_held, is_changed = source in self._barriers, False
         passed: list[tuple[Any, ...]] = []
+        state, age_ms = self._state(), event.age_ms
         for message in event.messages:
-            if not is_held and _is_warm_get(message, warm):
+            if (not is_held and _is_warm_get(message, warm)) or (
+                age_ms >= AGE_CHECK_MIN_MS and age_ms >= find_age_limit_ms(source, message, state)
+            ):
                 passed.append(message)
                 continue
-            read_set = find_read_set(self._state(), message)
+            read_set = find_read_set(state, message)
             if not is_held and self._may_pass(source, read_set):
                 passed.append(message)
                 continue
@@ -104,7 +111,8 @@ class ColdReadGate:
             sent_ms, due_ms = now_ms - event.age_ms, now_ms + PARKED_MS_MAX
             rows = 0 if read_set is None else read_set.count_rows()
             size = _size(message, 4) + rows * _ROW_BYTES
-            self._park(_Parked(source, message, read_set, size, sent_ms, due_ms))
+            limit_ms = find_age_limit_ms(source, message, state)
+            self._park(_Parked(source, message, read_set, size, sent_ms, due_ms, limit_ms))
             is_held = is_held or read_set is None
         if len(passed) == len(event.messages) and not is_changed:
             return event
@@ -130,7 +138,8 @@ class ColdReadGate:
             is_over = (
                 len(self.parked) - len(released) > PARKED_MAX or self._bytes > PARKED_BYTES_MAX
             )
-            if not waiting and (is_over or now_ms >= entry.due_ms):
+            is_late = now_ms - entry.sent_ms >= entry.age_limit_ms
+            if is_late or (not waiting and (is_over or now_ms >= entry.due_ms)):
                 is_ready = True
             elif read_set is None:
                 is_ready = source not in sources
@@ -140,7 +149,7 @@ class ColdReadGate:
                 is_ready = self._load(read_set)
                 polled += not is_ready
             if is_ready:
-                self._unpark(entry)
+                self._unpark(entry, is_read=not is_late)
                 released.append(Received(source, (entry.message,), now_ms - entry.sent_ms))
                 continue
             waiting.append(entry)
@@ -157,7 +166,7 @@ class ColdReadGate:
         if source in self._by_source:
             for entry in self.parked:
                 if entry.source == source:
-                    self._unpark(entry)
+                    self._unpark(entry, is_read=False)
             self.parked = [entry for entry in self.parked if entry.source != source]
 
     def _may_pass(self, source: Source, read_set: ReadSet | None) -> bool:
@@ -219,7 +228,7 @@ class ColdReadGate:
             self._warm.discard(hash(key))
             self._older.discard(hash(key))
 
-    def _unpark(self, entry: _Parked) -> None:
+    def _unpark(self, entry: _Parked, *, is_read: bool) -> None:
         self._bytes -= entry.size
         _decrement(self._by_source, entry.source)
         if entry.read_set is None:
@@ -227,7 +236,8 @@ class ColdReadGate:
             return
         for key in entry.read_set.keys:
             _decrement(self._by_key, key)
-        self._note_warm(entry.read_set)
+        if is_read:
+            self._note_warm(entry.read_set)
 
 
 def _is_warm_get(message: tuple[Any, ...], warm: set[int]) -> bool:

@@ -53,6 +53,8 @@ MEASURED_ONE_IN: Final = 4
 under load; lowering it: rare delays show up sooner."""
 BACKLOG_BYTES: Final = 1 << 16
 """From this many unsent bytes, a client that keeps reading them is not silent."""
+BACKLOG_READ_BYTES: Final = 1 << 14
+"""A read of this size may have left older frames in the socket."""
 
 _PING: Final = pack_message((KIND_PING,))
 _PONG: Final = pack_message((KIND_PONG,))
@@ -243,12 +245,12 @@ class Link(Sender):
         if not messages:
             return
         self.messages_in += len(messages)
-        now_ms = time.monotonic() * 1000
-        self.age_ms = self._transit_times.age_ms(self._decoder.stamp, now_ms)
+        now_ms, is_backlog = time.monotonic() * 1000, len(data) >= BACKLOG_READ_BYTES
+        self.age_ms = self._transit_times.age_ms(self._decoder.stamp, now_ms, is_backlog)
         if self.journeys is not None and not self._decoder.frames % MEASURED_ONE_IN:
             self._sample_transit_times(self.journeys, now_ms)
         if self.age_ms >= OLD_MS and self._decoder.cuts:
-            self._receive_per_frame(messages, self._decoder.cuts, now_ms)
+            self._receive_per_frame(messages, self._decoder.cuts, now_ms, is_backlog)
         elif self._decoder.has_control:
             self._receive_control(messages)
         else:
@@ -376,7 +378,7 @@ class Link(Sender):
                 histogram.observe(one_way_ms)
 
     def _receive_per_frame(
-        self, messages: list[Message], cuts: list[tuple[int, int]], now_ms: float
+        self, messages: list[Message], cuts: list[tuple[int, int]], now_ms: float, is_backlog: bool
     ) -> None:
         """Deliver delayed frames one by one, each with its own age."""
         begin = 0
@@ -385,7 +387,7 @@ class Link(Sender):
                 return
             self._receive_control(messages[begin:end])
             begin = end
-            self.age_ms = self._transit_times.age_ms(stamp, now_ms) if end < len(messages) else 0
+            self.age_ms = self._transit_times.age_ms(stamp, now_ms, is_backlog)
 
     def _receive_control(self, messages: list[Message]) -> None:
         application: list[Message] = []

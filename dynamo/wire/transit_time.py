@@ -4,7 +4,8 @@ Each frame carries its send time. Its *age* is (receive time - send time) minus 
 of that difference, so the clock offset cancels. Age is never negative and omits the fastest frame's
 transit time. The minimum is windowed because clocks drift, by up to a third of a second per hour,
 and stop during suspend. A link's first frame has age 0, and delays before stamping are invisible.
-Periodic messages between nodes keep the window filled.
+Periodic messages between nodes keep the window filled. While every read finds a backlog, no frame
+shows the true minimum, so the window is longer.
 
 *Transit time* needs the minima of both directions (Cristian, 1989; NTP):
 
@@ -19,6 +20,9 @@ from typing import Final
 WINDOW_MS: Final = 2_000.0
 """The minimum is taken over the current and the previous window of this length. Raising it: frames
 seem late for longer after a sender's clock stops; lowering it: a standing queue goes unnoticed."""
+BACKLOG_WINDOW_MS: Final = 60_000.0
+"""The window while the receiver is behind. Raising it: clock drift adds more to the ages of a bulk
+transfer; lowering it: expired requests are executed earlier in an overload."""
 
 
 def stamp_of(now_ms: float) -> int:
@@ -41,14 +45,14 @@ class TransitTimes:
         self.back_us: int | None = None
         """The peer's `quickest_us`, once it has been reported."""
 
-    def age_ms(self, stamp: int, now_ms: float) -> int:
-        """Update the minimum and return the frame's age."""
+    def age_ms(self, stamp: int, now_ms: float, is_backlog: bool = False) -> int:
+        """Update the minimum and return the frame's age. `is_backlog`: it was in a large read."""
         if not stamp:
             return 0
         difference = now_ms - stamp / 1000
         minimum, previous = self._minimum, self._previous_minimum
         age = difference - (minimum if minimum < previous else previous)
-        if now_ms - self._window_start_ms >= WINDOW_MS:
+        if now_ms - self._window_start_ms >= (BACKLOG_WINDOW_MS if is_backlog else WINDOW_MS):
             self._previous_minimum, self._minimum, self._window_start_ms = (
                 self._minimum,
                 difference,

@@ -6,20 +6,26 @@ from the deduplication window, which would revive the old value.
 
 from typing import Any
 
+import pytest
 from membership_cluster import CLIENT, MembershipCluster
 
 from dynamo.errors import Code
+from dynamo.messages.batch import REPLICA_GETS, ReplicaGets
 from dynamo.messages.events import Disconnect, Received
 from dynamo.messages.kv import (
     GET,
     OUTCOME_REQUEST,
     PUT,
+    REPLICA_GET,
     Failed,
     Get,
     OutcomeRequest,
     Put,
     PutResponse,
+    ReplicaGet,
+    ReplicaRefused,
 )
+from dynamo.messages.register_reads import REGISTER_GETS, VALUES, RegisterGets
 from dynamo.model.types import Instant, NodeId, TableId
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
@@ -53,6 +59,25 @@ def test_default_timeout_applies_without_a_deadline() -> None:
     configured_ms = cluster.config.timing.request_timeout_ms
     assert isinstance(deliver_late(cluster, put(cluster, 0), configured_ms - 1), PutResponse)
     assert isinstance(deliver_late(cluster, put(cluster, 0), configured_ms), Failed)
+
+
+@pytest.mark.parametrize(
+    "build",
+    [
+        lambda key: ReplicaGet(REPLICA_GET, 900, key, None),
+        lambda key: ReplicaGets(REPLICA_GETS, 900, 0, (key,)),
+        lambda key: RegisterGets(REGISTER_GETS, 900, VALUES, (key,), 0),
+    ],
+)
+def test_direct_read_is_refused_after_the_default_timeout(build: Any) -> None:
+    cluster = MembershipCluster()
+    state = cluster.cores[N1].kernel.state
+    read, timeout_ms = build(state.place(CART, KEY, b"")[1]), state.timeout_ms(0)
+    assert deliver_late(cluster, read, timeout_ms - 1) is not None
+    assert state.metrics.deadline_exceeded == 0
+    refusal = deliver_late(cluster, read._replace(id=901), timeout_ms)
+    assert isinstance(refusal, ReplicaRefused)
+    assert state.metrics.deadline_exceeded == 1
 
 
 def test_transit_time_shortens_the_deadline() -> None:

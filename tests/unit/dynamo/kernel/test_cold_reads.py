@@ -144,6 +144,27 @@ def test_malformed_messages_are_left_to_the_core(harness: Harness, raw: tuple[An
     assert harness.gate.admit(event, 0) == event
 
 
+def test_a_late_request_reads_nothing(harness: Harness) -> None:
+    harness.cache.missing.add(harness.node.kernel.state.place(CART, b"k", b"s")[1])
+    timeout_ms = harness.node.kernel.state.timeout_ms(0)
+    late = Received(1, (get(1, COLD), tuple(Get(GET, 2, 100, 0, CART, b"k", b"s", 0))), timeout_ms)
+    assert harness.gate.admit(late, 0) == late
+    assert harness.cache.asked == 0
+
+
+def test_a_request_that_expires_while_parked_leaves_its_key_cold(harness: Harness) -> None:
+    harness.cache.missing.add(harness.node.kernel.state.place(CART, b"k", b"s")[1])
+    patient, hurried = (
+        tuple(Get(GET, id, timeout_ms, 0, CART, b"k", b"s", 0))
+        for id, timeout_ms in ((1, 500), (2, 100))
+    )
+    assert harness.send(patient, hurried) == []
+    assert harness.release(99) == []
+    assert harness.gate.release(100) == [Received(1, (hurried,), 100)]
+    assert harness.release(500) == [1]
+    assert harness.send(patient, now_ms=500) == []
+
+
 def test_a_disconnect_drops_only_that_senders_messages(harness: Harness) -> None:
     harness.send(get(1, COLD), (CLUSTER_REQUEST, 2))
     harness.send(get(3, COLD), source=2)

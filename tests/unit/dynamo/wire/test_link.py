@@ -458,3 +458,35 @@ async def test_delayed_frames_are_delivered_with_their_own_ages(
         writer.close()
         await writer.wait_closed()
     assert ages == [900, 500, 0]
+
+
+async def test_a_standing_queue_does_not_become_the_minimum(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """For 20 s, each read finds many frames that have waited for 1.5 s."""
+    links, ages = asyncio.Queue(), []
+    callbacks = Callbacks(
+        lambda _: NODE,
+        lambda link, hello: links.put_nowait(link),
+        lambda link, messages: ages.append(link.age_ms),
+        lambda link, reason: None,
+    )
+    encoder = FrameEncoder()
+    async with LinkSet(callbacks, QUICK) as listener:
+        _, writer = await asyncio.open_connection("127.0.0.1", await listener.listen())
+        writer.write(encode_hello(CLIENT))
+        link = await soon(links.get())
+
+        def read(now_s: float, waited_ms: float, frames: int) -> None:
+            stamp = stamp_of(now_s * 1000 - waited_ms)
+            parts = [encoder.frames([(10, bytes(1024))], False, stamp) for _ in range(frames)]
+            with monkeypatch.context() as patch:
+                patch.setattr(time, "monotonic", lambda: now_s)
+                link.data_received(b"".join(map(b"".join, parts)))
+
+        read(1000, 0, 1)
+        for second in range(1, 21):
+            read(1000 + second, 1500, 20)
+        writer.close()
+        await writer.wait_closed()
+    assert ages == [0] + [1500] * 400
