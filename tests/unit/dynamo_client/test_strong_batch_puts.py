@@ -25,6 +25,7 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.wire import Link
 from dynamo_client import Conflict, Database, OutcomeUnknown, StrongTable, connect
 from dynamo_client._cluster import calls
+from dynamo_client._requests.batch.fan_out import CONCURRENCY
 
 KEYS = [f"k{number}" for number in range(30)]
 INSERTS = [(key, 1, 0) for key in KEYS]
@@ -69,6 +70,23 @@ async def test_each_coordinator_gets_one_request(cluster: FakeCluster, ledger: S
 async def test_the_largest_batch_is_split(cluster: FakeCluster, ledger: StrongTable) -> None:
     assert await ledger.batch_put([(f"k{number}", 1) for number in range(500)]) == [1] * 500
     assert not cluster.requests(STRONG_PUT)
+
+
+async def test_a_batch_has_a_limited_number_of_writes_in_flight(
+    cluster: FakeCluster, ledger: StrongTable
+) -> None:
+    """The nodes send each other the old value of each item, however small the new one is."""
+    for node in cluster.nodes.values():
+        node.rule(STRONG_PUTS, silent, times=1)
+    batch = asyncio.create_task(ledger.batch_put([(f"k{n}", 1, 0) for n in range(CONCURRENCY + 9)]))
+    while not all(node.requests(STRONG_PUTS) for node in cluster.nodes.values()):
+        await asyncio.sleep(0)
+    await ledger.get("k0")
+    assert sum(map(count_writes, cluster.nodes.values())) == CONCURRENCY
+    for node in cluster.nodes.values():
+        for number in node._links:
+            node.feed(Received(number, node.requests(STRONG_PUTS)))
+    assert await batch == [1] * (CONCURRENCY + 9)
 
 
 async def test_an_older_node_gets_single_puts(

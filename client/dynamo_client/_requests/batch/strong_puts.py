@@ -30,7 +30,7 @@ from dynamo_client._cluster.calls import RECHECK_MS
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.scheduler import Future
-from dynamo_client._requests.batch.fan_out import check_count, gather_results
+from dynamo_client._requests.batch.fan_out import CONCURRENCY, check_count, gather_results
 from dynamo_client._requests.coordinated import FirstAttempt
 from dynamo_client._requests.operations import ItemLocation
 
@@ -190,13 +190,47 @@ class StrongPutBatch:
 async def put_in_batches(
     router: Router, writes: Sequence[RegisterWrite], deadline_ms: float, finish: Finish
 ) -> list[int | DynamoError]:
-    """Return a version or an error for each write of one table. Raises InvalidRequest."""
+    """Return a version or an error for each write of one table. Raises InvalidRequest.
+
+    The writes go in parts, each after the first attempts of the one before. Even a small write
+    makes the nodes exchange the item's old value, and too many would overflow their links.
+    """
     check_count(len(writes))
     results: list[Any] = [None] * len(writes)
-    batches, alone = _plan_batches(router, writes, deadline_ms)
-    sending = [_send(router, batch, finish, results) for batch in batches]
-    await asyncio.gather(*sending, _finish_singly(dict.fromkeys(alone), finish, results))
+    in_turn = partial(_finish_in_turn, asyncio.Semaphore(CONCURRENCY), finish)
+    await _put_from(router, writes, 0, [], deadline_ms, in_turn, results)
     return results
+
+
+async def _put_from(
+    router: Router,
+    writes: Sequence[RegisterWrite],
+    start: int,
+    earlier: list[StrongPutBatch],
+    deadline_ms: float,
+    finish: Finish,
+    results: list[Any],
+) -> None:
+    if earlier:
+        futures: list[Any] = [batch.future for batch in earlier]
+        await asyncio.wait(futures)
+    end = min(start + CONCURRENCY, len(writes))
+    batches, alone = _plan_batches(router, writes, start, end, deadline_ms)
+    work = [_send(router, batch, finish, results) for batch in batches]
+    work.append(_finish_singly(dict.fromkeys(alone), finish, results))
+    if end < len(writes):  # last, because beginning a batch may replace its future
+        work.append(_put_from(router, writes, end, batches, deadline_ms, finish, results))
+    await asyncio.gather(*work)
+
+
+async def _finish_in_turn(
+    slots: asyncio.Semaphore, finish: Finish, at: int, first: FirstOutcome
+) -> int:
+    await slots.acquire()
+    try:
+        return await finish(at, first)
+    finally:
+        slots.release()
 
 
 async def _send(router: Router, batch: StrongPutBatch, finish: Finish, results: list[Any]) -> None:
@@ -212,20 +246,21 @@ async def _finish_singly(left: dict[int, Any], finish: Finish, results: list[Any
 
 
 def _plan_batches(
-    router: Router, writes: Sequence[RegisterWrite], deadline_ms: float
+    router: Router, writes: Sequence[RegisterWrite], start: int, end: int, deadline_ms: float
 ) -> tuple[list[StrongPutBatch], list[int]]:
-    """Return the batches of one table's writes, and the positions of those to send singly.
+    """Return the batches of a part of the writes, and the positions of those to send singly.
 
     A span belongs to one write, so a client that traces makes no batches.
     """
-    if len(writes) < WRITES_MIN or router.calls.tracer is not None:
-        return [], [*range(len(writes))]
+    if end - start < WRITES_MIN or router.calls.tracer is not None:
+        return [], [*range(start, end)]
     now_ms, clock = router.calls.now_ms(), router.clock
     batches: list[StrongPutBatch] = []
     alone: list[int] = []
     filling: dict[Peer, StrongPutBatch] = {}
     chosen: dict[tuple[Peer, ...], Peer | None] = {}
-    for index, write in enumerate(writes):
+    for index in range(start, end):
+        write = writes[index]
         place = write.place
         owners = router.coordinators(place.table, place.partition)
         if owners not in chosen:
