@@ -10,7 +10,7 @@ from typing import Any
 
 from dynamo.dynamodb import catalog_rules, jobs
 from dynamo.dynamodb.definition import is_definition
-from dynamo.errors import AccessDenied, DynamoError, UnknownTable
+from dynamo.errors import AccessDenied, UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
 from dynamo.model.transactional_regions import Regions
 from dynamo.process import offload
@@ -25,6 +25,7 @@ from dynamo.transactions.engine.catalog import (
 from dynamo.transactions.engine.commit import CommitRequest, Target, run_transaction
 from dynamo.transactions.engine.edits import UpdateRejected
 from dynamo.transactions.engine.ranges import RecordPage
+from dynamo.transactions.engine.registers import Resume
 from dynamo.transactions.engine.selection import Query, Scan, open_range
 from dynamo.transactions.engine.snapshot_read import read_together
 from dynamo.transactions.engine.wiring import Engine
@@ -123,15 +124,16 @@ class EngineTables:
 
     async def update_direct(
         self, ref: TableRef, writes: Sequence[tuple[bytes, bytes, Update]], deadline_ms: float
-    ) -> dict[int, Written | DynamoError]:
+    ) -> tuple[dict[int, Written], dict[int, Resume[Written]]]:
         """Return, by position, the results of the (key, sort key, function) that go together.
 
-        The others are unchanged and need an `update`, as do all if this raises.
+        The caller must resume the writes in the second dictionary. The others are unchanged and
+        need an `update`, as do all if this raises.
         """
         table = await self.engine.catalog.open(ref, deadline_ms)
         items = [table.locate(key, sort_key) for key, sort_key, _ in writes]
         fns = [fn for _, _, fn in writes]
-        return await self.engine.items.write_direct(items, fns, deadline_ms) if items else {}
+        return await self.engine.items.write_direct(items, fns, deadline_ms) if items else ({}, {})
 
     async def write(self, request: CommitRequest, deadline_ms: float) -> list[Written] | None:
         return await run_transaction(self.engine, request, deadline_ms)

@@ -1,5 +1,6 @@
 """The items of a transactional table."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime
@@ -13,6 +14,7 @@ from dynamo.security.transactional import QUALIFIER
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import Target
 from dynamo.transactions.engine.ranges import RecordPage
+from dynamo.transactions.engine.registers import Resume
 from dynamo.transactions.engine.selection import Query, Scan, check_segment
 from dynamo.transactions.errors import ConditionFailed
 from dynamo.transactions.storage.bounds import find_range
@@ -403,27 +405,45 @@ class TransactionalTable(Generic[V, MaybeV]):
         self, changes: list[tuple[bytes, bytes, Update]], deadline_ms: float
     ) -> list[Any]:
         """Apply functions of stored values to distinct items; return each `Written` or error."""
-        results = await self._write_direct(changes, deadline_ms)
-        if left := [at for at in range(len(changes)) if at not in results]:
+        results, unfinished = await self._write_direct(changes, deadline_ms)
+
+        async def resume(at: int) -> Written:
+            if (written := await unfinished[at]()) is not None:
+                return self._conversion.load_written(written)
+            return await self._write(*changes[at], deadline_ms)
+
+        if len(results) < len(changes):
+            left = [at for at in range(len(changes)) if at not in results and at not in unfinished]
             puts = [partial(self._write, *changes[at], deadline_ms) for at in left]
-            results.update(zip(left, await gather_results(puts, CONCURRENT_WRITES), strict=True))
+            # An unfinished write may last until the deadline, so it takes no slot of the others.
+            resumed, written = await asyncio.gather(
+                gather_results([partial(resume, at) for at in unfinished]),
+                gather_results(puts, CONCURRENT_WRITES),
+            )
+            results.update(zip([*unfinished, *left], resumed + written, strict=True))
         return [results[at] for at in range(len(changes))]
 
     async def _write_direct(
         self, changes: list[tuple[bytes, bytes, Update]], deadline_ms: float
-    ) -> dict[int, Any]:
-        """Return, by position, the results of the changes that a local engine makes together."""
+    ) -> tuple[dict[int, Any], dict[int, Resume[Written]]]:
+        """Return, by position, the results of the changes that a local engine makes together.
+
+        Also return the unfinished ones. They end the attempt, since each part could wait as long.
+        """
         results: dict[int, Any] = {}
         load = self._conversion.load_written
         with suppress(DynamoError):  # each `_write` reports its own
             tables = self._transactions._find_local() or await self._transactions._choose_tables()
             if not isinstance(tables, EngineTables):
-                return results
+                return results, {}
             for first in range(0, len(changes), BATCH_KEYS_MAX):
                 part = changes[first : first + BATCH_KEYS_MAX]
-                for at, each in (await tables.update_direct(self._ref, part, deadline_ms)).items():
-                    results[first + at] = each if isinstance(each, DynamoError) else load(each)
-        return results
+                done, unfinished = await tables.update_direct(self._ref, part, deadline_ms)
+                for at, each in done.items():
+                    results[first + at] = load(each)
+                if unfinished:
+                    return results, {first + at: each for at, each in unfinished.items()}
+        return results, {}
 
     def _defer(self, fn: Update) -> Update:
         """Turn a caller's function into one of stored values."""

@@ -1,6 +1,5 @@
 """Linearizable reads and writes of single items, which may meet other clients' intents."""
 
-import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -21,7 +20,7 @@ from dynamo.transactions.engine.catalog import Catalog, ItemLocation
 from dynamo.transactions.engine.change_log import ChangePublisher
 from dynamo.transactions.engine.edits import BlockedByIntent
 from dynamo.transactions.engine.recovery import CommitStatus, IntentRecovery
-from dynamo.transactions.engine.registers import Backoff, EnvelopeFull, Registers, Step
+from dynamo.transactions.engine.registers import Backoff, EnvelopeFull, Registers, Resume, Step
 from dynamo.transactions.errors import TransactionConflict
 from dynamo.transactions.storage.envelope import Envelope
 from dynamo.transactions.storage.port import Store
@@ -92,24 +91,30 @@ class Items:
 
     async def write_direct(
         self, items: Sequence[ItemLocation], fns: Sequence[Update], deadline_ms: float
-    ) -> dict[int, Written | DynamoError]:
-        """Try to `write` items of one table together. Those without a result are unchanged."""
+    ) -> tuple[dict[int, Written], dict[int, Resume[Written]]]:
+        """Try to `write` items of one table together; return the results and the unfinished writes.
+
+        The other items are unchanged.
+        """
         steps = [partial(edits.write, self._store, fn=fn) for fn in fns]
-        results = await self._registers.write_direct(items, steps, deadline_ms)
+        results, unfinished = await self._registers.write_direct(items, steps, deadline_ms)
+
+        async def catch_up(at: int, written: Written | None) -> Written | None:
+            if written is not None:
+                await self._catch_up(items[at], deadline_ms)
+            return written
+
+        async def finish(at: int, resume: Resume[Written]) -> Written | None:
+            return await catch_up(at, await resume())
+
+        rest: dict[int, Resume[Written]] = {
+            at: partial(finish, at, resume) for at, resume in unfinished.items()
+        }
         with suppress(DynamoError):
             table = await self._catalog.open(items[0].table.ref, deadline_ms)
             if table.generation <= items[0].table.generation:
-                return results
-
-        async def catch_up(at: int) -> None:
-            try:
-                await self._catch_up(items[at], deadline_ms)
-            except OutcomeUnknown as error:
-                results[at] = error
-
-        written = [at for at, result in results.items() if not isinstance(result, DynamoError)]
-        await asyncio.gather(*map(catch_up, written))
-        return results
+                return results, rest
+        return {}, rest | {at: partial(catch_up, at, each) for at, each in results.items()}
 
     async def _catch_up(self, item: ItemLocation, deadline_ms: float) -> None:
         """Upgrade a written item if its table has changed meanwhile. Raises OutcomeUnknown."""

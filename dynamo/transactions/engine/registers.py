@@ -9,7 +9,8 @@ at some moment since it was submitted. A successful swap proves that, and so doe
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from dynamo.errors import Code, DynamoError, Failure, OutcomeUnknown, UnknownTable
@@ -29,6 +30,8 @@ from dynamo.util.tuples import new_tuple
 
 T = TypeVar("T")
 Step = Callable[[ItemLocation, Envelope], tuple[Envelope, T]]
+Resume = Callable[[], Awaitable[T | None]]
+"""Continues a direct write whose first attempt failed. None means that the item is unchanged."""
 
 WAITING_MAX = 1024
 """Steps that wait for one item; further ones fail with Overloaded."""
@@ -118,15 +121,15 @@ class Registers:
 
     async def write_direct(
         self, items: Sequence[ItemLocation], steps: Sequence[Step[T]], deadline_ms: float
-    ) -> dict[int, T | DynamoError]:
+    ) -> tuple[dict[int, T], dict[int, Resume[T]]]:
         """Run one step on each of a table's items, and swap them together, once.
 
-        Return the results and the store's errors by position. The other items are unchanged and
+        Return the results and the unfinished writes by position. The other items are unchanged and
         need `submit`, as do all in a table with indexes or a log, whose writes have more to do.
         """
         store, table = self._store, items[0].table
         if table.indexes or table.definition.log:
-            return {}
+            return {}, {}
         slots = {at: item.slot for at, item in enumerate(items) if item.slot not in self._waiting}
         unknown = [slot for slot in slots.values() if slot not in self._remembered]
         if unknown and not table.expects_inserts:
@@ -134,11 +137,11 @@ class Registers:
             table.expects_inserts = bool(found) and not any(found.values())
         known = {at: self._remembered.get(slot, ABSENT) for at, slot in slots.items()}
         if (await self._catalog.open(table.ref, deadline_ms)).generation != table.generation:
-            return {}
+            return {}, {}
         planned = await offload.compute(self._plan_swaps, items, steps, known)
         planned = [each for each in planned if each[1].slot not in self._waiting]
         if not planned or store.now_ms() >= deadline_ms:
-            return {}
+            return {}, {}
         swaps = [swap for _, swap, _ in planned]
         held: dict[Slot, list[_Request]] = {swap.slot: [] for swap in swaps}
         self._waiting.update(held)  # a step that ran now would only lose its swap
@@ -148,7 +151,8 @@ class Registers:
         finally:
             timer.cancel()
             self._release(held)
-        results: dict[int, T | DynamoError] = {}
+        results: dict[int, T] = {}
+        unfinished: dict[int, Resume[T]] = {}
         for (at, swap, result), outcome in zip(planned, outcomes, strict=True):
             if isinstance(outcome, tuple):
                 self.remember(swap.slot, outcome[1])
@@ -156,9 +160,19 @@ class Registers:
                     results[at] = result
                 elif not swap.version:
                     table.expects_inserts = False
-            elif not isinstance(outcome, UnknownTable):  # the table may only have been replaced
-                results[at] = outcome
-        return results
+            else:
+                unfinished[at] = partial(self._resume, swap, outcome, result, deadline_ms)
+        return results, unfinished
+
+    async def _resume(
+        self, swap: Swap, error: DynamoError, result: T, deadline_ms: float
+    ) -> T | None:
+        try:
+            is_applied, stored = await self._store.resume_swap(swap, error, deadline_ms)
+        except UnknownTable:  # the table may only have been replaced
+            return None
+        self.remember(swap.slot, stored)
+        return result if is_applied else None
 
     def _release(self, held: dict[Slot, list[_Request]]) -> None:
         for slot, waiting in held.items():

@@ -186,8 +186,17 @@ class Store(Protocol):
         """Write or delete a register if it has `version`. Return whether it had, and its state."""
 
     async def swap_all(self, swaps: Sequence[Swap], deadline_ms: float) -> list[Swapped]:
-        """Swap distinct registers of one table, independently of each other."""
+        """Swap distinct registers of one table, independently of each other.
+
+        An error may be only that of a first attempt, which `resume_swap` continues.
+        """
         return await gather_swaps([self.swap(*each, deadline_ms) for each in swaps])
+
+    async def resume_swap(
+        self, swap: Swap, error: DynamoError, deadline_ms: float
+    ) -> tuple[bool, Stored]:
+        """End as `swap` would have after its first attempt failed with `error`."""
+        raise error
 
     async def get_row(self, slot: Slot, deadline_ms: float) -> bytes | None:
         """Read a row."""

@@ -233,26 +233,18 @@ class RetryingStore(Store):
             return await self._swap_once(slot, payload, version, until_ms)
         except DynamoError as error:
             failed = error
-        return await self._retry_swap(Swap(slot, payload, version), failed, deadline_ms)
+        return await self.resume_swap(Swap(slot, payload, version), failed, deadline_ms)
 
     async def swap_all(self, swaps: Sequence[Swap], deadline_ms: float) -> list[Swapped]:
         self._require_usable()
-        results = await self._swap_all_once(swaps, self._limit_attempt(ATTEMPT_MS, deadline_ms))
-        errors = {at: each for at, each in enumerate(results) if isinstance(each, DynamoError)}
-        if not errors:
-            return results
-        retries = [self._retry_swap(swaps[at], error, deadline_ms) for at, error in errors.items()]
-        for at, result in zip(errors, await gather_swaps(retries), strict=True):
-            results[at] = result
-        return results
+        return await self._swap_all_once(swaps, self._limit_attempt(ATTEMPT_MS, deadline_ms))
 
     async def _swap_all_once(self, swaps: Sequence[Swap], deadline_ms: float) -> list[Swapped]:
         return await gather_swaps([self._swap_once(*each, deadline_ms) for each in swaps])
 
-    async def _retry_swap(
+    async def resume_swap(
         self, swap: Swap, error: DynamoError, deadline_ms: float
     ) -> tuple[bool, Stored]:
-        """Continue after the first attempt has failed with `error`."""
         backoff, attempt_ms = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX), ATTEMPT_MS
         while True:
             if isinstance(error, OutcomeUnknown):

@@ -4,11 +4,13 @@ import asyncio
 from typing import Any
 
 import pytest
-from fake_cluster import fake_cluster, linked, lost_answer
+from fake_cluster import FakeNode, Raw, fake_cluster, linked, lost_answer
 from memory_registers import MemoryCluster, read_whole_log, virtually
 from virtual_loop import passing
 
-from dynamo.messages.strong import STRONG_PUT, STRONG_PUTS
+from dynamo.messages.events import Received
+from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUT, STRONG_PUTS
+from dynamo.wire import Link
 from dynamo_client import (
     ConditionFailed,
     DynamoError,
@@ -40,6 +42,46 @@ async def test_a_batch_is_one_request_per_node_and_survives_a_lost_response(
         cluster["n1"].rule(STRONG_PUTS, lost_answer, times=1)
         assert list_old(await table.batch_put([(key, 2) for key in KEYS])) == [1] * len(KEYS)
         assert await table.batch_get(KEYS) == [2] * len(KEYS)
+
+
+@pytest.mark.slow
+async def test_a_stalled_item_leaves_the_others_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The others need a second swap, or are in later parts. The item waits for all of them."""
+    monkeypatch.setattr("dynamo_client.transactions.table.BATCH_KEYS_MAX", 6)
+    monkeypatch.setattr("dynamo.transactions.storage.retrying.ATTEMPT_MS", 100.0)
+    is_stalled, stalled = True, KEYS[0].encode()
+
+    def stall_batched(node: FakeNode, link: Link, message: Raw) -> None:
+        for number, write in enumerate(message[5], 1):
+            if write[0] == stalled:
+                node.dropped_responses.add(message[1] | number << ITEM_ID_SHIFT)
+        node.feed(Received(node.number(link), (message,)))
+
+    def stall_single(node: FakeNode, link: Link, message: Raw) -> None:
+        if message[5] == stalled and is_stalled:
+            asyncio.get_running_loop().call_later(0.01, stall_single, node, link, message)
+        else:
+            node.feed(Received(node.number(link), (message,)))
+
+    async with (
+        fake_cluster() as cluster,
+        connect(cluster.seeds) as db,
+        connect(cluster.seeds) as other,
+    ):
+        await linked(db)
+        theirs = other.transactions.table(await other.transactions.create_table("t"))
+        await theirs.batch_put([(key, 1) for key in KEYS[1:]])
+        for node in cluster.nodes.values():
+            node.rule(STRONG_PUTS, stall_batched)
+            node.rule(STRONG_PUT, stall_single)
+        writes = [(key, 2) for key in KEYS]
+        batch = asyncio.create_task(db.transactions.table("t").batch_put(writes, timeout_ms=5000))
+        while not batch.done() and await theirs.batch_get(KEYS[1:]) != [2] * (len(KEYS) - 1):
+            await asyncio.sleep(0)
+        is_stalled = False
+        results = await batch
+        assert [each for each in results if isinstance(each, DynamoError)] == []
+        assert list_old(results) == [None] + [1] * (len(KEYS) - 1)
 
 
 @virtually
