@@ -8,7 +8,8 @@ the next round. That includes reads, because another proposer may already have d
 value. A rejected ballot is retried with randomized exponential backoff. After one rejection the
 other voters get only a short time to form a quorum, because one of them may be sick.
 
-The requests of different items share messages (`outbox`), and nothing else.
+The requests of different items share messages (`outbox`). Items with large values also share a
+budget, because even a small write makes the nodes send each other the old value.
 
 `prepare` runs the first phase before any request waits. To the acceptors, the accept that follows
 is merely late, so they reject it if another ballot has intervened (decision 303).
@@ -23,11 +24,12 @@ If full disks prevent a quorum, the changes that add data fail and the rest get 
 the disk reserve (`reserve`).
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial, reduce
 
 from dynamo.errors import Code, CorruptData, Failure
+from dynamo.limits import LARGE_WRITE_BYTES
 from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.strong import (
     ACCEPT_REQUEST,
@@ -84,6 +86,9 @@ PREPARED_MAX = 10_000
 """Items whose next ballot is cached. The others need a prepare phase."""
 PREPARING_MAX = 1024
 """`prepare` does nothing while this many items have a round in progress."""
+LARGE_ROUNDS_BYTES_MAX = 4 << 20
+"""The held values, of LARGE_WRITE_BYTES or more, that may be in rounds at once. Raising it: they
+can overflow a link's send buffer; lowering it: fewer of them share a round trip."""
 
 LONG_PHASE_SHARE = 0.1
 """A phase can be blamed for a slow request if it takes this share of the slow threshold."""
@@ -99,6 +104,7 @@ class _ItemQueue:
     __slots__ = (
         "early_attempts",
         "key",
+        "large_bytes",
         "phase_ms",
         "proposed",
         "rejections",
@@ -125,6 +131,8 @@ class _ItemQueue:
         """Prepare phases that may still start although no request waits."""
         self.uses_reserve = False
         """Whether full disks refused the last round, so that the next must add no data."""
+        self.large_bytes = 0
+        """The current round's share of LARGE_ROUNDS_BYTES_MAX."""
 
 
 class Proposer:
@@ -160,6 +168,9 @@ class Proposer:
         self._prepared_absent: OrderedDict[ItemKey, WriteRound] = OrderedDict()
         """Rounds of absent items that have their promises, and await a request."""
         self._voter_sets: dict[tuple[PartitionId, tuple[int, int], int], VoterSet] = {}
+        self._large_bytes = 0
+        self._deferred: deque[_ItemQueue] = deque()
+        """Items that wait for room under LARGE_ROUNDS_BYTES_MAX."""
         self.counter = 0
         self.outbox = PaxosOutbox(lambda: state.protocol)
 
@@ -316,6 +327,8 @@ class Proposer:
         items = list(self._items.values())
         self._items.clear()
         self._by_request_id.clear()
+        self._deferred.clear()
+        self._large_bytes = 0
         return [effect for item in items for effect in self._fail(item, failure, now_ms)]
 
     def validate(self) -> None:
@@ -325,9 +338,10 @@ class Proposer:
                 "untracked phase"
             )
         assert len(self._prepared) <= PREPARED_MAX, "too many cached ballots"
+        assert self._large_bytes == sum([item.large_bytes for item in self._items.values()])
 
-    def _start_round(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
-        """Start a round if any request is waiting."""
+    def _start_round(self, item: _ItemQueue, now_ms: float, has_turn: bool = False) -> list[Effect]:
+        """Start a round if any request is waiting. `has_turn`: it has left `_deferred`."""
         self._end_round(item)
         for request in item.waiting:
             if not request.is_open:
@@ -341,7 +355,14 @@ class Proposer:
         nodes = self.reachable(item.voter_set)
         if not item.voter_set.is_quorum(nodes):
             return self._fail_without_quorum(item, {}, now_ms)
-        local, prepared = self._held(item.key), self._prepared.pop(item.key, None)
+        local = self._held(item.key)
+        if len(local.value) >= LARGE_WRITE_BYTES:
+            if not has_turn and (self._deferred or self._large_bytes >= LARGE_ROUNDS_BYTES_MAX):
+                self._defer(item)
+                return []
+            item.large_bytes = len(local.value)
+            self._large_bytes += item.large_bytes
+        prepared = self._prepared.pop(item.key, None)
         if prepared is not None and prepared == local[:2] and self._state.store.refusal() is None:
             item.round = WriteRound(item.voter_set, prepared[0])
             item.round.value, item.round.decided = local.value, local.accepted
@@ -360,6 +381,18 @@ class Proposer:
         fields = kind, id, item.key, item.round.ballot[:]
         self.outbox.add(nodes, new_tuple(PrepareRequest, fields), len(item.key))
         return []
+
+    def _defer(self, item: _ItemQueue) -> None:
+        if item.waiting:
+            self._deferred.append(item)
+        else:  # an early prepare only saves time
+            del self._items[item.key]
+
+    def _start_deferred(self, now_ms: float) -> list[Effect]:
+        effects: list[Effect] = []
+        while self._deferred and self._large_bytes < LARGE_ROUNDS_BYTES_MAX:
+            effects += self._start_round(self._deferred.popleft(), now_ms, True)
+        return effects
 
     def _start_reserve_round(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
         """Retry after full disks refused a round. A refused put must cause no disk write."""
@@ -474,6 +507,11 @@ class Proposer:
     def _end_round(self, item: _ItemQueue) -> None:
         self._by_request_id.pop(item.request_id, None)
         item.round, item.request_id = None, 0
+        if item.large_bytes:
+            self._large_bytes -= item.large_bytes
+            item.large_bytes = 0
+            if self._deferred:
+                self._timers.add(item.phase_ms, self._start_deferred)  # due at once
 
     def _fail_without_quorum(
         self, item: _ItemQueue, against: dict[NodeId, str], now_ms: float

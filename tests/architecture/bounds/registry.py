@@ -75,6 +75,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/strong/test_proposers.py::test_ballot_cache_is_bounded",
     ),
     Bound(
+        "large strong values in Paxos rounds",
+        ("dynamo.strong.proposers:LARGE_ROUNDS_BYTES_MAX",),
+        "further large items wait their turn, until their requests time out",
+        "",
+        "unit/dynamo/strong/test_paxos_batches.py::test_small_writes_over_large_values_take_turns",
+    ),
+    Bound(
         "prepare phases that run ahead of their writes",
         ("dynamo.strong.proposers:PREPARING_MAX",),
         "the hint is ignored; that item's next change takes two round trips",

@@ -33,6 +33,7 @@ from dynamo.model.load import WRITE, Caller
 from dynamo.ports import BEHIND, CORRUPT, DISK_FULL
 from dynamo.protocol import PROTOCOL_11
 from dynamo.records.record import operation_id
+from dynamo.strong import proposers
 from dynamo.strong.outbox import BATCHED_BYTES_MAX
 from dynamo.strong.register import ANY_VERSION, Verdict
 from dynamo.testing.cluster.in_memory import CLIENT, Envelope
@@ -231,3 +232,18 @@ def test_batches_are_prefetched_and_metered_by_item(ledger: Ledger) -> None:
     seconds, tables, _ = state.load.measure_rates(10, ledger.now_ms - 1000, ledger.now_ms)
     assert tables[LEDGER].counts[WRITE] * seconds == pytest.approx(len(FEW))
     assert {each.key for each in tables[LEDGER].keys} == set(FEW)
+
+
+def test_small_writes_over_large_values_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A conflict sends the old value to every owner. All at once, they would overflow a link."""
+    ledger, large = Ledger(), bytes(2 * BATCHED_BYTES_MAX)
+    assert ledger.put_all(FEW, large) == [1] * len(FEW)
+    monkeypatch.setattr(proposers, "LARGE_ROUNDS_BYTES_MAX", 2 * len(large))
+    writes = [ledger.build_write(key, b"small", expected=7) for key in FEW]
+    batch = ledger.build_batch([*writes, ledger.build_write(KEYS[len(FEW)], b"small")])
+    ledger.ask(N1, batch)
+    ids = [batch.id | number << ITEM_ID_SHIFT for number in range(1, len(FEW) + 2)]
+    assert [id in ledger.answers for id in ids] == [True, True, False, False, False, True]
+    ledger.pass_ms(10, step_ms=2)
+    assert [ledger.answers[id].verdict for id in ids[:-1]] == [Verdict.CONFLICT] * len(FEW)
+    ledger.cores[N1].kernel.validate_background()
