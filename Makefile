@@ -150,9 +150,11 @@ paper: $(MEASURED)
 	$(BENCH) paper all --page docs/internals/paper.md
 
 # Compares with Redis and etcd, if they are installed, and with Cassandra, if CASSANDRA_HOME is set.
+COMMA := ,
 peers: $(MEASURED)
 	$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[dev,peers]'
-	$(BENCH) peers --page docs/internals/other-stores.md $(if $(CASSANDRA_HOME),--cassandra-home $(CASSANDRA_HOME))
+	$(BENCH) peers --only dynamo-kv,strong,redis,etcd$(if $(CASSANDRA_HOME),$(COMMA)cassandra) \
+	    --page docs/internals/other-stores.md $(if $(CASSANDRA_HOME),--cassandra-home $(CASSANDRA_HOME))
 
 # Real nodes killed, stopped, wiped and cut off under load; docs/internals/chaos.md. Repeat: make chaos SEED=42.
 # SECURE=1 turns on TLS, authorization and encryption at rest.

@@ -50,6 +50,7 @@ from dynamo_bench.performance.retail.regions import show_regional_replay
 from dynamo_bench.performance.retail.replay import CartComparison, Replayer, show_comparison
 from dynamo_bench.performance.suites import batches as batches_suite
 from dynamo_bench.performance.suites import catch_up, release_load, scale, strong_catch_up
+from dynamo_bench.performance.suites import cpu as cpu_suite
 from dynamo_bench.performance.suites import strong as strong_suite
 from dynamo_bench.performance.suites.dynamodb.commands import dynamodb, dynamodb_retail
 from dynamo_bench.performance.suites.growth.command import growth
@@ -397,11 +398,26 @@ def strong(
     directory: Directory = None,
     as_json: Json = False,
     release: Release = None,
+    cpu: Annotated[
+        bool,
+        typer.Option(
+            "--cpu",
+            help="Instead, compare the CPU time per item of strong and transactional tables with "
+            "that of an lww table.",
+        ),
+    ] = False,
 ) -> None:
     """Compare strong tables with sibling tables, and measure a contended key.
 
     With --release, compare only strong puts, with that release's.
     """
+    if cpu:
+        if release:
+            raise typer.BadParameter("cannot be combined with --cpu", param_hint="--release")
+        costs = uvloop.run(cpu_suite.measure(rounds, seconds, value_bytes, directory))
+        rows = cpu_suite.summarize(costs)
+        output.show_result(as_json, {"costs": rows}, cpu_suite.build_table(rows))
+        return
     if release:
         puts = release_load.STRONG_PUTS
         _compare_with_release(release, puts, rounds, seconds, value_bytes, directory, as_json)

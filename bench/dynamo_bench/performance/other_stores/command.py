@@ -37,7 +37,12 @@ ALL = ",".join(NAMES)
 WORKLOADS: tuple[Workload, ...] = ("put", "get", "mixed", "ycsb-a", "ycsb-b", "ycsb-c")
 """Read and overwrite workloads only, which mean the same in every store."""
 
-Only = Annotated[str, typer.Option(metavar="NAME[,…]", help="Stores to compare.")]
+Only = Annotated[
+    str,
+    typer.Option(
+        metavar="NAME[,…]", help="Stores to compare; `strong` is a strong table of dynamo-kv."
+    ),
+]
 Workloads = Annotated[str, typer.Option(metavar="NAME[,…]", help=f"Any of {', '.join(WORKLOADS)}.")]
 Cassandra = Annotated[
     str | None, typer.Option(metavar="HOST[:PORT][,…]", help="A running Cassandra or ScyllaDB.")
@@ -104,7 +109,7 @@ def peers(
         _compare_libraries(rounds, directory, as_json)
         return
     names, loads = (
-        parse_choices(only, NAMES, "--only"),
+        parse_choices(only, (*NAMES, "strong"), "--only"),
         parse_choices(workloads, WORKLOADS, "--workloads"),
     )
     if concurrency > keys:

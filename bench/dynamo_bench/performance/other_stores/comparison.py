@@ -9,6 +9,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from itertools import count, product
 from typing import NamedTuple
 
@@ -30,8 +31,9 @@ from dynamo_bench.performance.other_stores.adapter import (
     StoreUnavailable,
 )
 
-ADAPTERS = {
+ADAPTERS: dict[str, Callable[[AsyncExitStack, AdapterOptions], Awaitable[StoreAdapter]]] = {
     "dynamo-kv": dynamo_kv.open_store,
+    "strong": partial(dynamo_kv.open_store, is_strong=True),
     "redis": redis.open_store,
     "etcd": etcd.open_store,
     "cassandra": cassandra.open_store,

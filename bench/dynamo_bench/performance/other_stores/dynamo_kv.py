@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from importlib.metadata import version
+from typing import Any
 
 from dynamo_bench.harness.cluster import Cluster
 from dynamo_bench.harness.page_cache import evict_files
@@ -14,31 +15,39 @@ from dynamo_bench.performance.other_stores.adapter import (
     StoreAdapter,
     wait_ready,
 )
-from dynamo_client import RAW, DynamoError, Write, connect
+from dynamo_client import RAW, DynamoError, connect
 
 TABLE = "items"
 
 
-async def open_store(stack: AsyncExitStack, options: AdapterOptions) -> StoreAdapter:
+async def open_store(
+    stack: AsyncExitStack, options: AdapterOptions, *, is_strong: bool = False
+) -> StoreAdapter:
     cluster = await stack.enter_async_context(Cluster(options.directory, python=options.python))
     database = await stack.enter_async_context(connect(cluster.seeds, timeout_ms=TIMEOUT_S * 1000))
-    await database.create_table(TABLE, n=3, r=2, w=2, conflict_rule="lww", sloppy=False)
-    table = database.table(TABLE, codec=RAW)
+    table: Any
+    if is_strong:
+        await database.create_table(TABLE, n=3, conflict_rule="strong")
+        table = database.strong(TABLE, codec=RAW)
+    else:
+        await database.create_table(TABLE, n=3, r=2, w=2, conflict_rule="lww", sloppy=False)
+        table = database.table(TABLE, codec=RAW)
 
     async def get_many(keys: Sequence[bytes]) -> None:
         _raise_first_error(await table.batch_get(keys))
 
     async def put_many(keys: Sequence[bytes], value: bytes) -> None:
-        _raise_first_error(await table.batch_put([Write(key, value) for key in keys]))
+        _raise_first_error(await table.batch_put([(key, value) for key in keys]))
 
     async def restart_cold() -> Sequence[int]:
         await cluster.stop()
         await asyncio.to_thread(evict_files, cluster.data)
         await cluster.start()
-        await wait_ready(lambda: table.get(b"absent", r=3), "dynamo-kv")
+        quorum = {} if is_strong else {"r": 3}
+        await wait_ready(lambda: table.get(b"absent", **quorum), "dynamo-kv")
         return cluster.pids
 
-    return StoreAdapter(
+    store = StoreAdapter(
         name=f"dynamo-kv {version('dynamo-kv')}",
         writes="two of three nodes have it on disk",
         reads="two of three nodes",
@@ -48,6 +57,14 @@ async def open_store(stack: AsyncExitStack, options: AdapterOptions) -> StoreAda
         batching=Batching("batch_get and batch_put", get_many, put_many),
         pids=cluster.pids,
         restart_cold=restart_cold,
+    )
+    if not is_strong:
+        return store
+    return store._replace(
+        name=f"{store.name}, strong",
+        writes="a majority has accepted it on disk",
+        reads="a majority (linearizable)",
+        chosen="a strong table, whose guarantee for one item is etcd's",
     )
 
 

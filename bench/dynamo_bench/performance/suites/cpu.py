@@ -1,30 +1,35 @@
-"""Measures CPU time per operation in three nodes and their client.
+"""`strong --cpu`: CPU time per item of each table kind, in three nodes and their client."""
 
-    python -P -m dynamo_bench.performance.suites.cpu
-
-CPU time depends less on other load than throughput does, so it can compare two versions on a busy
-machine.
-"""
-
+import os
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from itertools import product
+from pathlib import Path
+from random import Random
 from statistics import median
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-import uvloop
+from rich.table import Table
 
-from dynamo_bench.harness.cluster import Cluster
+from dynamo_bench.harness.cluster import CannotMeasure, Cluster
 from dynamo_bench.harness.cpu import read_cpu_s
-from dynamo_bench.harness.load import Load
-from dynamo_bench.harness.measure import LatencyStats
+from dynamo_bench.harness.measure import LatencyStats, closed_loop
+from dynamo_bench.harness.output import numeric_columns
+from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
-from dynamo_bench.performance.baseline.targets import WORKLOADS
-from dynamo_bench.performance.suites.batches import BATCH_ITEMS, SINGLES_IN_FLIGHT, BatchLoad
-from dynamo_client import RAW, connect
+from dynamo_client import connect
 
-KEYS, VALUE_BYTES = 20_000, 1024
-ROUNDS, SECONDS = 5, 2.0
+KEYS, BATCH_ITEMS = 4000, 100
+PLAIN = "lww"
+KINDS = (PLAIN, "strong", "transactional")
+OPERATIONS = {
+    "get": (1, 64),
+    "put": (1, 64),
+    "batch get": (BATCH_ITEMS, 4),
+    "batch put": (BATCH_ITEMS, 2),
+}
+"""Items per call, and calls in flight."""
 
 
 class CpuCost(NamedTuple):
@@ -44,29 +49,78 @@ async def measure_cpu(
     return CpuCost(nodes_s * 1e6 / done, client_s * 1e6 / done)
 
 
-async def measure(rounds: int = ROUNDS, seconds: float = SECONDS) -> dict[str, list[CpuCost]]:
-    async with Cluster() as cluster, connect(cluster.seeds) as database:
-        table = database.table("cart", codec=RAW)
-        single_load, batch_load = (
-            Load(table, KEYS, VALUE_BYTES),
-            BatchLoad(table, KEYS, VALUE_BYTES),
+Costs = Mapping[tuple[str, str], Sequence[CpuCost]]
+"""One cost per round, by operation and kind."""
+
+
+async def measure(rounds: int, seconds: float, value_bytes: int, directory: Path | None) -> Costs:
+    """Measure each operation on random keys of each kind. Raises CannotMeasure."""
+    keys, random = [f"k{number}" for number in range(KEYS)], Random(0)
+
+    def build_value() -> dict[str, bytes]:
+        return {"v": os.urandom(value_bytes)}  # An unchanged transactional item is not written.
+
+    async def call(table: Any, operation: str, chosen: list[str]) -> None:
+        if operation == "get":
+            await table.get(chosen[0])
+        elif operation == "put":
+            await table.put(chosen[0], build_value())
+        elif operation == "batch get":
+            _require_success(await table.batch_get(chosen))
+        else:
+            _require_success(await table.batch_put([(key, build_value()) for key in chosen]))
+
+    async def run(operation: str, kind: str) -> LatencyStats:
+        table, (items, calls) = tables[kind], OPERATIONS[operation]
+        workers = [lambda: call(table, operation, random.sample(keys, items))] * calls
+        stats = await closed_loop(workers, seconds)
+        if stats.errors or not stats.operations:
+            raise CannotMeasure(f"a {kind} {operation} failed or never finished: {stats.errors}")
+        return stats
+
+    async with Cluster(directory) as cluster, connect(cluster.seeds, timeout_ms=20_000) as db:
+        await db.transactions.create_table("items")
+        handles = db.table("session"), db.strong("ledger"), db.transactions.table("items")
+        tables = dict(zip(KINDS, handles, strict=True))
+        for table, first in product(handles, range(0, KEYS, BATCH_ITEMS)):
+            await call(table, "batch put", keys[first : first + BATCH_ITEMS])
+        return await run_rounds(
+            rounds,
+            product(OPERATIONS, KINDS),
+            lambda step: measure_cpu(cluster.pids, partial(run, *step), OPERATIONS[step[0]][0]),
+            log=create_step_logger(),
+            describe=", ".join,
         )
-        await single_load.fill()
-        await batch_load.fill()
-        cases: dict[str, Callable[[], Awaitable[CpuCost]]] = {}
-        for workload in WORKLOADS:
-            one = partial(
-                single_load.measure, workload, concurrency=SINGLES_IN_FLIGHT, seconds=seconds
-            )
-            many = partial(batch_load.measure, workload, seconds)
-            cases[workload] = partial(measure_cpu, cluster.pids, one, 1)
-            cases[f"{workload} in batches of {BATCH_ITEMS}"] = partial(
-                measure_cpu, cluster.pids, many, BATCH_ITEMS
-            )
-        return await run_rounds(rounds, cases, lambda name: cases[name]())
 
 
-if __name__ == "__main__":
-    for workload, costs in uvloop.run(measure()).items():
-        nodes_us, client_us = (median(stats) for stats in zip(*costs, strict=True))
-        print(f"{workload}: {nodes_us:.1f} us in all nodes, {client_us:.1f} us in the client")
+def summarize(costs: Costs) -> list[dict[str, Any]]:
+    """Return the medians of the rounds' costs, and of their ratios to the plain table's."""
+    return [
+        {
+            "operation": operation,
+            "kind": kind,
+            "nodes_us": median(cost.nodes_us for cost in rounds),
+            "client_us": median(cost.client_us for cost in rounds),
+            "ratio": median(
+                sum(cost) / sum(plain)
+                for cost, plain in zip(rounds, costs[operation, PLAIN], strict=True)
+            ),
+        }
+        for (operation, kind), rounds in costs.items()
+    ]
+
+
+def build_table(rows: Sequence[Mapping[str, Any]]) -> Table:
+    """Show the result of `summarize`."""
+    figures = numeric_columns("nodes, µs", "client, µs", f"× {PLAIN}")
+    table = Table("per item", "table", *figures, box=None)
+    for row in rows:
+        costs = f"{row['nodes_us']:.1f}", f"{row['client_us']:.1f}", f"{row['ratio']:.2f}"
+        table.add_row(row["operation"], row["kind"], *costs)
+    return table
+
+
+def _require_success(results: Sequence[object]) -> None:
+    for result in results:
+        if isinstance(result, Exception):
+            raise result

@@ -44,6 +44,28 @@ async def bench(*arguments: str) -> tuple[int | None, Any, str]:
 
 
 @pytest.mark.long
+async def test_strong_compares_the_cpu_time_of_table_kinds(tmp_path: Path) -> None:
+    options = ("--cpu", "--rounds", "1", "--seconds", "1", "--dir", str(tmp_path))
+    status, document, errors = await bench("strong", *options)
+    assert status == 0, errors
+    ratios = {(each["operation"], each["kind"]): each["ratio"] for each in document["costs"]}
+    assert len(ratios) == 12
+    assert ratios["get", "lww"] == 1
+    assert min(ratios.values()) > 0
+
+
+@pytest.mark.long
+async def test_peers_measures_a_strong_table(tmp_path: Path) -> None:
+    options = ("--workloads", "put,get", "--rounds", "1", "--seconds", "0.2", "--keys", "200")
+    status, document, errors = await bench(
+        "peers", "--only", "strong", *options, "--dir", str(tmp_path)
+    )
+    assert (status, document["absent"]) == (0, {}), errors
+    assert [each["reads"] for each in document["settings"].values()] == [
+        "a majority (linearizable)"
+    ]
+
+
 @pytest.mark.long
 async def test_sync_compares_embedded_stores(tmp_path: Path) -> None:
     options = ("--embedded", "--rounds", "1", "--seconds", "0.1", "--dir", str(tmp_path))
