@@ -171,8 +171,12 @@ def test_reads_under_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(_: object) -> None:
         raise ValueError
 
+    def is_running() -> bool:
+        """A fault can stall the readers for many writes, so those go on until enough were seen."""
+        return len(acknowledged_ms) < (20 if len({*results}) > 10 else 200)
+
     async def write(simulation: Simulation, db: Database, table: TransactionalTable) -> None:
-        while len(acknowledged_ms) < 20:
+        while is_running():
             count = len(acknowledged_ms) + 1
             with suppress(DynamoError):
                 await db.transactions.write(
@@ -188,7 +192,7 @@ def test_reads_under_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
                 )
 
     async def read(simulation: Simulation, table: TransactionalTable, allow_stale: bool) -> None:
-        while len(acknowledged_ms) < 20:
+        while is_running():
             since_ms = simulation.world.now - (STALE_MS_MAX if allow_stale else 0)
             for value in await table.batch_get(keys[1:], allow_stale=allow_stale):
                 if not isinstance(value, DynamoError):
