@@ -26,6 +26,9 @@ Raising it: fewer gets block, but a table that is mostly cached serves fewer."""
 SLOW_READ_MS: Final = 2.0
 """The read latency from which a page counts in full: about the CPU time of `GETS_PER_PAGE` walks.
 Raising it: more reads block on disks that are faster than this."""
+FAST_READ_MS: Final = 0.4
+"""The read latency up to which a page counts for nothing: about the CPU time of parking and polling
+a request. Raising it: more reads block; lowering it: prefetching can overload a node."""
 GETS_TO_STOP: Final = 256
 """The sample of gets that can stop their prefetching."""
 RANGES_TO_STOP: Final = 32
@@ -63,7 +66,8 @@ class TablePrefetcher(Prefetcher):
             self._window_pages = total - self._range_pages
         if total != self._checked_pages or not self._quiet_end_ms:
             self._checked_pages, self._quiet_end_ms = total, now_ms + QUIET_MS
-            self._page_weight = min(self._speed.measure_read_ms(now_ms) / SLOW_READ_MS, 1.0)
+            saved_ms = max(self._speed.measure_read_ms(now_ms) - FAST_READ_MS, 0.0)
+            self._page_weight = min(saved_ms / (SLOW_READ_MS - FAST_READ_MS), 1.0)
         pages = (total - self._range_pages - self._window_pages) * self._page_weight
         gets = self._table.gets - self._window_gets
         is_cold = pages * GETS_PER_PAGE >= gets

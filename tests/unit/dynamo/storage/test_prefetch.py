@@ -114,7 +114,7 @@ def test_prefetching_stops_while_cached_and_resumes_on_faults(table: LmdbTable) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("read_ms", "is_worthwhile"), [(0.001, False), (5.0, True)])
+@pytest.mark.parametrize(("read_ms", "is_worthwhile"), [(0.001, False), (0.3, False), (5.0, True)])
 def test_a_partly_cached_table_is_prefetched_only_from_a_slow_disk(
     table: LmdbTable, read_ms: float, is_worthwhile: bool
 ) -> None:
