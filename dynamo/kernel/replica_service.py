@@ -152,7 +152,8 @@ class ReplicaService(Component):
         owns_all = all(self._state.owns(key) for key in unchecked)
         if owns_all and type(source) is int:
             tables = self._state.tables
-            owns_all = all(table_of_key(key) in tables for key in message.keys)
+            by_table = {key[2:6]: key for key in message.keys}
+            owns_all = all(table_of_key(key) in tables for key in by_table.values())
         found = self._replica.get_many(message) if owns_all else None
         if found is None:
             return [Send(source, self._read_each(source, message))]

@@ -52,7 +52,7 @@ class Forest:
         """With `journaled`, the owner must call `take_journal` for every log group. `registers`
         is told of the writes of registers."""
         self._journaled, self._registers = journaled, registers
-        self._journal: list[int] = []
+        self.journal: list[int] = []
         self._delta_at: dict[bytes, int] = {}
         """Each key's argument in the journal. One entry per key lets `replay` match them up."""
         self._layouts: dict[PartitionId, Layout] = {}
@@ -89,15 +89,16 @@ class Forest:
     def change(self, key: bytes, leaf: int, delta: int) -> None:
         """Account for the write of `key` that follows, whose table must be hashed."""
         tree, address = self.by_prefix[key[:6]]
-        tree.change_item(key, leaf, delta)
+        tree.change(leaf, 0, delta)
+        tree.sketch.change(key, delta)
         self._hashed_key = key
         if not self._journaled:
             return
         if key in self._delta_at:
-            self._journal[self._delta_at[key]] ^= delta
+            self.journal[self._delta_at[key]] ^= delta
         else:
-            self._delta_at[key] = len(self._journal) + 1
-            self._journal += (address | leaf, delta)
+            self._delta_at[key] = len(self.journal) + 1
+            self.journal += (address | leaf, delta)
 
     def check_write(self, key: bytes) -> None:
         """Clear the partition unless `change` announced this write. Engines call it for each."""
@@ -151,11 +152,13 @@ class Forest:
 
     def count_changes(self) -> int:
         """Return the number of changes that wait for the next log group."""
-        return len(self._journal) // 2
+        return len(self.journal) // 2
 
     def take_journal(self) -> bytes | None:
         """Return the changes since the last call, or None if there are no trees to keep."""
-        words, self._journal = self._journal, []
+        if not self.journal:
+            return b"" if self._layouts else None
+        words, self.journal = self.journal, []
         self._delta_at.clear()
         return struct.pack(f"<{len(words)}Q", *words) if self._layouts else None
 
@@ -185,7 +188,7 @@ class Forest:
 
     def snapshot(self, number: int) -> Callable[[], bytes]:
         """Copy the leaves as of log group `number`; return an encoder that any thread may call."""
-        assert not self._journal, "the snapshot is not at a group boundary"
+        assert not self.journal, "the snapshot is not at a group boundary"
         self._has_unsaved_scan = self.wants_snapshot = False
         return partial(_encode_snapshot, number, self.next_audit, list(self._copy_partitions()))
 
@@ -237,7 +240,7 @@ class Forest:
 
     def _log(self, word: int, argument: int) -> None:
         if self._journaled:
-            self._journal += (word, argument)
+            self.journal += (word, argument)
             self._delta_at.clear()
 
 

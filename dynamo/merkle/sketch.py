@@ -18,6 +18,10 @@ UNKNOWNS_MAX: Final = 12
 """The spare equations check the solution."""
 KEY_BYTES_MAX: Final = 4096
 """Longer keys, which the default limits refuse, cannot be located."""
+PENDING_MAX: Final = 16
+"""Writes that are added to the sums together, because hundreds of trees' sums do not stay in the
+processor's cache. Raising it: saving the trees pauses the node longer; lowering it: slower puts."""
+_PENDING_KEY_BYTES_MAX: Final = 256
 
 _LOW_BITS: Final = [[bit for bit in range(8) if byte >> bit & 1] for byte in range(256)]
 _HIGH_BITS: Final = [[8 + bit for bit in bits] for bits in _LOW_BITS]
@@ -26,35 +30,44 @@ _HIGH_BITS: Final = [[8 + bit for bit in bits] for bits in _LOW_BITS]
 class KeySketch:
     """The sums of one Merkle tree. Its size depends only on the longest key."""
 
-    __slots__ = ("_sums",)
+    __slots__ = ("_pending", "_sums")
 
     def __init__(self, dumped: Sequence[bytes] = ()) -> None:
         """Start empty, or from the result of `dump`."""
         self._sums = [int.from_bytes(each, "big") for each in dumped] if dumped else [0] * SUMS
+        self._pending: list[tuple[bytes, int]] = []
 
     def change(self, key: bytes, delta: int) -> None:
         """Account for a write; `delta` is the XOR of the item's old and new hash."""
-        number = int.from_bytes(b"\x01" + key[:KEY_BYTES_MAX], "big")  # 01 keeps leading zeros
+        pending = self._pending
+        pending.append((key, delta))
+        if len(pending) >= PENDING_MAX or len(key) > _PENDING_KEY_BYTES_MAX:
+            self._update_sums()
+
+    def _update_sums(self) -> list[int]:
         sums = self._sums
-        for bit in _LOW_BITS[delta & 0xFF]:
-            sums[bit] ^= number
-        for bit in _HIGH_BITS[delta >> 8 & 0xFF]:
-            sums[bit] ^= number
+        for key, delta in self._pending:
+            number = int.from_bytes(b"\x01" + key[:KEY_BYTES_MAX], "big")  # 01 keeps leading zeros
+            for bit in _LOW_BITS[delta & 0xFF]:
+                sums[bit] ^= number
+            for bit in _HIGH_BITS[delta >> 8 & 0xFF]:
+                sums[bit] ^= number
+        self._pending.clear()
+        return sums
 
     def merge(self, other: "KeySketch") -> None:
         """XOR another sketch in: this adds its items, or removes those that are in both."""
-        self._sums = [one ^ two for one, two in zip(self._sums, other._sums, strict=True)]
+        self._sums = [one ^ two for one, two in zip(self._sums, other._update_sums(), strict=True)]
 
     def dump(self) -> tuple[bytes, ...]:
-        return tuple([_to_bytes(each) for each in self._sums])
+        return tuple([_to_bytes(each) for each in self._update_sums()])
 
     def solve(self, other: "KeySketch", deltas: list[int]) -> list[bytes] | None:
         """Return the key that each leaf's delta stands for, or None without a unique solution."""
         if len(deltas) > UNKNOWNS_MAX:
             return None
-        rows = [
-            (_gather_bit(deltas, bit), self._sums[bit] ^ other._sums[bit]) for bit in range(SUMS)
-        ]
+        ours, theirs = self._update_sums(), other._update_sums()
+        rows = [(_gather_bit(deltas, bit), ours[bit] ^ theirs[bit]) for bit in range(SUMS)]
         for column in range(len(deltas)):  # Gauss-Jordan elimination
             candidates = [at for at in range(column, SUMS) if rows[at][0] >> column & 1]
             if not candidates:

@@ -249,12 +249,19 @@ class Link(Sender):
         self.age_ms = self._transit_times.age_ms(self._decoder.stamp, now_ms, is_backlog)
         if self.journeys is not None and not self._decoder.frames % MEASURED_ONE_IN:
             self._sample_transit_times(self.journeys, now_ms)
-        if self.age_ms >= OLD_MS and self._decoder.cuts:
-            self._receive_per_frame(messages, self._decoder.cuts, now_ms, is_backlog)
-        elif self._decoder.has_control:
-            self._receive_control(messages)
-        else:
-            self._callbacks.on_messages(self, messages)
+        # Responses to this read leave when it has been handled, which saves a turn of the loop.
+        is_scheduled, self._flushing = self._flushing, True
+        try:
+            if self.age_ms >= OLD_MS and self._decoder.cuts:
+                self._receive_per_frame(messages, self._decoder.cuts, now_ms, is_backlog)
+            elif self._decoder.has_control:
+                self._receive_control(messages)
+            else:
+                self._callbacks.on_messages(self, messages)
+        finally:
+            self._flushing = is_scheduled
+            if self._outbox and not is_scheduled:
+                self._write()
 
     def eof_received(self) -> None:
         self._begin_closing()

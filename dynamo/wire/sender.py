@@ -1,4 +1,4 @@
-"""The sending half of a link: an outbox flushed once per event loop iteration.
+"""The sending half of a link: an outbox flushed once per event loop iteration, or after a read.
 
 Invariant: messages leave in order, and the transport never buffers more than `outgoing_bytes_max`;
 a peer that cannot keep up is disconnected. Sending costs one list append, and each flush one

@@ -135,6 +135,9 @@ class StorageDriver:
         self._checkpoint_if_due()
 
     def _schedule_next_group(self) -> None:
+        if self._checkpointing is None and not self._engine.has_work():
+            self._busy = False
+            return
         # A delay helps only while a checkpoint is making space.
         is_flushing = self._checkpointing is not None and not self._checkpoint_deferred
         if is_flushing and (delay_s := throttle_delay_s(measure_fill(self._engine.figures()))):
