@@ -27,8 +27,8 @@ SLOW_READ_MS: Final = 2.0
 """The read latency from which a page counts in full: about the CPU time of `GETS_PER_PAGE` walks.
 Raising it: more reads block on disks that are faster than this."""
 FAST_READ_MS: Final = 0.4
-"""The read latency up to which a page counts for nothing: about the CPU time of parking and polling
-a request. Raising it: more reads block; lowering it: prefetching can overload a node."""
+"""Gets are not prefetched up to this read latency, about the CPU time of parking and polling one.
+Raising it: more gets block; lowering it: prefetching can overload a node."""
 GETS_TO_STOP: Final = 256
 """The sample of gets that can stop their prefetching."""
 RANGES_TO_STOP: Final = 32
@@ -66,11 +66,11 @@ class TablePrefetcher(Prefetcher):
             self._window_pages = total - self._range_pages
         if total != self._checked_pages or not self._quiet_end_ms:
             self._checked_pages, self._quiet_end_ms = total, now_ms + QUIET_MS
-            saved_ms = max(self._speed.measure_read_ms(now_ms) - FAST_READ_MS, 0.0)
-            self._page_weight = min(saved_ms / (SLOW_READ_MS - FAST_READ_MS), 1.0)
+            self._page_weight = min(self._speed.measure_read_ms(now_ms) / SLOW_READ_MS, 1.0)
         pages = (total - self._range_pages - self._window_pages) * self._page_weight
         gets = self._table.gets - self._window_gets
-        is_cold = pages * GETS_PER_PAGE >= gets
+        is_slow = self._page_weight * SLOW_READ_MS > FAST_READ_MS
+        is_cold = is_slow and pages * GETS_PER_PAGE >= gets
         if pages >= PAGES_TO_START:
             self._ranges_left = RANGES_TO_STOP
             self._loads_keys |= is_cold

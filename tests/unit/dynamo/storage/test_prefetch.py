@@ -114,7 +114,7 @@ def test_prefetching_stops_while_cached_and_resumes_on_faults(table: LmdbTable) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("read_ms", "is_worthwhile"), [(0.001, False), (0.3, False), (5.0, True)])
+@pytest.mark.parametrize(("read_ms", "is_worthwhile"), [(0.001, False), (5.0, True)])
 def test_a_partly_cached_table_is_prefetched_only_from_a_slow_disk(
     table: LmdbTable, read_ms: float, is_worthwhile: bool
 ) -> None:
@@ -128,6 +128,21 @@ def test_a_partly_cached_table_is_prefetched_only_from_a_slow_disk(
         wait_for(partial(prefetcher.load_range, KEYS[first], KEYS[-1], 50))
     prefetcher.adapt(3.0)
     assert prefetcher.is_active == is_worthwhile
+
+
+@pytest.mark.slow
+def test_from_a_fast_disk_only_ranges_are_prefetched(table: LmdbTable) -> None:
+    """Parking a get would cost more than its page, but a range's pages are read in parallel."""
+    prefetcher = TablePrefetcher(table, SteadyDisk(0.9 * prefetch.FAST_READ_MS))
+    prefetcher.adapt(1.0)
+    for key in KEYS[: 2 * prefetch.GETS_TO_STOP]:
+        table.get(key)
+    prefetcher.adapt(2.0)
+    assert not wait_for(partial(prefetcher.load_keys, tuple(KEYS[2900:])))
+    for first in range(600, 600 + 50 * (prefetch.RANGES_TO_STOP + 8), 50):
+        wait_for(partial(prefetcher.load_range, KEYS[first], KEYS[-1], 50))
+    prefetcher.adapt(3.0)
+    assert prefetcher.is_active
 
 
 @pytest.mark.slow
