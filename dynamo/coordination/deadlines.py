@@ -5,25 +5,21 @@ may have retried elsewhere and the value may have been overwritten more often th
 remembers operation ids, so the late attempt would resurrect it. The check also sheds useless work
 from a node that is behind.
 
-A client's direct read of a replica carries no deadline, so the default timeout applies. A client
-that has time left after the refusal asks another replica, and then a coordinator.
+A client's direct read of a replica ends with its timeout. That of an earlier release does not, so
+the default applies; with time left after the refusal, it asks another replica or a coordinator.
 """
 
 from math import inf
-from typing import Any, Final
+from typing import Any
 
 from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.coordination.state import CoordinatorState
-from dynamo.messages.batch import REPLICA_GETS
 from dynamo.messages.events import Effect, Received, Send, Source
-from dynamo.messages.kv import REPLICA_GET, REPLICA_REFUSED, ReplicaRefused, failed
-from dynamo.messages.register_reads import REGISTER_GETS
-from dynamo.messages.registry import SPECS
+from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused, failed
+from dynamo.messages.registry import SPECS, find_timeout_ms
 
 AGE_CHECK_MIN_MS = 50.0
 """Younger frames skip the check, since short delays are normal on a busy node."""
-
-_DIRECT_READS: Final = (REPLICA_GET, REPLICA_GETS, REGISTER_GETS)
 
 
 def find_age_limit_ms(source: Source, raw: tuple[Any, ...], state: CoordinatorState) -> float:
@@ -33,9 +29,9 @@ def find_age_limit_ms(source: Source, raw: tuple[Any, ...], state: CoordinatorSt
     """
     if len(raw) < 3 or type(raw[0]) is not int or type(raw[1]) is not int:
         return inf
-    if raw[0] in _DIRECT_READS and type(source) is int:
-        return max(state.timeout_ms(0), AGE_CHECK_MIN_MS)
     spec = SPECS.get(raw[0])
+    if spec is not None and spec.takes_timeout and type(source) is int:
+        return max(state.timeout_ms(find_timeout_ms(spec, raw)), AGE_CHECK_MIN_MS)
     if spec is None or not spec.has_deadline or type(raw[2]) is not int:
         return inf
     return max(state.timeout_ms(raw[2]), AGE_CHECK_MIN_MS)
@@ -50,7 +46,7 @@ def reject_late(event: Received, state: CoordinatorState) -> tuple[Received, lis
         if event.age_ms >= limit_ms:
             state.metrics.deadline_exceeded += 1
             rejections.append(Send(event.source, _build_rejection(raw[0], raw[1])))
-        elif limit_ms == inf or raw[0] in _DIRECT_READS:
+        elif limit_ms == inf or SPECS[raw[0]].takes_timeout:
             accepted.append(raw)
         else:
             accepted.append((raw[0], raw[1], int(limit_ms) - int(event.age_ms), *raw[3:]))
@@ -58,6 +54,6 @@ def reject_late(event: Received, state: CoordinatorState) -> tuple[Received, lis
 
 
 def _build_rejection(kind: int, id: int) -> tuple[Any, ...]:
-    if kind in _DIRECT_READS:
-        return ReplicaRefused(REPLICA_REFUSED, id, "the read arrived after the default timeout")
+    if SPECS[kind].takes_timeout:
+        return ReplicaRefused(REPLICA_REFUSED, id, "the read arrived after its timeout")
     return failed(id, ARRIVED_LATE)

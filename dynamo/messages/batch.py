@@ -144,6 +144,7 @@ REPLICA_GETS = declare(
     permission=READ_STORED_KEYS,
     epoch_check=True,
     recovery=Recovery.REFUSE,
+    takes_timeout=True,
 )
 
 

@@ -189,6 +189,7 @@ REPLICA_GET = declare(
     permission=READ_STORED_KEY,
     epoch_check=True,
     recovery=Recovery.REFUSE,
+    takes_timeout=True,
 )
 
 

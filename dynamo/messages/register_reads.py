@@ -40,6 +40,7 @@ REGISTER_GETS = declare(
     from_clients=True,
     permission=READ_STORED_KEYS,
     epoch_check=True,
+    takes_timeout=True,
 )
 
 

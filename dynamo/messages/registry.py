@@ -42,6 +42,7 @@ class MessageSpec:
         epoch_check: bool,
         recovery: Recovery,
         absent: tuple[Any, ...] = (),
+        takes_timeout: bool = False,
     ) -> None:
         fields = [_resolve_types(hint) for hint in message_type.__annotations__.values()]
         self.message_type: type[Message] = message_type
@@ -55,6 +56,7 @@ class MessageSpec:
         self.epoch_check = epoch_check
         self.recovery = recovery
         self.absent = absent
+        self.takes_timeout = takes_timeout
 
 
 SPECS: Final[dict[int, MessageSpec]] = {}
@@ -71,6 +73,7 @@ def declare(
     epoch_check: bool = False,
     recovery: Recovery = Recovery.SERVE,
     absent: tuple[Any, ...] = (),
+    takes_timeout: bool = False,
 ) -> int:
     """Register a NamedTuple as the message of `kind`, and return `kind`.
 
@@ -84,12 +87,16 @@ def declare(
         recovery: How to treat it after disk loss (`dynamo.kernel.recovery_guard`).
         absent: The values of the last fields in a message from a release that lacks them
             (`dynamo.messages.downgrade`).
+        takes_timeout: Whether a client may append the ms that it will wait, from protocol 12 on.
+            Only the check on arrival sees them (`dynamo.coordination.deadlines`).
     """
     name = message_type.__name__
     if kind in SPECS:
         owner = SPECS[kind].message_type.__name__
         raise ValueError(f"kind {kind} belongs to {owner}; choose an unused number for {name}")
-    spec = MessageSpec(message_type, check, from_clients, permission, epoch_check, recovery, absent)
+    spec = MessageSpec(
+        message_type, check, from_clients, permission, epoch_check, recovery, absent, takes_timeout
+    )
     header = ["kind"]
     if spec.has_deadline:
         header += ["id", "deadline_ms"]
@@ -107,12 +114,20 @@ def parse(raw: tuple[Any, ...]) -> Message:
         spec = SPECS[raw[0]]
     except (KeyError, IndexError, TypeError) as error:
         raise ProtocolViolation(f"unknown message kind {raw[:1]!r}") from error
+    if spec.takes_timeout and find_timeout_ms(spec, raw):
+        raw = raw[:-1]
     check = spec.check
     if not has_types(raw, spec.types, spec.alternatives) or (check is not None and not check(raw)):
         if spec.absent and len(raw) + len(spec.absent) == len(spec.types):
             return parse(raw + spec.absent)
         raise ProtocolViolation(f"malformed {spec.message_type.__name__}")
     return new_tuple(spec.message_type, raw)
+
+
+def find_timeout_ms(spec: MessageSpec, raw: tuple[Any, ...]) -> int:
+    """Return the timeout that follows the fields of a message that takes one, or 0."""
+    last = raw[-1]
+    return last if len(raw) == len(spec.types) + 1 and type(last) is int and last > 0 else 0
 
 
 def _resolve_types(hint: Any) -> list[type]:

@@ -8,9 +8,10 @@ eventually tried again. A node that `slow_nodes` has ejected is tried last for e
 
 from collections.abc import Callable
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from dynamo.model.types import NodeId
+from dynamo.protocol import PROTOCOL_12
 from dynamo.util.outliers import SLOW_MS_MIN
 from dynamo.wire import Link
 
@@ -89,6 +90,15 @@ class Peer:
         self.rtt_ms, self.suspect_after_ms = rtt_ms, SUSPECT_AFTER_MS + rtt_ms
         self.latency_ms = max(self.latency_ms, rtt_ms)
         self.score = (self.in_flight + 1) * self.latency_ms
+
+    def send_read(self, request: tuple[Any, ...], deadline_ms: float, now_ms: float) -> None:
+        """Send a direct read, with its timeout if the node takes one."""
+        link = self.link
+        assert link is not None, "only linked nodes are asked"
+        self.record_request(now_ms)
+        if link.version >= PROTOCOL_12:
+            request += (int(deadline_ms - now_ms) + 1 if deadline_ms > now_ms else 1,)
+        link.send(request)
 
     def record_request(self, now_ms: float) -> None:
         self.in_flight = in_flight = self.in_flight + 1

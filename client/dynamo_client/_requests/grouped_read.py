@@ -110,10 +110,9 @@ class GroupedRead(ReplicaRead):
         self._calls.grouped_reads -= len(self._keys)
 
     def _send(self, peer: Peer, now_ms: float, known: bytes | None) -> None:
-        assert peer.link is not None, "only linked nodes are asked"
         self._sent_ms[peer] = now_ms
-        peer.record_request(now_ms)
-        peer.link.send((REPLICA_GETS, self.id, 0 if known is None else len(self._keys), self._keys))
+        digests = 0 if known is None else len(self._keys)
+        peer.send_read((REPLICA_GETS, self.id, digests, self._keys), self.deadline_ms, now_ms)
 
     def complete(self, result: Any) -> None:
         """Pass the group's outcome on to its items; None means that it was not sent."""

@@ -185,14 +185,12 @@ class ReplicaRead:
         self._send(peer, now_ms, known)
 
     def _send(self, peer: Peer, now_ms: float, known: bytes | None) -> None:
-        assert peer.link is not None, "only linked nodes are asked"
         self._sent_ms[peer] = now_ms
-        peer.record_request(now_ms)
         if known is None:
             if self.is_counted:
                 known = REPEATED
             self.is_counted = True
-        peer.link.send((REPLICA_GET, self.id, self.key, known))
+        peer.send_read((REPLICA_GET, self.id, self.key, known), self.deadline_ms, now_ms)
 
     def _compare_digests(self, now_ms: float) -> None:
         """Finish, or fetch the records whose digests differ. A quorum must use a single ring."""

@@ -118,13 +118,12 @@ class RegisterRead(ReplicaRead):
         ]
 
     def _send(self, peer: Peer, now_ms: float, known: bytes | None) -> None:
-        assert peer.link is not None, "only linked nodes are asked"
         self._sent_ms[peer] = now_ms
-        peer.record_request(now_ms)
         wanted = BALLOTS
         if known is None:
             wanted, self.is_counted = VALUES_AGAIN if self.is_counted else VALUES, True
-        peer.link.send((REGISTER_GETS, self.id, wanted, self.keys, self._router.view.rings.epoch))
+        request = REGISTER_GETS, self.id, wanted, self.keys, self._router.view.rings.epoch
+        peer.send_read(request, self.deadline_ms, now_ms)
 
     def _is_cut_off(self, now_ms: float) -> bool:
         """Return whether the majority depends on an owner that is out of reach."""

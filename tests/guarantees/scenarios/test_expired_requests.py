@@ -61,14 +61,28 @@ def test_default_timeout_applies_without_a_deadline() -> None:
     assert isinstance(deliver_late(cluster, put(cluster, 0), configured_ms), Failed)
 
 
-@pytest.mark.parametrize(
-    "build",
-    [
-        lambda key: ReplicaGet(REPLICA_GET, 900, key, None),
-        lambda key: ReplicaGets(REPLICA_GETS, 900, 0, (key,)),
-        lambda key: RegisterGets(REGISTER_GETS, 900, VALUES, (key,), 0),
-    ],
-)
+DIRECT_READS = [
+    lambda key: ReplicaGet(REPLICA_GET, 900, key, None),
+    lambda key: ReplicaGets(REPLICA_GETS, 900, 0, (key,)),
+    lambda key: RegisterGets(REGISTER_GETS, 900, VALUES, (key,), 0),
+]
+
+
+@pytest.mark.parametrize("timeout_ms", [100, 20_000])
+@pytest.mark.parametrize("build", DIRECT_READS)
+def test_direct_read_is_refused_after_its_own_timeout(build: Any, timeout_ms: int) -> None:
+    cluster = MembershipCluster()
+    state = cluster.cores[N1].kernel.state
+    read = build(state.place(CART, KEY, b"")[1])
+    read = read._replace(epoch=state.epoch) if isinstance(read, RegisterGets) else read
+    for age_ms, refusals in (timeout_ms - 1, 0), (timeout_ms, 1):
+        cluster.feed(N1, Received(CLIENT, ((*read, timeout_ms),), age_ms))
+        cluster.settle()
+        assert isinstance(cluster.answers.pop(read.id), ReplicaRefused) == bool(refusals)
+        assert state.metrics.deadline_exceeded == refusals
+
+
+@pytest.mark.parametrize("build", DIRECT_READS)
 def test_direct_read_is_refused_after_the_default_timeout(build: Any) -> None:
     cluster = MembershipCluster()
     state = cluster.cores[N1].kernel.state

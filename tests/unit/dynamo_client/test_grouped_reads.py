@@ -11,6 +11,7 @@ from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, repl
 from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
 from dynamo.messages.kv import REPAIR_REQUEST, REPLICA_GET, REPLICA_REFUSED
 from dynamo.model.types import ItemKey
+from dynamo.protocol import PROTOCOL_11
 from dynamo.util.concurrency_limit import LIMIT_MIN
 from dynamo.wire import Link
 from dynamo_client import RAW, CannotDecode, Database, DeadlineExceeded, Unavailable, connect
@@ -44,7 +45,7 @@ async def get_all(db: Database, keys: list[str] = KEYS, **options: Any) -> list[
 async def test_concurrent_gets_share_messages(db: Database, cluster: FakeCluster) -> None:
     assert await get_all(db, [*KEYS, "missing", "k1"], r=3) == [*([k] for k in KEYS), [], ["k1"]]
     groups = cluster.requests(REPLICA_GETS)
-    assert sorted((digests, len(keys)) for _, _, digests, keys in groups) == [
+    assert sorted((digests, len(keys)) for _, _, digests, keys, _ in groups) == [
         (0, 11),
         (11, 11),
         (11, 11),
@@ -161,3 +162,19 @@ async def test_gets_with_different_owners_are_not_mixed() -> None:
         assert await get_all(db, keys) == [[key] for key in keys]
         assert cluster.requests(REPLICA_GETS)
         assert len(cluster.requests(REPLICA_GET)) < 50
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+async def test_direct_reads_tell_their_timeout_to_nodes_that_take_one(
+    db: Database, cluster: FakeCluster, is_released: bool
+) -> None:
+    for peer in db._router.links.peers.values() if is_released else ():
+        peer.link.version = PROTOCOL_11
+    await db.table("cart").get("k1", timeout_ms=7000)
+    await get_all(db, timeout_ms=7000)
+    await db.table("cart").batch_get(KEYS, timeout_ms=7000)
+    for kind in REPLICA_GET, REPLICA_GETS:
+        suffixes = [read[4:] for read in cluster.requests(kind)]
+        assert suffixes
+        for suffix in suffixes:
+            assert suffix == () if is_released else 5000 < suffix[0] <= 7001

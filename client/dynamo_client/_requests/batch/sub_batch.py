@@ -70,8 +70,12 @@ class SubBatch:
             self._fail(Code.NOT_SERVING, "not connected")
             return
         self.was_sent, self._was_ejected, self._sent_ms = True, self.peer.is_ejected, now_ms
-        self.peer.record_request(now_ms)
-        self.peer.link.send((self._kind, self.id, *self.body))
+        request = (self._kind, self.id, *self.body)
+        if self._response_kind == REPLICA_RECORDS:
+            self.peer.send_read(request, self.deadline_ms, now_ms)
+        else:
+            self.peer.record_request(now_ms)
+            self.peer.link.send(request)
         self._calls.wake(self, min(self.deadline_ms, now_ms + self._failover_timeout_ms))
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
