@@ -61,6 +61,8 @@ class EngineFigures(NamedTuple):
     log_segments: int = 0
     checkpoint_running: bool = False
     damaged_keys: int = 0
+    flushed_share: float = 0.0
+    """How much of the frozen memtable the running checkpoint has written, between 0 and 1."""
 
 
 class ValueFormats(NamedTuple):

@@ -133,6 +133,11 @@ class Checkpoint:
         self._encoders = states
         self._states: dict[str, bytes] = {}
         self._complete = False
+        self._written_keys = 0
+
+    def measure_progress(self) -> float:
+        """Return the share of the keys that are written, between 0 and 1."""
+        return 1.0 if self._complete else self._written_keys / (len(self._frozen.entries) or 1)
 
     def slices(self) -> Iterator[Slice]:
         """Yield the checkpoint's steps; each must finish before the next is requested."""
@@ -161,6 +166,7 @@ class Checkpoint:
         self._complete = size < bytes_max and len(items) < keys_max
         if not self._complete:
             self._table.write(items, {})
+            self._written_keys += len(items)
             return size
         for name, encode in self._encoders.items():
             self._states[_state_name(name)] = self._codec.encode(name.encode(), encode())

@@ -2,7 +2,8 @@
 
 Replicas take the same writes, so they checkpoint at the same time, and no quorum avoids them. A
 checkpoint therefore runs as slowly as the memtable and the log allow, and more slowly still while
-client latency is degraded.
+client latency is degraded. If it cannot pause that long, its pace is even: a checkpoint that
+hurries at the end sets the tail latency.
 """
 
 from dynamo.storage.port import EngineFigures
@@ -19,8 +20,11 @@ FULL_SPEED_FILL = 0.7
 FULL_SPEED_LOG_BYTES = 64 << 20
 """The same for the growth of the log during the checkpoint."""
 HALF_SPEED_S = 2.0
-"""With this long left until either limit, a pause is no longer than its slice. Raising it:
-checkpoints hurry earlier; lowering it: more of them end at full speed."""
+"""For work of unknown length: with this long left until either limit, a pause is no longer than its
+slice. Raising it: checkpoints hurry earlier; lowering it: more of them end at full speed."""
+PLANNED_SHARE = 0.8
+"""The part of the time left over which a flush spreads its remaining slices. Raising it: longer
+pauses, and more flushes end at full speed because writes have sped up."""
 
 
 def measure_fill(figures: EngineFigures) -> float:
@@ -29,12 +33,16 @@ def measure_fill(figures: EngineFigures) -> float:
 
 
 def choose_pause_share(
-    first: EngineFigures, now: EngineFigures, elapsed_s: float, background_share: float | None
+    first: EngineFigures,
+    now: EngineFigures,
+    elapsed_s: float,
+    background_share: float | None,
+    worked_s: float = 0.0,
 ) -> float:
     """Return the pause after a slice, as a multiple of the time that the slice took.
 
-    `first` is from the start of the checkpoint, `elapsed_s` ago. `background_share` is that of
-    `dynamo.repair.throttle`, or None while there are no requests.
+    `first` is from the start of the checkpoint, `elapsed_s` ago; slices took `worked_s` of that.
+    `background_share` is that of `dynamo.repair.throttle`, or None while there are no requests.
     """
     if measure_fill(now) >= FULL_SPEED_FILL:
         return 0.0
@@ -47,4 +55,7 @@ def choose_pause_share(
     if used <= 0:
         return share
     left_s = elapsed_s * max(0.0, 1 - used) / used
+    if worked_s and 0 < now.flushed_share < 1:
+        work_left_s = worked_s * (1 - now.flushed_share) / now.flushed_share
+        return min(share, max(0.0, PLANNED_SHARE * left_s / work_left_s - 1))
     return min(share, left_s / HALF_SPEED_S)

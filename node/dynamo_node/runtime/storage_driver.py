@@ -158,12 +158,15 @@ class StorageDriver:
             self._checkpointing = None
             return
         try:
-            started, first = time.perf_counter(), self._engine.figures()
+            started, first, worked_s = time.perf_counter(), self._engine.figures(), 0.0
             for piece in checkpoint.slices():
                 slice_started = time.perf_counter()
                 await self._run_slice(piece)
                 now, figures = time.perf_counter(), self._engine.figures()
-                share = choose_pause_share(first, figures, now - started, self.background_share())
+                worked_s += now - slice_started
+                share = choose_pause_share(
+                    first, figures, now - started, self.background_share(), worked_s
+                )
                 if share and not self.is_closing:
                     await asyncio.sleep(min((now - slice_started) * share, PAUSE_S_MAX))
             self._engine.checkpointed(checkpoint)

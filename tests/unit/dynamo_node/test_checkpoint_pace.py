@@ -3,7 +3,11 @@
 import pytest
 
 from dynamo.storage.port import EngineFigures
-from dynamo_node.runtime.checkpoint_pace import FULL_SPEED_LOG_BYTES, choose_pause_share
+from dynamo_node.runtime.checkpoint_pace import (
+    FULL_SPEED_FILL,
+    FULL_SPEED_LOG_BYTES,
+    choose_pause_share,
+)
 from dynamo_node.runtime.storage_driver import THROTTLE_FILL
 
 MEMORY_BYTES = 128 << 20
@@ -33,3 +37,14 @@ def test_pauses_end_before_writes_are_delayed(bytes_per_s: int) -> None:
 
 def test_overwrites_of_few_keys_end_the_pauses_too() -> None:
     assert choose_pause_share(FIRST, FIRST._replace(log_bytes=FULL_SPEED_LOG_BYTES), 5, 1.0) == 0
+
+
+def test_a_flush_that_cannot_pause_in_full_keeps_an_even_pace() -> None:
+    slices, elapsed_s, now, shares = 400, 0.0, FIRST, []
+    for done in range(1, slices):
+        now = now._replace(flushed_share=done / slices)
+        shares.append(choose_pause_share(FIRST, now, elapsed_s, 1.0, done * SLICE_S))
+        elapsed_s += SLICE_S * (1 + shares[-1])
+        now = now._replace(memory_bytes=FIRST.memory_bytes + int(elapsed_s * (1 << 20)))
+    assert min(shares) > 3
+    assert now.memory_bytes / MEMORY_BYTES < FULL_SPEED_FILL
