@@ -23,7 +23,7 @@ from dynamo.model.types import Instant, ItemKey, PartitionId
 from dynamo.ports import BEHIND, RecordStore
 from dynamo.strong.acceptor import NO_BALLOT
 from dynamo.strong.acceptor_store import AcceptorView
-from dynamo.strong.formats import UNPACK_ERRORS, unpack_acceptor, unpack_register
+from dynamo.strong.formats import UNPACK_ERRORS, unpack_value, unpack_vote
 from dynamo.util.tuples import new_tuple
 
 _NO_BALLOT: Final = tuple(NO_BALLOT)
@@ -74,10 +74,10 @@ class DirectReads(Component):
                     pass
                 elif (record := store.get(store_key)) is None:
                     ballot = _NO_BALLOT
-                elif (held := unpack_acceptor(record)).is_vote:
+                elif (held := unpack_vote(record)).is_vote:
                     size += len(record)
                     if wants_values and held.value:
-                        register = unpack_register(held.value)
+                        register = unpack_value(held.value)
                         expires_ms = 0 if register.payload is None else register.expires_ms
                         if not expires_ms or self._expiry_clock_ms() < expires_ms:
                             ballot = held.accepted

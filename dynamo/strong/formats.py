@@ -1,11 +1,11 @@
 """The stored forms of an acceptor's state and of a register, as msgpack arrays.
 
-The decoders check every field. This module stays uncompiled, because msgspec reads its annotations.
+The decoders check what they decode. This module is uncompiled, as msgspec reads its annotations.
 """
 
 from typing import Annotated, Final
 
-from msgspec import DecodeError, Meta, Struct
+from msgspec import DecodeError, Meta, Raw, Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from dynamo.messages.strong import COUNTER_LIMIT
@@ -36,7 +36,30 @@ class StoredRegister(Struct, array_like=True, forbid_unknown_fields=True, gc=Fal
     expires_ms: int = 0
 
 
+class StoredVote(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The part of a `StoredAcceptor` that a read needs."""
+
+    promised: Raw
+    accepted: _Ballot
+    value: bytes
+    is_vote: bool = True
+
+
+class StoredValue(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The part of a `StoredRegister` that a read needs."""
+
+    changes: int
+    payload: bytes | None
+    floor: int
+    outcomes: Raw
+    base: Raw = Raw()
+    steps: Raw = Raw()
+    expires_ms: int = 0
+
+
 pack: Final = Encoder().encode
 unpack_acceptor: Final = Decoder(StoredAcceptor).decode
 unpack_register: Final = Decoder(StoredRegister).decode
+unpack_vote: Final = Decoder(StoredVote).decode
+unpack_value: Final = Decoder(StoredValue).decode
 UNPACK_ERRORS: Final = DecodeError, UnicodeDecodeError

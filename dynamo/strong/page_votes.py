@@ -12,7 +12,7 @@ import mmh3
 from dynamo.messages.query import NO_VOTE
 from dynamo.model.types import ItemKey
 from dynamo.ports import RecordStore
-from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_acceptor, unpack_register
+from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_value, unpack_vote
 from dynamo.strong.register import NO_VALUE
 
 _HASH_BYTES: Final = 16
@@ -28,7 +28,7 @@ class PageVotes:
     def encode(self, register_key: ItemKey, record: bytes) -> bytes:
         """Return the vote for a stored register; NO_VOTE if it is copied, unsynced or corrupt."""
         try:
-            state = unpack_acceptor(record)
+            state = unpack_vote(record)
         except UNPACK_ERRORS:
             return NO_VOTE
         if not state.is_vote or not self._store.is_durable(register_key):
@@ -47,7 +47,7 @@ class PageVotes:
         if len(vote) == _HASH_BYTES:  # the acceptor has only promised
             return NO_VALUE, None, 0
         try:
-            stored = unpack_register(vote[_HASH_BYTES:])
+            stored = unpack_value(vote[_HASH_BYTES:])
         except UNPACK_ERRORS:
             return None
         payload, expires_ms = stored.payload, stored.expires_ms

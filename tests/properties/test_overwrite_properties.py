@@ -6,10 +6,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.config import ConflictRule
+from dynamo.coordination.reads.pages import NO_KEY, Page, select_visible
+from dynamo.errors import CorruptData
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Actor, ItemKey, Stamp
 from dynamo.records.codec import DIGEST_BYTES, encode_context, encode_record
 from dynamo.records.overwrite import decode_single_value
+from dynamo.records.plain import PlainRecord, decode_for_reading
 from dynamo.records.record import (
     EMPTY_CONTEXT,
     EMPTY_RECORD,
@@ -85,6 +88,24 @@ OTHERS = {
 @pytest.mark.parametrize("record", OTHERS.values(), ids=OTHERS.keys())
 def test_other_records_take_the_general_path(record: Record) -> None:
     assert decode_single_value(encode_record(record)) is None
+
+
+DELETED = apply_write(FIRST, NEXT[0], NEXT[1]._replace(payload=None), "siblings", WINDOW)
+PLAIN = {
+    "a value": FIRST,
+    "overwritten": apply_write(FIRST, *NEXT, "siblings", WINDOW),
+}
+
+
+@pytest.mark.parametrize("name", [*PLAIN, *OTHERS, "deleted"])
+def test_a_page_is_the_same_with_the_quick_decoder(name: str) -> None:
+    record = (PLAIN | OTHERS).get(name, DELETED)
+    quick = decode_for_reading(encode_record(record))
+    assert isinstance(quick, PlainRecord) == (name in PLAIN)
+    one, other = (Page([(ITEM, each)], NO_KEY, []) for each in (record, quick))
+    assert select_visible(one, 9, 999, "siblings") == select_visible(other, 9, 999, "siblings")
+    with pytest.raises(CorruptData):
+        decode_for_reading(encode_record(record)[:-1])
 
 
 def test_truncated_records_take_the_general_path() -> None:

@@ -1,4 +1,4 @@
-"""Extends an empty page of a scan over the empty partitions that follow it (decision 094).
+"""Extends a page of a scan over the empty partitions that follow it (decision 094).
 
 Invariant: a partition is skipped only if as many owners as a page needs have no row of the table in
 it, not even a tombstone. Reading it would then have returned nothing. If an owner does not respond
@@ -53,6 +53,11 @@ class EmptyPartitionSkipper(Component):
     def handlers(self) -> dict[type[Any], Handler]:
         return {EmptyCount: self._on_count}
 
+    def precedes_empty(self, table: TableConfig, partition: PartitionId) -> bool:
+        """Return whether this node has a replica of the next partition, and that is empty."""
+        following = PartitionId(partition + 1)
+        return following < self._state.ring.partitions and self._is_empty(following, table.id)
+
     def extend(
         self,
         response: Send,
@@ -62,7 +67,7 @@ class EmptyPartitionSkipper(Component):
         now_ms: float,
         wait_ms: float,
     ) -> list[Effect]:
-        """Send the empty last page of a partition, extended if that is possible in `wait_ms`."""
+        """Send the last page of a partition, extended if that is possible in `wait_ms`."""
         state = self._state
         page = _PendingPage(response, table.id, partition + 1, now_ms + wait_ms)
         if len(self._open) < PENDING_MAX:

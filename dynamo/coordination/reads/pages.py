@@ -11,17 +11,21 @@ Deleted items neither end a page nor cause others to be skipped.
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from operator import itemgetter
+from typing import Final, NamedTuple
 
 from dynamo.config import ConflictRule
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.messages.query import NO_VOTE, Expiries, PageItem, VoteCodec, strong_item
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.records.codec import decode_record, encode_context, live_payloads
+from dynamo.records.codec import decode_record, encode_context, live_payloads, pack_context
 from dynamo.records.expiry import find_last_expiry_ms
+from dynamo.records.plain import PlainRecord, decode_for_reading
 from dynamo.records.record import Record, RetryWindow, reader_context
 
 NO_KEY = ItemKey(b"")
+
+_get_vote: Final = itemgetter(1)
 
 
 class RangeResponse(NamedTuple):
@@ -36,7 +40,7 @@ class RangeResponse(NamedTuple):
 class Page(NamedTuple):
     """The merged records of a page, including tombstones."""
 
-    items: list[tuple[ItemKey, Record]]
+    items: list[tuple[ItemKey, Record | PlainRecord]]
     upto: ItemKey
     """The last key covered; empty at the end of the range."""
     differing: list[ItemKey]
@@ -54,12 +58,13 @@ def merged_page(
     upto = _find_page_end(answers, reverse=reverse)
     first = answers[0][1]
     if all(answer == first for _, answer in answers):
-        return Page([(key, decode_record(data)) for key, data in first.items], upto, [])
+        decode = decode_record if rule == "crdt" else decode_for_reading
+        return Page([(key, decode(data)) for key, data in first.items], upto, [])
     held: dict[ItemKey, dict[NodeId, bytes]] = {}
     for node, answer in answers:
         for key, data in answer.items:
             held.setdefault(key, {})[node] = data
-    items: list[tuple[ItemKey, Record]] = []
+    items: list[tuple[ItemKey, Record | PlainRecord]] = []
     differing: list[ItemKey] = []
     for key in sorted(held, reverse=reverse):
         if _is_past(key, upto, reverse=reverse):
@@ -105,7 +110,7 @@ def tally_votes(
 
 def has_unresolved(votes: Sequence[tuple[ItemKey, bytes]]) -> bool:
     """Return whether a tally has an item without an agreed vote."""
-    return any(vote == NO_VOTE for _, vote in votes)
+    return NO_VOTE in map(_get_vote, votes)
 
 
 def strong_items(
@@ -156,17 +161,26 @@ def select_visible(
     expiries: Expiries = {}
     size = stamp = 0
     for key, record in page.items:
-        seen = reader_context(record)
-        stamp = max(stamp, seen.stamp)
-        payloads = live_payloads(record, rule, wall_ms)
+        payloads: tuple[bytes, ...]
+        if isinstance(record, PlainRecord):
+            value = record.values[0]
+            newest, expires_ms = value.stamp, 0
+            payloads = () if value.payload is None else (value.payload,)
+            context = pack_context(key, (record.vector, None, newest, (value.operation,)))
+        else:
+            seen = reader_context(record)
+            newest, payloads = seen.stamp, live_payloads(record, rule, wall_ms)
+            expires_ms = find_last_expiry_ms(record) if payloads else 0
+            context = encode_context(key, seen) if payloads else b""
+        if newest > stamp:
+            stamp = newest
         if not payloads:
             continue
         if len(found) >= items_max or size >= bytes_max:
             return VisiblePage(tuple(found), found[-1][0], stamp, expiries)
-        context = encode_context(key, seen)
         found.append((key, payloads, context))
         size += len(key) + len(context)
-        if expires_ms := find_last_expiry_ms(record):
+        if expires_ms:
             expiries[key] = expires_ms
             size += len(key)
         for payload in payloads:

@@ -68,6 +68,9 @@ stalled owner; lowering it: more items are read one by one."""
 SKIP_WAIT_MS_MIN = 100.0
 """The shortest wait for owners to confirm empty partitions. Raising it: slower scans beside a
 stalled owner; lowering it: a busy cluster reads empty partitions one by one."""
+EXTENDED_BYTES_MAX = 256 << 10
+"""The replicas' records of a page that may wait for those confirmations. Raising it: more memory;
+lowering it: scans of sparse tables take more requests."""
 
 
 class _PendingQuery:
@@ -289,18 +292,38 @@ class QueryCoordinator(Component):
             page, request.limit, PAGE_BYTES_MAX, rule, query.wall_ms
         )
         response = QueryResponse(QUERY_RESPONSE, request.id, items, upto, Stamp(stamp), expiries)
+        sent = self._send_page(query, response, now_ms)
         if state.me in query.owners:
-            return [Send(query.source, response), *map(NeedsRepair, page.differing)]
+            return [*sent, *map(NeedsRepair, page.differing)]
         owner = query.answers[0][0]
         repairs = [Send(owner, RepairRequest(REPAIR_REQUEST, key)) for key in page.differing]
-        return [Send(query.source, response), *repairs]
+        return [*sent, *repairs]
+
+    def _send_page(
+        self, query: _PendingQuery, response: QueryResponse, now_ms: float
+    ) -> list[Decision]:
+        """Extend a small last page of a partition if the next is empty here. Scans across regions
+        read many partitions at once instead (decision 304)."""
+        state, after = self._state, query.request.after
+        if not (response.upto or state.ring.regions) and _reaches_end_of_partition(query):
+            size = sum([len(data) for _, answer in query.answers for _, data in answer.items])
+            table, partition = state.tables[table_of_key(after)], partition_of_key(after)
+            if size <= EXTENDED_BYTES_MAX and self._skipper.precedes_empty(table, partition):
+                return self._extend_page(query, response, now_ms)
+        return [Send(query.source, response)]
 
     def _finish_empty(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Respond to a scan that found no row, skipping the empty partitions that follow."""
-        state, request, elapsed_ms = self._state, query.request, now_ms - query.started_ms
         self._close(id, now_ms)
-        state.metrics.query_ok.observe(elapsed_ms)
-        page = Send(query.source, QueryResponse(QUERY_RESPONSE, request.id, (), NO_KEY, Stamp(0)))
+        self._state.metrics.query_ok.observe(now_ms - query.started_ms)
+        response = QueryResponse(QUERY_RESPONSE, query.request.id, (), NO_KEY, Stamp(0))
+        return self._extend_page(query, response, now_ms)
+
+    def _extend_page(
+        self, query: _PendingQuery, response: QueryResponse, now_ms: float
+    ) -> list[Decision]:
+        state, request, elapsed_ms = self._state, query.request, now_ms - query.started_ms
+        page = Send(query.source, response)
         table, partition = (
             state.tables[table_of_key(request.after)],
             partition_of_key(request.after),
@@ -330,7 +353,7 @@ class QueryCoordinator(Component):
         self._state.metrics.query_ok.observe(now_ms - query.started_ms)
         items, expiries = strong_items(votes, self._votes)
         response = QueryResponse(QUERY_RESPONSE, query.request.id, items, upto, Stamp(0), expiries)
-        return [Send(query.source, response)]
+        return self._send_page(query, response, now_ms)
 
     def _close(self, id: int, now_ms: float) -> None:
         query, load = self._open.pop(id), self._state.load
@@ -356,7 +379,10 @@ class QueryCoordinator(Component):
 
 def _is_empty_end_of_partition(query: _PendingQuery) -> bool:
     """Return whether this is a page of a scan in which no replica has a row."""
+    is_empty = not any(answer.items for _, answer in query.answers)
+    return is_empty and _reaches_end_of_partition(query)
+
+
+def _reaches_end_of_partition(query: _PendingQuery) -> bool:
     after, until, reverse = query.key_range
-    if reverse or any(answer.items for _, answer in query.answers):
-        return False
-    return until == table_bounds(partition_of_key(after), table_of_key(after))[1]
+    return not reverse and until == table_bounds(partition_of_key(after), table_of_key(after))[1]

@@ -44,9 +44,12 @@ class KeyIndex:
             del self._prefixes[bisect_left(self._prefixes, prefix)]
 
     def reaches(self, after: bytes, until: bytes) -> bool:
-        """Return whether any bucket overlaps the range, without looking at its keys."""
-        prefixes = self._prefixes
-        first = bisect_left(prefixes, after[:_PREFIX_BYTES])
+        """Return False if no key lies in the range. True is certain only within one bucket."""
+        prefixes, prefix = self._prefixes, after[:_PREFIX_BYTES]
+        if prefix == until[:_PREFIX_BYTES] and prefix in self._buckets:
+            bucket = self._sorted(prefix)
+            return bisect_right(bucket, after) < bisect_left(bucket, until)
+        first = bisect_left(prefixes, prefix)
         return first < len(prefixes) and prefixes[first] < until
 
     def between(self, after: bytes, until: bytes, *, reverse: bool = False) -> Iterator[bytes]:

@@ -7,6 +7,7 @@ memtable stays in memory.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
+from typing import Any
 
 from dynamo.errors import CorruptData
 from dynamo.model.types import ItemKey
@@ -30,15 +31,18 @@ def merge_layers(
 
     `open_row` verifies a table value and returns None to skip it.
     """
+    filled = [rows for rows in memory if rows]
+    if not filled:  # usually at most one layer has rows, which needs no merge
+        return _take_records(table, open_row, limit)
+    if len(filled) == 1 and not table:
+        return _take_records(filled[0], None, limit)
     records: list[tuple[ItemKey, bytes]] = []
     last: bytes | None = None
-    table_age = len(memory)
+    table_age = len(filled)
     layers = [
-        _tag_with_age(-age if reverse else age, rows)
-        for age, rows in enumerate((*memory, table))
-        if rows  # usually at most one layer has rows, which needs no merge
+        _tag_with_age(-age if reverse else age, rows) for age, rows in enumerate((*filled, table))
     ]
-    for key, age, data in layers[0] if len(layers) == 1 else merge(*layers, reverse=reverse):
+    for key, age, data in merge(*layers, reverse=reverse):
         if key == last:
             continue
         last = key
@@ -47,6 +51,19 @@ def merge_layers(
         if record is not None:
             records.append((ItemKey(key), record))
             if len(records) == limit:  # reading further could fetch another page
+                break
+    return records
+
+
+def _take_records(
+    rows: Rows, open_row: Callable[[bytes, bytes], bytes | None] | None, limit: int
+) -> list[tuple[ItemKey, bytes]]:
+    records: list[Any] = []
+    for key, data in rows:
+        record = data if open_row is None or data is None else open_row(key, data)
+        if record is not None:
+            records.append((key, record))
+            if len(records) == limit:
                 break
     return records
 

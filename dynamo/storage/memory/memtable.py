@@ -39,7 +39,7 @@ class Memtable:
     ) -> Iterable[tuple[bytes, bytes | None]]:
         """Return the entries with after < key < until, in order and including removals.
 
-        The result is an empty tuple if no partition in the range has any.
+        The result is usually an empty tuple if there are none.
         """
         if len(self.entries) > self._indexed:
             self._index_new_keys()

@@ -113,6 +113,24 @@ class Heap:
         for key, value in rows:
             yield key, self.read(reading, value) if is_pointer(key, value) else value
 
+    def resolve_all(
+        self, reading: "lmdb.Transaction[bytes]", rows: list[tuple[bytes, bytes]]
+    ) -> list[tuple[bytes, bytes]]:
+        """Like `resolve`, in place. Neighbours mostly share a page, which is then read once."""
+        row_bytes, name, data = self._page_bytes - PAGE_HEADER_BYTES, b"", b""
+        for at, (key, value) in enumerate(rows):
+            if len(value) != POINTER_BYTES or not is_pointer(key, value):
+                continue
+            segment, offset, length = _POINTER.unpack_from(value, 1)
+            page, start = offset // row_bytes, offset % row_bytes
+            if start + length > row_bytes or page >= SEGMENT_PAGES:
+                rows[at] = key, self.read(reading, value)
+                continue
+            if (wanted := segment + _PAGE_NUMBERS[page]) != name:
+                name, data = wanted, reading.get(wanted, b"", self.pages)
+            rows[at] = key, value[_HEAD_AT : _HEAD_AT + HEAD_BYTES] + data[start : start + length]
+        return rows
+
     def pack(self, writing: "lmdb.Transaction[bytes]", items: Items) -> Items:
         """Append the medium-sized values; return the items with pointers in their place."""
         cursor = writing.cursor(self.pages)

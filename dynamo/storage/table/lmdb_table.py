@@ -114,11 +114,14 @@ class LmdbTable:
         self, after: bytes, until: bytes, limit: int, *, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
         """Return up to `limit` items, using a transaction of its own."""
-        scan = long_keys.scan_down if reverse else long_keys.scan
         try:
             with self._environment.begin() as reading:
-                rows = scan(reading, self._databases, after, until)
-                return list(islice(_resolve(self.heap, reading, rows), limit))
+                if reverse:
+                    found = long_keys.scan_down(reading, self._databases, after, until)
+                    rows = list(islice(found, limit))
+                else:
+                    rows = long_keys.read_rows(reading, self._databases, after, until, limit)
+                return rows if self.heap is None else self.heap.resolve_all(reading, rows)
         except lmdb.Error as error:
             self._raise(error)
 

@@ -13,7 +13,7 @@ deleted with its link.
 """
 
 from collections.abc import Iterable, Iterator
-from itertools import repeat
+from itertools import islice, repeat
 from typing import NamedTuple, TypeVar
 
 import lmdb
@@ -96,6 +96,30 @@ def scan(
         if key >= until:
             return
         yield key, value
+
+
+def read_rows(
+    transaction: "lmdb.Transaction[bytes]",
+    databases: Databases,
+    after: bytes,
+    until: bytes,
+    limit: int,
+) -> list[tuple[bytes, bytes]]:
+    """Return the first `limit` items of `scan`, without its generators if all keys are short."""
+    rows: list[tuple[bytes, bytes]] = []
+    cursor = transaction.cursor(databases.keys)
+    if limit and cursor.set_range(after[:DIRECT_BYTES_MAX]):
+        for row in cursor:
+            key = row[0]
+            if len(key) == _LINK_BYTES:
+                return list(islice(scan(transaction, databases, after, until), limit))
+            if key >= until:
+                break
+            if key > after:
+                rows.append(row)
+                if len(rows) == limit:
+                    break
+    return rows
 
 
 def scan_keys(

@@ -124,6 +124,7 @@ OPERATIONS: tuple[Bound, ...] = (
         (
             "dynamo.coordination.reads.empty_partitions:PENDING_MAX",
             "dynamo.coordination.reads.empty_partitions:PEERS_MAX",
+            "dynamo.coordination.reads.query:EXTENDED_BYTES_MAX",
             "dynamo.messages.query:EMPTY_CHECK_PARTITIONS_MAX",
         ),
         "the page skips fewer partitions, or none",

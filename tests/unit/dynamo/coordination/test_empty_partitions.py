@@ -6,6 +6,7 @@ import pytest
 from membership_cluster import KEYS, N1, N2, N3, MembershipCluster
 
 from dynamo.coordination.reads.empty_partitions import PENDING_MAX
+from dynamo.coordination.reads.query import EXTENDED_BYTES_MAX
 from dynamo.messages.query import EMPTY_CHECK, QUERY, QUERY_KEYS, Query, QueryKeys
 from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.model.keys import parse_item_key, partition_of_key, table_bounds
@@ -53,6 +54,16 @@ def test_items_that_the_coordinator_missed_are_found(table: TableId, nodes: int)
     keys, pages = scan(cluster, N3, table)
     assert keys == set(KEYS[:6])
     assert pages <= 2 * 6 + 1
+
+
+@pytest.mark.parametrize(("value_bytes", "is_extended"), [(5, True), (EXTENDED_BYTES_MAX, False)])
+def test_a_small_page_skips_the_empty_partitions_behind_it(value_bytes: int, is_extended: bool):
+    cluster = MembershipCluster(3, PARTITIONS)
+    cluster.put_ok(N1, KEYS[0], bytes(value_bytes))
+    span = KeyRange(*table_bounds(cluster.place(KEYS[0])[0], CART))
+    page = cluster.ask(N1, build_request(cluster, CART, span))
+    assert len(page.items) == 1
+    assert (RangeScan(span, PARTITIONS).behind(page.upto) is None) == is_extended
 
 
 def test_rebuilding_replica_does_not_count_as_empty() -> None:

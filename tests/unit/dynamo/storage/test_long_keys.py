@@ -102,3 +102,12 @@ def test_overwriting_and_removing_long_keys_leaves_no_bucket(table: LmdbTable) -
         databases = table._databases
         assert reading.stat(databases.keys)["entries"] == 0
         assert reading.stat(databases.buckets)["entries"] == 0
+
+
+def test_scans_return_packed_values_within_and_across_heap_pages(table: LmdbTable) -> None:
+    table.start_packing()
+    rows = [(b"%03d" % at, bytes([at]) * (28, 300, 500, 1900, 9000)[at % 5]) for at in range(200)]
+    table.write(rows[::2], {})
+    table.write(rows[1::2], {})
+    assert table.scan(b"", LAST, 999) == rows
+    assert table.scan(b"", LAST, 999, reverse=True) == rows[::-1]

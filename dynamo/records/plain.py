@@ -1,0 +1,48 @@
+"""A quick decoder for readers of the commonest record: one value, no gaps, retries or expiries.
+
+It skips the operation ids, which only a merge needs. This module stays uncompiled, because msgspec
+reads its annotations.
+"""
+
+from typing import Annotated, Final, Literal
+
+from msgspec import DecodeError, Meta, Raw, Struct
+from msgspec.msgpack import Decoder
+
+from dynamo.records.codec import DIGEST_BYTES, decode_record
+from dynamo.records.record import OPERATION_BYTES, Record
+
+_Counter = Annotated[int, Meta(ge=1)]
+
+
+class PlainValue(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """See `Value`."""
+
+    actor: str
+    counter: _Counter
+    stamp: int
+    operation: Annotated[bytes, Meta(min_length=OPERATION_BYTES, max_length=OPERATION_BYTES)]
+    payload: bytes | None
+
+
+class PlainRecord(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The fields of format 2 in `dynamo.records.codec`."""
+
+    format: Literal[2]
+    mark: Raw
+    vector: dict[str, _Counter]
+    gaps: None
+    floor: int
+    operations: Raw
+    values: tuple[PlainValue]
+
+
+_decode: Final = Decoder(PlainRecord).decode
+
+
+def decode_for_reading(data: bytes) -> Record | PlainRecord:
+    """Decode a record that will not be merged or written. Raises CorruptData."""
+    try:
+        return _decode(data[DIGEST_BYTES:])
+    except (DecodeError, UnicodeDecodeError, RecursionError):
+        return decode_record(data)
