@@ -10,7 +10,7 @@ A sketch is only a hint. Repair scans a leaf that has no solution, or that its s
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 SUMS: Final = 16
 """Equations. A write updates half of them on average."""
@@ -18,13 +18,13 @@ UNKNOWNS_MAX: Final = 12
 """The spare equations check the solution."""
 KEY_BYTES_MAX: Final = 4096
 """Longer keys, which the default limits refuse, cannot be located."""
-PENDING_MAX: Final = 16
+PENDING_MAX: Final = 32
 """Writes that are added to the sums together, because hundreds of trees' sums do not stay in the
 processor's cache. Raising it: saving the trees pauses the node longer; lowering it: slower puts."""
 _PENDING_KEY_BYTES_MAX: Final = 256
 
-_LOW_BITS: Final = [[bit for bit in range(8) if byte >> bit & 1] for byte in range(256)]
-_HIGH_BITS: Final = [[8 + bit for bit in bits] for bits in _LOW_BITS]
+_LOW_BITS: Final = [bytes([bit for bit in range(8) if byte >> bit & 1]) for byte in range(256)]
+_HIGH_BITS: Final = [bytes([8 + bit for bit in bits]) for bits in _LOW_BITS]
 
 
 class KeySketch:
@@ -35,24 +35,25 @@ class KeySketch:
     def __init__(self, dumped: Sequence[bytes] = ()) -> None:
         """Start empty, or from the result of `dump`."""
         self._sums = [int.from_bytes(each, "big") for each in dumped] if dumped else [0] * SUMS
-        self._pending: list[tuple[bytes, int]] = []
+        self._pending: list[Any] = []
+        """Keys and deltas in turn: pairs would be further objects to fetch from memory."""
 
     def change(self, key: bytes, delta: int) -> None:
         """Account for a write; `delta` is the XOR of the item's old and new hash."""
         pending = self._pending
-        pending.append((key, delta))
-        if len(pending) >= PENDING_MAX or len(key) > _PENDING_KEY_BYTES_MAX:
+        pending += key, delta
+        if len(pending) >= 2 * PENDING_MAX or len(key) > _PENDING_KEY_BYTES_MAX:
             self._update_sums()
 
     def _update_sums(self) -> list[int]:
-        sums = self._sums
-        for key, delta in self._pending:
+        sums, pending = self._sums, self._pending
+        for at in range(0, len(pending), 2):
+            key: bytes = pending[at]
+            delta: int = pending[at + 1]
             number = int.from_bytes(b"\x01" + key[:KEY_BYTES_MAX], "big")  # 01 keeps leading zeros
-            for bit in _LOW_BITS[delta & 0xFF]:
+            for bit in _LOW_BITS[delta & 0xFF] + _HIGH_BITS[delta >> 8 & 0xFF]:
                 sums[bit] ^= number
-            for bit in _HIGH_BITS[delta >> 8 & 0xFF]:
-                sums[bit] ^= number
-        self._pending.clear()
+        pending.clear()
         return sums
 
     def merge(self, other: "KeySketch") -> None:

@@ -150,11 +150,11 @@ def decide(
         for known, version in outcomes:
             if known.endswith(identity):
                 return register, _recorded_outcome(register, version)
-    newest = register.newest_stamp
+    newest, stamp = register.newest_stamp, operation_stamp(operation)
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
-    if operation_stamp(operation) <= floor or (expected == NEVER and floor and is_keyed(operation)):
+    if stamp <= floor or (expected == NEVER and floor and is_keyed(operation)):
         return register, ChangeOutcome(Verdict.FORGOTTEN, newest)
-    behind_ms = (newest - operation_stamp(operation)) >> _LOGICAL_BITS
+    behind_ms = (newest - stamp) >> _LOGICAL_BITS
     if behind_ms > window.retry_window_ms and is_keyed(operation):
         # After clocks were set back, the key would be the oldest id and be forgotten first.
         operation = restamp(operation, newest + 1)
@@ -220,13 +220,16 @@ def _record_outcome(
     outcomes = [*register.outcomes, (operation, version)]
     if len(outcomes) > 1 and operation < outcomes[-2][0]:
         outcomes.sort()
+    changes, payload, floor, _, base, steps, expires_ms = register
+    if len(outcomes) <= REMEMBERED_MIN:
+        fields = changes, payload, floor, tuple(outcomes), base, steps, expires_ms
+        return new_tuple(Register, fields)
     newest_ms = operation_stamp(outcomes[-1][0]) >> _LOGICAL_BITS
     plain = list_unkeyed([*map(_get_operation, outcomes)])
     dropped = _outdated(plain, newest_ms, window)
     if len(plain) < len(outcomes):
         keyed = [known for known, _ in outcomes if is_keyed(known)]
         dropped += _outdated(keyed, newest_ms, RetryWindow(RETRIED_MAX, RETRIED_MS))
-    changes, payload, floor, _, base, steps, expires_ms = register
     if dropped:
         floor = max([floor, *map(operation_stamp, dropped)])
         if len(plain) == len(outcomes):
