@@ -31,13 +31,17 @@ class Checked(NamedTuple):
     value: Item
 
 
-class Computed(NamedTuple):
-    """The gateway's value in a `batch_put`: a function of the stored item, as `update` takes.
+class Computed:
+    """The gateway's function of a stored item, for `update` or as a value in a `batch_put`.
 
-    It is not async, and raises nothing.
+    It is not async. In a batch it raises nothing.
     """
 
-    compute: Any
+    def __init__(self, compute: Any) -> None:
+        self.compute = compute
+
+    def __call__(self, stored: Any) -> Any:
+        return self.compute(stored)
 
 
 class MalformedItem(ValidationException):
@@ -120,9 +124,10 @@ class ItemCheck:
 
     def is_same(self, stored: Any, item: Item) -> bool:
         """Return whether writing a checked item would change nothing."""
-        with suppress(AttributeError, TypeError):
+        try:
             return items_equal(item, stored) and self.find(stored) is not None
-        return False
+        except (AttributeError, TypeError):
+            return False
 
     def _compare_keys(self, own: StoredKey, stored: StoredKey) -> None:
         if own != stored:

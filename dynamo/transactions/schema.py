@@ -188,7 +188,10 @@ def keep_fields(value: Any, fields: Sequence[Field]) -> Any:
 def encode_field(part: object, field: Field) -> bytes:
     """Return bytes that sort like the field's values. Raises InvalidRequest."""
     try:
-        encoded = _encode_as(part, field.type)
+        kind = field.type
+        encoded = (
+            part.encode() if kind == "string" and type(part) is str else _encode_as(part, kind)
+        )
     except (ValueError, InvalidRequest) as error:
         name = ".".join(field.path)
         raise InvalidRequest(f"the indexed field {name} cannot be {part!r:.100}: {error}") from None

@@ -89,7 +89,7 @@ class EngineTables:
         *,
         allow_stale: bool = False,
     ) -> dict[int, Any]:
-        """Return, by position, the values that can be read together. The others need a `get`.
+        """Return, by position and in order, the values that are read together. Others need `get`.
 
         An envelope without an intent holds a committed value, even if it is stale.
         """
@@ -111,13 +111,16 @@ class EngineTables:
         return dict(zip(images, values, strict=True))
 
     async def update(self, target: Target, fn: Update, deadline_ms: float) -> Written:
-        items, (ref, key, sort_key) = self.engine.items, target
+        """Does what `Catalog.run` does, in fewer coroutines."""
+        items, catalog, (ref, key, sort_key) = self.engine.items, self.engine.catalog, target
+        table = catalog.find(ref) or await catalog.open(ref, deadline_ms)
         try:
-            return await self.engine.catalog.run(
-                ref,
-                deadline_ms,
-                lambda table: items.write(table.locate(key, sort_key), fn, deadline_ms),
-            )
+            try:
+                return await items.write(table.locate(key, sort_key), fn, deadline_ms)
+            except UnknownTable:
+                catalog.forget(ref.name)
+            table = await catalog.open(ref, deadline_ms)
+            return await items.write(table.locate(key, sort_key), fn, deadline_ms)
         except UpdateRejected as rejected:
             cause = rejected.cause
         raise cause

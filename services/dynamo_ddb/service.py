@@ -7,6 +7,7 @@ import structlog
 from prometheus_client import CONTENT_TYPE_LATEST
 
 from dynamo.process import offload
+from dynamo.util.tuples import new_tuple
 from dynamo_client import Database, DynamoError, InvalidRequest
 from dynamo_ddb import sts
 from dynamo_ddb.auth.authenticator import Authenticator
@@ -27,6 +28,7 @@ from dynamo_ddb.errors import (
 from dynamo_ddb.http.cors import CorsPolicy, answer_preflight
 from dynamo_ddb.http.dense_json import decode_in_steps
 from dynamo_ddb.http.messages import (
+    JSON_TYPE,
     Request,
     Response,
     count_elements,
@@ -36,7 +38,7 @@ from dynamo_ddb.http.messages import (
 )
 from dynamo_ddb.http.metrics import GatewayMetrics
 from dynamo_ddb.http.server import SMALL_BODY_BYTES
-from dynamo_ddb.http.sorted_sets import SET_MARKER, encode_sorted
+from dynamo_ddb.http.sorted_sets import encode_sorted, may_have_sets
 from dynamo_ddb.memory import MemoryBudget
 from dynamo_ddb.names import parse_table_name
 from dynamo_ddb.operations.context import Context, Members
@@ -168,7 +170,10 @@ class Service:
             self._catalog, self.counter, self._security, self.backups, caller, headers
         )
         context.pacer = pacer
-        members = await context.compute(_parse_request, operation, request.body, pacer is not None)
+        if pacer is None:
+            members = _parse_request(operation, request.body, False)
+        else:
+            members = await offload.run_aside(_parse_request, operation, request.body, True)
         try:
             return await operation.handler(context, members)
         except (*_STALE_TABLE_ERRORS, TransactionCanceledException) as error:
@@ -202,9 +207,9 @@ class Service:
 
 async def _encode_response(status: int, members: Members) -> Response:
     body = encode_json(members)
-    if SET_MARKER in body:
+    if may_have_sets(body):
         body = await offload.compute(encode_sorted, members, len(body))
-    return Response(status, body)
+    return new_tuple(Response, (status, body, JSON_TYPE, b""))
 
 
 def _parse_request(operation: Operation, body: bytes, is_dense: bool) -> Members:

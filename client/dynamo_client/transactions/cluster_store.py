@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from datetime import timedelta
 from random import Random
 from typing import Any, Protocol
@@ -67,6 +67,7 @@ class ClusterStore(RetryingStore):
         self._refreshing = asyncio.Lock()
         self._refreshes_started = self._refreshes_done = 0
         self._had_majority = False
+        self._last_opened: tuple[int, StrongTable] | None = None
 
     @property
     def partitions(self) -> int:
@@ -201,23 +202,24 @@ class ClusterStore(RetryingStore):
     async def _drop_table(self, name: str, id: int) -> None:
         await admin.change_table(self._router, "drop", name, {"id": id}, TABLE_CHANGE_TIMEOUT_MS)
 
-    async def _read_once(self, slot: Slot, deadline_ms: float, count_deletes: bool) -> Stored:
+    def _read_once(
+        self, slot: Slot, deadline_ms: float, count_deletes: bool
+    ) -> Awaitable[tuple[Any, ...]]:
         operations = self._operations
         place = operations.place(TableId(slot.table), slot.key, slot.sort_key)
-        found = await operations.get_register(place, deadline_ms, count_deletes)
-        return new_tuple(Stored, found[:2])
+        return operations.get_register(place, deadline_ms, count_deletes)
 
     async def _swap_once(
         self, slot: Slot, payload: bytes | None, version: int, deadline_ms: float
     ) -> tuple[bool, Stored]:
         place = self._operations.place(TableId(slot.table), *slot[1:])
         try:
-            written = await self._open_registers(slot.table)._put(
+            written = await self._open_registers(slot.table)._write(
                 place, deadline_ms, payload, version
             )
         except Conflict as conflict:
             return False, Stored(conflict.item.get(), conflict.item.version)
-        return True, ABSENT if payload is None else Stored(payload, written)
+        return True, ABSENT if payload is None else new_tuple(Stored, (payload, written.version))
 
     async def _swap_all_once(self, swaps: Sequence[Swap], deadline_ms: float) -> list[Swapped]:
         operations, id, writes = self._operations, TableId(swaps[0].slot.table), []
@@ -268,7 +270,9 @@ class ClusterStore(RetryingStore):
         )
 
     def _open_registers(self, id: int) -> StrongTable:
-        return StrongTable(self._operations, TableId(id), "", RAW, 1.0)
+        if self._last_opened is None or self._last_opened[0] != id:
+            self._last_opened = id, StrongTable(self._operations, TableId(id), "", RAW, 1.0)
+        return self._last_opened[1]
 
     def _open_table(self, id: int, deadline_ms: float) -> Table:
         timeout_ms = max(deadline_ms - self.now_ms(), 1.0)

@@ -93,6 +93,12 @@ class Transactions:
             return None
         return self._local if self._engine is self._local.engine else None
 
+    def _recall_table(self, name: str) -> TableInfo | None:
+        """Return an entry of up to 1 s ago, if this client has one."""
+        local = self._find_local()
+        table = local and local.engine.catalog.recall(name)
+        return table.info if table else None
+
     def _renew_local(self) -> EngineTables:
         self._local = EngineTables(self._engine)
         return self._local
@@ -162,9 +168,8 @@ class Transactions:
 
     async def describe_table(self, name: str, *, cached: bool = False) -> TableInfo:
         """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable."""
-        local = self._find_local() if cached and isinstance(name, str) else None
-        if local and (table := local.engine.catalog.recall(name)):
-            return table.info
+        if cached and isinstance(name, str) and (info := self._recall_table(name)):
+            return info
         return await (await self._choose_tables()).describe(name, cached, self._start())
 
     async def list_tables(self) -> list[str]:

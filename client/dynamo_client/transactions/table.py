@@ -22,6 +22,7 @@ from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import EngineTables
 from dynamo.transactions.upkeep.sweep import find_expiry_ms
 from dynamo.transactions.values import Record, Replace, Update, Updated, Written
+from dynamo.util.tuples import new_tuple
 from dynamo_client._requests.arguments import as_flag, as_key, as_list
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
 from dynamo_client._requests.batch.write import Write, WriteTuple
@@ -50,6 +51,9 @@ a node rejects large reads as its unsent responses near `link_bytes_max`."""
 CONCURRENT_WRITES = 64
 """Items of a `batch_put` in flight. Raising it helps on slow links; lowering it leaves more of a
 node's `OPEN_REQUESTS_MAX` to the user's other calls."""
+
+_DIRECT_UPDATES = Replace, Computed
+"""Update functions that are certainly not async."""
 
 
 @explain_missing_calls(TRANSACTIONAL)
@@ -80,9 +84,11 @@ class TransactionalTable(Generic[V, MaybeV]):
         """Return an item's latest value, or None if it is missing."""
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
-        target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
+        target = new_tuple(Target, (self._ref, *parse_keys(key, sort_key)))
+        deadline_ms, conversion = self._start(timeout_ms), self._conversion
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
-        value: MaybeV = self._conversion.load(await tables.get(target, deadline_ms))
+        stored = await tables.get(target, deadline_ms)
+        value: MaybeV = stored if conversion.is_identity else conversion.load(stored)
         return value
 
     async def batch_get(
@@ -116,7 +122,7 @@ class TransactionalTable(Generic[V, MaybeV]):
                 break
             part = pairs[first : first + BATCH_KEYS_MAX]
             found += await self._read_together(part, allow_stale, deadline_ms)
-        return [*map(self._load_result, found)]
+        return found if self._conversion.is_identity else [*map(self._load_result, found)]
 
     async def _read_together(
         self, pairs: list[tuple[bytes, bytes]], allow_stale: bool, deadline_ms: float
@@ -129,9 +135,11 @@ class TransactionalTable(Generic[V, MaybeV]):
                 values = await tables.get_direct(
                     self._ref, pairs, deadline_ms, allow_stale=allow_stale
                 )
-        if rest := [at for at in range(len(pairs)) if at not in values]:
-            gets = [partial(tables.get, Target(self._ref, *pairs[at]), deadline_ms) for at in rest]
-            values.update(zip(rest, await gather_results(gets, CONCURRENT_READS), strict=True))
+        if len(values) == len(pairs):
+            return [*values.values()]
+        rest = [at for at in range(len(pairs)) if at not in values]
+        gets = [partial(tables.get, Target(self._ref, *pairs[at]), deadline_ms) for at in rest]
+        values.update(zip(rest, await gather_results(gets, CONCURRENT_READS), strict=True))
         return [values[at] for at in range(len(pairs))]
 
     async def put(
@@ -259,8 +267,8 @@ class TransactionalTable(Generic[V, MaybeV]):
         """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
-        is_blind = isinstance(fn, Replace) and self._conversion.is_identity
-        update = fn if is_blind else self._defer(fn)
+        is_direct = isinstance(fn, _DIRECT_UPDATES) and self._conversion.is_identity
+        update = fn if is_direct else self._defer(fn)
         return await self._write(key, sort_key, update, self._start(timeout_ms))
 
     def query(
@@ -392,11 +400,12 @@ class TransactionalTable(Generic[V, MaybeV]):
         self, key: Key, sort_key: Key, fn: Update, deadline_ms: float, *, is_delete: bool = False
     ) -> Written:
         """Apply a function of stored values."""
-        target, conversion = Target(self._ref, *parse_keys(key, sort_key)), self._conversion
+        target = new_tuple(Target, (self._ref, *parse_keys(key, sort_key)))
+        conversion = self._conversion
         if conversion.hides_fields and not is_delete:
             await self._require_no_fields(deadline_ms)
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
-        if isinstance(fn, Replace):
+        if isinstance(fn, _DIRECT_UPDATES):
             return conversion.load_written(await tables.update(target, fn, deadline_ms))
         request = partial(tables.update, target, fn, deadline_ms)
         return conversion.load_written(await self._transactions._run_deferred(request, deadline_ms))

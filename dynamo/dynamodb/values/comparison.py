@@ -21,9 +21,12 @@ def values_equal(left: Value, right: Value) -> bool:
 
 def items_equal(left: Item, right: Item) -> bool:
     """Return whether the items have the same names and equal values."""
-    return left.keys() == right.keys() and all(
-        values_equal(value, right[name]) for name, value in left.items()
-    )
+    if left.keys() != right.keys():
+        return False
+    for name, value in left.items():
+        if value != right[name] and not values_equal(value, right[name]):
+            return False
+    return True
 
 
 def compare_values(left: Value, right: Value) -> int | None:

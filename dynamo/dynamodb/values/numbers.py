@@ -16,7 +16,8 @@ _EXACT = Context(prec=MAX_EXPONENT - MIN_EXPONENT + 2 * MAX_DIGITS)
 
 def normalize_number(text: str) -> str:
     """Return the canonical text. Raises ValidationException unless DynamoDB can store it."""
-    if len(text) <= MAX_DIGITS and _is_canonical(text):
+    is_natural = text.isdigit() and text.isascii() and not text.startswith("0")  # most numbers
+    if len(text) <= MAX_DIGITS and (is_natural or _is_canonical(text)):
         return text
     sign, digits, exponent = _parse(text)
     if not digits:

@@ -20,6 +20,7 @@ from dynamo.transactions.storage.envelope import (
 from dynamo.transactions.storage.index_rows import ROW_ID_BYTES
 from dynamo.transactions.storage.port import Store
 from dynamo.transactions.values import KEEP, Record, Replace, Unchecked, Update, Written
+from dynamo.util.tuples import new_tuple
 
 NONCE_BYTES = 8
 RETIRED_TOKENS, RETIRED_TOKEN_BYTES = 8, 8
@@ -88,7 +89,7 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
         if image == envelope.image:
             return Proposal(envelope.image, envelope.rows)
         if not item.table.indexes:
-            return Proposal(image, ())
+            return new_tuple(Proposal, (image, ()))
         old, new = decode_image(envelope.image), decode_image(image)
         for index in () if is_unchecked else item.table.indexes.values():
             index.check_change(old, new)

@@ -86,7 +86,8 @@ class Items:
         """Change an item. Raises UpdateRejected."""
         step = partial(edits.write, self._store, fn=fn, is_expiry=is_expiry)
         written: Written = await self._run(item, step, deadline_ms)
-        await self._catch_up(item, deadline_ms)
+        if self._catalog.find(item.table.ref) is not item.table:
+            await self._catch_up(item, deadline_ms)
         return written
 
     async def write_direct(

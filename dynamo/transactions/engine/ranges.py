@@ -14,13 +14,12 @@ from dynamo.transactions.schema import Field
 from dynamo.transactions.storage import index_rows, layout
 from dynamo.transactions.storage.envelope import (
     Envelope,
+    are_small,
     decode_envelope,
     decode_images,
-    is_small,
     load_image,
-    unpack,
 )
-from dynamo.transactions.storage.index_rows import IndexFields, Pointer
+from dynamo.transactions.storage.index_rows import IndexFields, Pointer, decode_pointer
 from dynamo.transactions.storage.port import Page, Segment, Slot, SortRange, Stored
 from dynamo.transactions.values import Record
 from dynamo.util.tuples import new_tuple
@@ -126,16 +125,24 @@ class IndexRange(NamedTuple):
                 group = await self._replace(edge=edge)._sort_group(rows.key, edge, deadline_ms)
                 return await group.read(limit, deadline_ms)
         slots = [_find_item(self.table, _parse_pointer(stored)) for _, stored in entries]
-        found = self._keep_covered(await self.read_items(slots, deadline_ms), edge)
+        hashes = {slots[at]: index_rows.parse_hash(row) for at, (row, _) in enumerate(entries)}
+        found = self._keep_covered(await self.read_items(slots, deadline_ms, hashes), edge)
         found.sort(key=itemgetter(0, 1), reverse=self.selection.reverse)
         following = self._replace(edge=edge).read if edge else None
         return RecordPage([each.record for each in found], following)
 
-    async def read_items(self, slots: Iterable[Slot], deadline_ms: float) -> list["_Indexed"]:
-        """Return those of the items that are in the queried partition of the index."""
-        find_key, partition = self.fields.find_key, self.selection.key
+    async def read_items(
+        self, slots: Iterable[Slot], deadline_ms: float, hashes: dict[Slot, bytes] | None = None
+    ) -> list["_Indexed"]:
+        """Return those of the items that are in the queried partition of the index.
+
+        `hashes` has each `hash_item` that is at hand.
+        """
+        find_key, partition, known = self.fields.find_key, self.selection.key, hashes or {}
         return [
-            new_tuple(_Indexed, (key.sort, index_rows.hash_item(slot), slot, record))
+            new_tuple(
+                _Indexed, (key.sort, known.get(slot) or index_rows.hash_item(slot), slot, record)
+            )
             for slot, record in await _read_records(self.engine, self.table, slots, deadline_ms)
             if (key := find_key(record.key, record.value)) and key.partition == partition
         ]
@@ -143,6 +150,8 @@ class IndexRange(NamedTuple):
     def _keep_covered(self, items: list["_Indexed"], edge: bytes | None) -> list["_Indexed"]:
         """Return the selected items that lie behind the previous page, and not behind `edge`."""
         low, high = (edge, self.edge) if self.selection.reverse else (self.edge, edge)
+        if not (low or high or self.after or self.selection.start) and self.selection.stop is None:
+            return items
         after, covered = self.after and _rank(self.after), []
         for each in items:
             rank = each[:2]
@@ -372,7 +381,7 @@ def _place_last_row(
 
 
 def _parse_pointer(stored: Stored) -> Pointer:
-    return unpack(stored.payload or b"", Pointer)
+    return decode_pointer(stored.payload or b"")
 
 
 def _find_item(table: OpenTable, pointer: Pointer) -> Slot:
@@ -383,15 +392,20 @@ async def _read_records(
     engine: Engine, table: OpenTable, nominated: Iterable[Slot], deadline_ms: float
 ) -> list[tuple[Slot, Record]]:
     slots = [*dict.fromkeys(nominated)]
-    envelopes = await engine.registers.read_direct(slots, deadline_ms)
-    if rest := [slot for slot in slots if slot not in envelopes]:
-        reads = (engine.registers.read(slot, deadline_ms) for slot in rest)
-        envelopes.update(zip(rest, await run_all(reads), strict=True))
-    found = [(slot, envelope) for slot in slots if (envelope := envelopes[slot]) is not None]
+    contents = await engine.store.read_direct(slots, deadline_ms)
+    if None in contents:
+        rest = [at for at, stored in enumerate(contents) if stored is None]
+        reads = [engine.store.read(slots[at], deadline_ms) for at in rest]
+        for at, each in zip(rest, await run_all(reads), strict=True):
+            contents[at] = each
+    found = [
+        (slots[at], decode_envelope(stored.payload))
+        for at, stored in enumerate(contents)
+        if stored is not None and stored.payload is not None
+    ]
     if found:
         images = [envelope.image or b"" for _, envelope in found]
-        is_short = max(map(len, images)) <= SMALL_ITEM_BYTES
-        table.has_small_items = is_short and all(map(is_small, images))  # none is compressed
+        table.has_small_items = are_small(images, SMALL_ITEM_BYTES)
     return await _build_records(engine, table, found, deadline_ms)
 
 

@@ -38,7 +38,7 @@ WAITING_MAX = 1024
 FOLDED_MAX = 64
 """Steps per swap. Raising it speeds up a hot item but lengthens event loop pauses."""
 REMEMBERED_BYTES_MAX = 32 << 20
-"""Memory for envelopes that save a read before the next write; the oldest are evicted."""
+"""Memory for envelopes that save a read before the next write; those unchanged for longest go."""
 FINISHED_MAX = 32_768
 """Finished transactions whose marks the next write removes; others must be verified again."""
 OUTBOX_MAX, MARKS_MAX = 256, 64
@@ -114,7 +114,7 @@ class Registers:
             waiting = self._waiting[item.slot] = []
             self._background.start(self._serve(item.slot, waiting))
         if len(waiting) < WAITING_MAX:
-            waiting.append(_Request(item, step, deadline_ms, is_cleanup, future))
+            waiting.append(new_tuple(_Request, (item, step, deadline_ms, is_cleanup, future)))
         else:
             future.set_exception(_TOO_MANY.error())
         return future
@@ -133,8 +133,11 @@ class Registers:
         slots = {at: item.slot for at, item in enumerate(items) if item.slot not in self._waiting}
         unknown = [slot for slot in slots.values() if slot not in self._remembered]
         if unknown and not table.expects_inserts:
-            found = await self.read_direct(unknown, deadline_ms)
-            table.expects_inserts = bool(found) and not any(found.values())
+            contents = await store.read_direct(unknown, deadline_ms)
+            for slot, stored in zip(unknown, contents, strict=True):
+                if stored is not None:
+                    self.remember(slot, stored)
+            table.expects_inserts = {*contents} - {None} == {ABSENT}
         known = {at: self._remembered.get(slot, ABSENT) for at, slot in slots.items()}
         if (await self._catalog.open(table.ref, deadline_ms)).generation != table.generation:
             return {}, {}
@@ -217,19 +220,6 @@ class Registers:
         self.remember(slot, stored)
         return None if stored.payload is None else decode_envelope(stored.payload)
 
-    async def read_direct(
-        self, slots: Sequence[Slot], deadline_ms: float, *, allow_stale: bool = False
-    ) -> dict[Slot, Envelope | None]:
-        """Return the envelopes of those of one table's items that the store can read together."""
-        envelopes: dict[Slot, Envelope | None] = {}
-        found = await self._store.read_direct(slots, deadline_ms, allow_stale=allow_stale)
-        for slot, stored in zip(slots, found, strict=True):
-            if stored is not None:
-                self.remember(slot, stored)
-                payload = stored.payload
-                envelopes[slot] = None if payload is None else decode_envelope(payload)
-        return envelopes
-
     def recall(self, slot: Slot) -> Envelope | None:
         """Return an envelope that the item once had, if one is remembered."""
         payload = self._remembered.get(slot, ABSENT).payload
@@ -239,6 +229,8 @@ class Registers:
         remembered = self._remembered
         if (previous := remembered.get(slot)) is None:
             self._remembered_bytes += _measure(slot, stored)
+        elif previous == stored:
+            return
         else:
             self._remembered_bytes += len(stored.payload or b"") - len(previous.payload or b"")
             remembered.move_to_end(slot)
@@ -294,7 +286,7 @@ class Registers:
                 if is_unknown:
                     item.table.expects_inserts, is_unknown = stored.payload is None, False
             before = self._open_envelope(item, stored)
-            if stored.payload is not None:
+            if stored.payload is not None and not self._is_up_to_date(item, before):
                 table = await self._open_table(item, before, deadline_ms)
                 item = item if table is item.table else item._replace(table=table)
             after, payload, outcomes = await offload.compute(
@@ -315,6 +307,11 @@ class Registers:
                 stored = None
             else:
                 raise _TOO_LATE.error()
+
+    def _is_up_to_date(self, item: ItemLocation, envelope: Envelope) -> bool:
+        """Return whether `_open_table` would return the item's own, without a request."""
+        table = item.table
+        return envelope.generation == table.generation and self._catalog.find(table.ref) is table
 
     async def _open_table(
         self, item: ItemLocation, envelope: Envelope, deadline_ms: float

@@ -5,7 +5,7 @@ An *image* is an encoded value. A register is deleted once its envelope is empty
 
 import sys
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TypeVar
@@ -135,6 +135,19 @@ def unpack(payload: bytes, kind: type[T]) -> T:
         raise _foreign_data(error) from None
 
 
+def build_decoder(kind: type[T]) -> Callable[[bytes], T]:
+    """Return `unpack` for one structure, which is quicker."""
+    decode = msgspec.msgpack.Decoder(kind).decode
+
+    def unpack_one(payload: bytes) -> T:
+        try:
+            return decode(payload)
+        except msgspec.DecodeError as error:
+            raise _foreign_data(error) from None
+
+    return unpack_one
+
+
 def encode_envelope(envelope: Envelope) -> bytes | None:
     """Return the register's payload, or None if it is to be deleted."""
     if envelope.outbox:
@@ -228,6 +241,11 @@ async def load_image(image: bytes | None) -> Any:
 def is_small(image: bytes | None) -> bool:
     """Return whether an image may be decoded on a server's event loop."""
     return image is None or (len(image) <= offload.LOOP_BYTES_MAX and image[:1] != _COMPRESSED)
+
+
+def are_small(images: Sequence[bytes], bytes_max: int) -> bool:
+    """Return whether none of several images is compressed, or longer than `bytes_max`."""
+    return max(map(len, images)) <= bytes_max and _COMPRESSED not in [each[:1] for each in images]
 
 
 @lru_cache(maxsize=2)  # a write decodes its old and its new image several times

@@ -21,6 +21,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.model.keys import escape_key
 from dynamo.transactions.schema import Field, Index, encode_field, extract_field, list_fields
 from dynamo.transactions.storage.composite_keys import join_parts
+from dynamo.transactions.storage.envelope import build_decoder
 from dynamo.transactions.storage.layout import compute_digest
 from dynamo.transactions.storage.port import Slot
 from dynamo.util.tuples import new_tuple
@@ -43,6 +44,9 @@ class Pointer(Struct, array_like=True, frozen=True):
     written_ms: int
     tail: bytes | None = None
     """The index's sort key behind the group. Release 0.2.0 neither writes nor reads it."""
+
+
+decode_pointer = build_decoder(Pointer)
 
 
 class IndexKey(NamedTuple):
@@ -138,6 +142,16 @@ def hash_item(item: Slot) -> bytes:
     return compute_digest(len(item.key).to_bytes(2, "big") + item.key + item.sort_key, _HASH_BYTES)
 
 
+def parse_hash(row: Slot) -> bytes:
+    """Return the `hash_item` of a row's item; nothing if the row may be cut, and so be marked."""
+    sort_key = row.sort_key
+    return (
+        b""
+        if len(sort_key) > GROUP_BYTES
+        else sort_key[-_HASH_BYTES - ROW_ID_BYTES : -ROW_ID_BYTES]
+    )
+
+
 def find_position(sort: bytes, item_hash: bytes) -> bytes:
     """Return the part of a row's sort key within which rows are not ordered."""
     return build_group(sort) + (item_hash if len(sort) < GROUP_BYTES else b"")
@@ -175,7 +189,8 @@ def parse_row_id(row: Slot) -> tuple[int, bytes]:
 
 def _encode_key(value: Any, fields: tuple[Field, ...]) -> bytes | None:
     if len(fields) == 1:
-        return _encode(value, fields[0])
+        part = extract_field(value, fields[0])
+        return None if part is None else encode_field(part, fields[0])
     parts = [part for field in fields if (part := _encode(value, field)) is not None]
     return join_parts(parts, len(fields)) if len(parts) == len(fields) else None
 

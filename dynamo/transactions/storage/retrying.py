@@ -3,7 +3,7 @@
 import asyncio
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from dynamo.config import TableConfig
 from dynamo.errors import (
@@ -111,7 +111,10 @@ class RetryingStore(Store):
         """Raises InvalidRequest if the name has another id, or none."""
 
     @abstractmethod
-    async def _read_once(self, slot: Slot, deadline_ms: float, count_deletes: bool) -> Stored: ...
+    def _read_once(
+        self, slot: Slot, deadline_ms: float, count_deletes: bool
+    ) -> Awaitable[tuple[Any, ...]]:
+        """The result starts with the fields of `Stored`."""
 
     @abstractmethod
     async def _swap_once(
@@ -210,7 +213,8 @@ class RetryingStore(Store):
         backoff = None
         while True:
             try:
-                return await self._read_once(slot, deadline_ms, count_deletes)
+                found = await self._read_once(slot, deadline_ms, count_deletes)
+                return new_tuple(Stored, found[:2])
             except Unavailable as error:
                 backoff = backoff or Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
                 await self._pause_or_raise(self._explain(error, slot.table), backoff, deadline_ms)

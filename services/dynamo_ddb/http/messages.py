@@ -6,6 +6,7 @@ from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
 from itertools import count
+from time import monotonic
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -22,7 +23,8 @@ _CHUNK_BYTES = 256 << 10
 _ROUGH_COUNT = 4096
 """Up to this count, punctuation inside strings is not worth telling apart."""
 _UNMARKED = bytes([byte for byte in range(256) if byte not in b'"{[,'])
-_JSON = b"application/x-amz-json-1.0"
+_DATES_PER_S = 10
+JSON_TYPE = b"application/x-amz-json-1.0"
 _HEAD = (
     b"HTTP/1.1 %b\r\nDate: %b\r\nContent-Type: %b\r\nContent-Length: %d\r\n"
     b"x-amz-crc32: %d\r\nx-amzn-RequestId: %b%016X\r\n%b%b\r\n"
@@ -48,7 +50,7 @@ class Request(NamedTuple):
 class Response(NamedTuple):
     status: int
     body: bytes
-    content_type: bytes = _JSON
+    content_type: bytes = JSON_TYPE
     headers: bytes = b""
     """Further header lines."""
 
@@ -67,14 +69,15 @@ def encode_head(response: Response, extra_headers: bytes) -> bytes:
     SDKs correct their clock from the `Date` header when a signature is refused as too old or new.
     """
     status, body, kind, headers = response
-    line, date, id = _STATUS_LINES[status], _format_date(int(now_s())), next(_ids)
+    line, date, id = _STATUS_LINES[status], _read_date(int(monotonic() * _DATES_PER_S)), next(_ids)
     size, checksum = len(body), crc32(body)
     return _HEAD % (line, date, kind, size, checksum, _ID_PREFIX, id, headers, extra_headers)
 
 
 @lru_cache(maxsize=1)
-def _format_date(unix_s: int) -> bytes:
-    return formatdate(unix_s, usegmt=True).encode()
+def _read_date(period: int) -> bytes:
+    """Read the cluster time once in each period."""
+    return formatdate(int(now_s()), usegmt=True).encode()
 
 
 def decode_body(body: bytes, decode: Callable[[bytes], Any] = _decode) -> dict[str, Any]:

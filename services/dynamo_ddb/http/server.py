@@ -8,13 +8,13 @@ import asyncio
 import ssl
 import time
 from collections import deque
-from collections.abc import Callable
 from contextlib import suppress
 from typing import cast
 
 import httptools
 
 from dynamo.process.listening import accept_connections, format_address
+from dynamo.util.tuples import new_tuple
 from dynamo_ddb.errors import (
     DynamoDBError,
     SerializationException,
@@ -45,6 +45,9 @@ DRAIN_TIMEOUT_S = 10.0
 _CLOSE_TIMEOUT_S = 0.5
 """Clients do not read their pooled connections, so they never confirm the end of a TLS session."""
 _EXPIRY_INTERVAL_S = 1.0
+
+_Waiting = tuple[Request, bytes]
+"""A complete request, with the `Connection` header of its response."""
 
 
 class HttpServer:
@@ -129,18 +132,19 @@ class _Connection(asyncio.Protocol):
 
     def __init__(self, server: HttpServer) -> None:
         self._server = server
-        self._create_task: Callable[..., asyncio.Task[None]]
-        self._create_task = asyncio.get_running_loop().create_task
+        self._loop = asyncio.get_running_loop()
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self._url = b""
         self._headers: dict[bytes, bytes] = {}
         self._chunks: list[bytes] = []
         self._received_bytes = self._body_bytes = 0
-        self._waiting: deque[tuple[Request, bytes]] = deque()
-        """Complete requests, each with the `Connection` header of its response."""
+        self._waiting: deque[_Waiting] = deque()
         self._unsent_bytes, self._progressed_s = 0, 0.0
         self._refusal: Response | None = None
         self._task: asyncio.Task[None] | None = None
+        """Set while a request is handled."""
+        self._idle: tuple[asyncio.Task[None], asyncio.Future[_Waiting]] | None = None
+        """The same task between requests, and what wakes it. That is cheaper than a new task."""
         self._is_read_paused = self._is_write_paused = self._has_eof = False
         self.deadline_s = time.monotonic() + TRANSFER_TIMEOUT_S
 
@@ -172,6 +176,8 @@ class _Connection(asyncio.Protocol):
         self._stop_parsing()
         self._server.buffered_bytes -= sum(len(request.body) for request, _ in self._waiting)
         self._waiting.clear()
+        if self._idle is not None:
+            self._idle[0].cancel()
 
     def eof_received(self) -> bool:
         self._has_eof = True
@@ -260,7 +266,8 @@ class _Connection(asyncio.Protocol):
         if parser.should_upgrade():
             return
         body = b"".join(self._chunks)
-        request = Request(parser.get_method(), self._url, self._headers, body, self._address)
+        fields = parser.get_method(), self._url, self._headers, body, self._address
+        request = new_tuple(Request, fields)
         if not parser.should_keep_alive():
             connection = _CLOSE
         else:
@@ -281,8 +288,7 @@ class _Connection(asyncio.Protocol):
     def _proceed(self) -> None:
         if self._task is None and not self._is_write_paused:
             if self._waiting:
-                self._task = self._create_task(self._respond(*self._waiting.popleft()))
-                self._server.tasks.add(self._task)
+                self._start(self._waiting.popleft())
             elif self._refusal is not None:
                 self._send_refusal(self._refusal)
             elif self._has_eof:
@@ -302,17 +308,39 @@ class _Connection(asyncio.Protocol):
             with suppress(NotImplementedError, OSError):  # TLS has no half-close.
                 self.transport.write_eof()
 
-    async def _respond(self, request: Request, connection: bytes) -> None:
-        server, transport = self._server, self.transport
-        try:
-            response = await server.handler(request)
-        finally:
-            server.buffered_bytes -= len(request.body)
-            server.tasks.discard(cast("asyncio.Task[None]", self._task))
-            self._task = None
-        if transport.is_closing():
-            return
-        if server.is_stopping:
+    def _start(self, waiting: _Waiting) -> None:
+        idle, self._idle = self._idle, None
+        if idle is None or idle[0].done() or idle[1].done():
+            self._task = self._loop.create_task(self._serve(waiting))
+        else:
+            self._task = idle[0]
+            idle[1].set_result(waiting)
+        self._server.tasks.add(self._task)
+
+    async def _serve(self, waiting: _Waiting) -> None:
+        server, task = self._server, cast("asyncio.Task[None]", self._task)
+        while True:
+            request, connection = waiting
+            try:
+                response = await server.handler(request)
+            finally:
+                server.buffered_bytes -= len(request.body)
+                server.tasks.discard(task)
+                self._task = None
+            if self.transport.is_closing():
+                return
+            wake: asyncio.Future[_Waiting] = self._loop.create_future()
+            self._idle = task, wake
+            self._respond(request, response, connection)
+            del request, response, waiting  # an idle connection holds no bodies
+            if wake.done():  # pipelined requests must let other connections run
+                await asyncio.sleep(0)
+            waiting = await wake
+            del wake
+
+    def _respond(self, request: Request, response: Response, connection: bytes) -> None:
+        transport = self.transport
+        if self._server.is_stopping:
             connection = _CLOSE
         timeout_s = TRANSFER_TIMEOUT_S if self._received_bytes else IDLE_TIMEOUT_S
         self.deadline_s = time.monotonic() + timeout_s

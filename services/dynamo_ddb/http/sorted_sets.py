@@ -13,6 +13,17 @@ SET_MARKER = b'S":['
 _SORT_KEYS: dict[str, Callable[[str], Any]] = {"SS": str, "NS": Decimal, "BS": a2b_base64}
 
 
+def may_have_sets(body: bytes) -> bool:
+    """Search only from the brackets on. A page has few, and finding one byte is far quicker."""
+    first = body.find(b"[")
+    if first < 0:
+        return False
+    if body.endswith(SET_MARKER, 0, first + 1):
+        return True
+    second = body.find(b"[", first + 1)
+    return second >= 0 and body.find(SET_MARKER, max(second - len(SET_MARKER), 0)) >= 0
+
+
 def encode_sorted(response: dict[str, Any], size: int) -> bytes:
     """Encode a response of `size` bytes with its sets in the order of sort keys."""
     offload.charge(size)

@@ -75,7 +75,8 @@ class Context:
             await self.pacer.pause()
         name = parse_table_name(reference)
         self.caller.require_any_key(access, name)
-        table = self.tables.get(name) or await self.catalog.find(name, cached=self.uses_cache)
+        table = self.tables.get(name) or (self.catalog.recall(name) if self.uses_cache else None)
+        table = table or await self.catalog.find(name, cached=self.uses_cache)
         if table is not None:
             self.tables[name] = table
             if table.is_active:

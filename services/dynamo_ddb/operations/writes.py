@@ -35,7 +35,7 @@ class Write(NamedTuple):
     def run(self) -> Awaitable[Written]:
         """Apply the write on its own."""
         key, sort_key = self.stored_key
-        return self.table.store.update(key, self.compute, sort_key=sort_key)
+        return self.table.store.update(key, Computed(self.compute), sort_key=sort_key)
 
     def run_within_limits(self) -> Awaitable[Written]:
         """Apply the write for a request, which the table's maximum throughput may refuse."""
@@ -104,12 +104,12 @@ def build_guard(condition: Condition | None, request: Members) -> Guard | None:
 
 
 def build_put(table: Table, item: Item, guard: Guard | None = None) -> Write:
-    stored_key = table.check.check_keys(item)
+    stored_key, checked = table.check.check_keys(item), Checked(item)
 
     def put(old: Any) -> Any:
         if guard is not None:
             guard(_load(table, stored_key, old))
-        return KEEP if old is not None and table.check.is_same(old, item) else Checked(item)
+        return KEEP if old is not None and table.check.is_same(old, item) else checked
 
     return Write(table, {name: item[name] for name in table.schema.names}, stored_key, put)
 

@@ -30,6 +30,11 @@ class Catalog:
         self.resume_keys = ResumeKeys()
         self._tables: dict[str, Table] = {}
 
+    def recall(self, name: str) -> Table | None:
+        """Return what `find` would with `cached`, if that takes no request and has not changed."""
+        table = self._tables.get(name)
+        return table if table and table.info is self.transactions._recall_table(name) else None
+
     async def find(self, name: str, *, cached: bool = False) -> Table | None:
         """Return the table, in any state. With `cached` it may be a second old."""
         try:

@@ -74,6 +74,16 @@ async def wait_until_closed(reader: asyncio.StreamReader) -> None:
         assert await asyncio.wait_for(reader.read(), 30) == b""
 
 
+async def test_a_connection_leaves_no_task_behind(echo: Echo) -> None:
+    before = asyncio.all_tasks()
+    reader = await echo.send(post(b"one"))
+    assert await receive(reader) == (200, b"one")
+    echo.writers[0].write(post(b"two") + post(b"three"))
+    assert [await receive(reader), await receive(reader)] == [(200, b"two"), (200, b"three")]
+    echo.writers[0].close()
+    await until(lambda: asyncio.all_tasks() <= before, "the connection's task has ended")
+
+
 async def test_pipelined_requests_are_answered_in_order_after_a_half_close(echo: Echo) -> None:
     chunked = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nb\r\n1\r\nc\r\n0\r\n\r\n"
     reader = await echo.send(post(b"a") + chunked + post(b"d"))
