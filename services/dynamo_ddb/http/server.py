@@ -143,7 +143,7 @@ class _Connection(asyncio.Protocol):
         self._refusal: Response | None = None
         self._task: asyncio.Task[None] | None = None
         """Set while a request is handled."""
-        self._idle: tuple[asyncio.Task[None], asyncio.Future[_Waiting]] | None = None
+        self._idle: tuple[asyncio.Task[None], asyncio.Future[_Waiting | None]] | None = None
         """The same task between requests, and what wakes it. That is cheaper than a new task."""
         self._is_read_paused = self._is_write_paused = self._has_eof = False
         self.deadline_s = time.monotonic() + TRANSFER_TIMEOUT_S
@@ -176,8 +176,9 @@ class _Connection(asyncio.Protocol):
         self._stop_parsing()
         self._server.buffered_bytes -= sum(len(request.body) for request, _ in self._waiting)
         self._waiting.clear()
-        if self._idle is not None:
-            self._idle[0].cancel()
+        if self._idle is not None and not self._idle[1].done():
+            # A cancelled task's traceback would keep the TLS buffers until the next collection.
+            self._idle[1].set_result(None)
 
     def eof_received(self) -> bool:
         self._has_eof = True
@@ -317,9 +318,9 @@ class _Connection(asyncio.Protocol):
             idle[1].set_result(waiting)
         self._server.tasks.add(self._task)
 
-    async def _serve(self, waiting: _Waiting) -> None:
+    async def _serve(self, waiting: _Waiting | None) -> None:
         server, task = self._server, cast("asyncio.Task[None]", self._task)
-        while True:
+        while waiting is not None:
             request, connection = waiting
             try:
                 response = await server.handler(request)
@@ -329,7 +330,7 @@ class _Connection(asyncio.Protocol):
                 self._task = None
             if self.transport.is_closing():
                 return
-            wake: asyncio.Future[_Waiting] = self._loop.create_future()
+            wake: asyncio.Future[_Waiting | None] = self._loop.create_future()
             self._idle = task, wake
             self._respond(request, response, connection)
             del request, response, waiting  # an idle connection holds no bodies

@@ -1,9 +1,11 @@
 """The HTTP server's framing, bounds and shutdown, with a handler that echoes the body."""
 
 import asyncio
+import gc
 import re
 import ssl
 import time
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -82,6 +84,17 @@ async def test_a_connection_leaves_no_task_behind(echo: Echo) -> None:
     assert [await receive(reader), await receive(reader)] == [(200, b"two"), (200, b"three")]
     echo.writers[0].close()
     await until(lambda: asyncio.all_tasks() <= before, "the connection's task has ended")
+
+
+async def test_a_closed_connection_is_freed_without_a_collection(echo: Echo) -> None:
+    assert await receive(await echo.send(post(b"one"))) == (200, b"one")
+    (connection,) = map(weakref.ref, echo.server.connections)
+    gc.disable()
+    try:
+        echo.writers[0].close()
+        await until(lambda: connection() is None, "the connection is freed")
+    finally:
+        gc.enable()
 
 
 async def test_pipelined_requests_are_answered_in_order_after_a_half_close(echo: Echo) -> None:
