@@ -43,6 +43,9 @@ _decode: Final = Decoder(PlainRecord).decode
 def decode_for_reading(data: bytes) -> Record | PlainRecord:
     """Decode a record that will not be merged or written. Raises CorruptData."""
     try:
-        return _decode(data[DIGEST_BYTES:])
+        record = _decode(data[DIGEST_BYTES:])
     except (DecodeError, UnicodeDecodeError, RecursionError):
         return decode_record(data)
+    (value,) = record.values
+    # The vector becomes the reader's context, which must cover the value.
+    return record if value.counter <= record.vector.get(value.actor, 0) else decode_record(data)

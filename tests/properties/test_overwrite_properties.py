@@ -1,5 +1,7 @@
 """The overwrite fast path produces the same bytes as the general path."""
 
+from typing import Any
+
 import msgpack
 import pytest
 from hypothesis import given
@@ -106,6 +108,13 @@ def test_a_page_is_the_same_with_the_quick_decoder(name: str) -> None:
     assert select_visible(one, 9, 999, "siblings") == select_visible(other, 9, 999, "siblings")
     with pytest.raises(CorruptData):
         decode_for_reading(encode_record(record)[:-1])
+
+
+@pytest.mark.parametrize("change", [{"counter": 99}, {"actor": "stranger"}])
+def test_the_quick_decoder_refuses_a_value_outside_the_history(change: dict[str, Any]) -> None:
+    record = FIRST._replace(values=(FIRST.values[0]._replace(**change),))
+    with pytest.raises(CorruptData):
+        decode_for_reading(encode_record(record))
 
 
 def test_truncated_records_take_the_general_path() -> None:
