@@ -54,9 +54,14 @@ class EmptyPartitionSkipper(Component):
         return {EmptyCount: self._on_count}
 
     def precedes_empty(self, table: TableConfig, partition: PartitionId) -> bool:
-        """Return whether this node has a replica of the next partition, and that is empty."""
-        following = PartitionId(partition + 1)
-        return following < self._state.ring.partitions and self._is_empty(following, table.id)
+        """Return whether this node has a replica of the next partition, and that is empty.
+
+        It is False while the table is not cached, because the seek could wait for the disk.
+        """
+        state, following = self._state, PartitionId(partition + 1)
+        if following == state.ring.partitions or state.store.prefetcher.is_active:
+            return False
+        return self._is_empty(following, table.id)
 
     def extend(
         self,

@@ -66,6 +66,14 @@ def test_a_small_page_skips_the_empty_partitions_behind_it(value_bytes: int, is_
     assert (RangeScan(span, PARTITIONS).behind(page.upto) is None) == is_extended
 
 
+def test_a_page_with_items_is_not_extended_from_a_cold_table(monkeypatch: pytest.MonkeyPatch):
+    cluster = MembershipCluster(3, PARTITIONS)
+    cluster.put_ok(N1, KEYS[0], b"value")
+    monkeypatch.setattr(cluster.cores[N1].kernel.state.store.prefetcher, "is_active", True)
+    span = KeyRange(*table_bounds(cluster.place(KEYS[0])[0], CART))
+    assert cluster.ask(N1, build_request(cluster, CART, span)).upto == b""
+
+
 def test_rebuilding_replica_does_not_count_as_empty() -> None:
     cluster = MembershipCluster(3, PARTITIONS, sloppy=False)
     cluster.partition_network(N1)
