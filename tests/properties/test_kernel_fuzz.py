@@ -11,12 +11,13 @@ import mmh3
 import msgpack
 import pytest
 from example_counts import scale_examples
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from single_node import CART, SESSION, WALL_MS, SingleNode, sent
 
 from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.events import Send
+from dynamo.messages.gossip import CLOCK_RESPONSE
 from dynamo.messages.kv import GetResponse, PutResponse
 from dynamo.messages.registry import SPECS, Message
 from dynamo.model.causal_history import NO_GAPS, History
@@ -225,6 +226,7 @@ def test_peers_cannot_crash_the_kernel_or_acknowledge_unsent_writes(
 
 @settings(max_examples=scale_examples(150), deadline=None)
 @given(st.lists(frames, min_size=1, max_size=3))
+@example([[(CLOCK_RESPONSE, 0, 0, 0, False)]])
 def test_valid_requests_are_served_after_arbitrary_input(
     sends: list[list[tuple[Any, ...]]],
 ) -> None:
@@ -233,6 +235,8 @@ def test_valid_requests_are_served_after_arbitrary_input(
         world.feed_message(STRANGER if number % 2 else NodeId("n2"), *frame)
         world.persist()
     assert_drains(world)
+    for peer in world.peers[1:]:  # n2 may have reported any time; the others outvote it
+        world.report_clock(peer)
     fresh = b"a key that nobody has touched"
     assert sent(
         world.feed_message(CLIENT, world.get(next(_untouched(world)), r=1)), GetResponse, CLIENT

@@ -113,7 +113,7 @@ def test_an_index_query_completes_the_reads_that_a_fault_interrupts(
                 prefer(db, "n2")
                 getattr(simulation.cluster.machines["n2"], fault)()
             registers.extend(await read_direct(*arguments, **options))
-            return registers
+            return [*registers]
 
         info = await db.transactions.create_table("orders", indexes=[Index("by-user", "user")])
         table = db.transactions.table(info)

@@ -19,6 +19,7 @@ from dynamo.messages.events import (
     Source,
     Tick,
 )
+from dynamo.messages.gossip import CLOCK_RESPONSE
 from dynamo.messages.kv import GET, PUT, Get, Put
 from dynamo.messages.membership import EpochMessage, ProtocolState
 from dynamo.messages.registry import Message
@@ -97,6 +98,11 @@ class SingleNode:
         while (group := self.store.take_group()) is not None:
             effects += self.feed(Persisted(self.store.synced(group)))
         return effects
+
+    def report_clock(self, peer: NodeId) -> None:
+        """Let a peer report a correct clock, as it does in each gossip round."""
+        wall_ms = self._cluster.wall_origin_ms + int(self.now_ms)
+        self.feed_message(peer, (CLOCK_RESPONSE, int(self.now_ms), wall_ms, wall_ms, True))
 
     def pass_ms(self, ms: float) -> list[Effect]:
         """Advance time, then tick once."""
