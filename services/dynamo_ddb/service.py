@@ -7,7 +7,6 @@ import structlog
 from prometheus_client import CONTENT_TYPE_LATEST
 
 from dynamo.process import offload
-from dynamo.util.tuples import new_tuple
 from dynamo_client import Database, DynamoError, InvalidRequest
 from dynamo_ddb import sts
 from dynamo_ddb.auth.authenticator import Authenticator
@@ -28,7 +27,6 @@ from dynamo_ddb.errors import (
 from dynamo_ddb.http.cors import CorsPolicy, answer_preflight
 from dynamo_ddb.http.dense_json import decode_in_steps
 from dynamo_ddb.http.messages import (
-    JSON_TYPE,
     Request,
     Response,
     count_elements,
@@ -209,7 +207,7 @@ async def _encode_response(status: int, members: Members) -> Response:
     body = encode_json(members)
     if may_have_sets(body):
         body = await offload.compute(encode_sorted, members, len(body))
-    return new_tuple(Response, (status, body, JSON_TYPE, b""))
+    return Response(status, body)
 
 
 def _parse_request(operation: Operation, body: bytes, is_dense: bool) -> Members:

@@ -24,7 +24,7 @@ _ROUGH_COUNT = 4096
 """Up to this count, punctuation inside strings is not worth telling apart."""
 _UNMARKED = bytes([byte for byte in range(256) if byte not in b'"{[,'])
 _DATES_PER_S = 10
-JSON_TYPE = b"application/x-amz-json-1.0"
+_JSON = b"application/x-amz-json-1.0"
 _HEAD = (
     b"HTTP/1.1 %b\r\nDate: %b\r\nContent-Type: %b\r\nContent-Length: %d\r\n"
     b"x-amz-crc32: %d\r\nx-amzn-RequestId: %b%016X\r\n%b%b\r\n"
@@ -50,7 +50,7 @@ class Request(NamedTuple):
 class Response(NamedTuple):
     status: int
     body: bytes
-    content_type: bytes = JSON_TYPE
+    content_type: bytes = _JSON
     headers: bytes = b""
     """Further header lines."""
 

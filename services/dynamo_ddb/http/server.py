@@ -14,7 +14,6 @@ from typing import cast
 import httptools
 
 from dynamo.process.listening import accept_connections, format_address
-from dynamo.util.tuples import new_tuple
 from dynamo_ddb.errors import (
     DynamoDBError,
     SerializationException,
@@ -267,8 +266,7 @@ class _Connection(asyncio.Protocol):
         if parser.should_upgrade():
             return
         body = b"".join(self._chunks)
-        fields = parser.get_method(), self._url, self._headers, body, self._address
-        request = new_tuple(Request, fields)
+        request = Request(parser.get_method(), self._url, self._headers, body, self._address)
         if not parser.should_keep_alive():
             connection = _CLOSE
         else:
