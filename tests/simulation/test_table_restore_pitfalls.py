@@ -230,12 +230,15 @@ def test_a_restore_that_dies_at_any_moment_can_be_resumed_or_given_up(
         name, began_ms, closed = "timed", simulation.world.now, 0
         await restore(db)
         step_ms = (simulation.world.now - began_ms) / (points + 1)
-        for point in range(1, points + 1):
-            name = f"resumed{point}"
+        evenly = range(1, points + 1)
+        for at, point in enumerate([*evenly, *(each - 0.5 for each in evenly)]):
+            if at >= points and closed >= points // 2:  # else too few found the table closed
+                break
+            name = f"resumed{at}"
             await kill(restore, point * step_ms)
             await restore(db)
             assert await read_keys(db, kind, name) == {"k"}
-            name = f"aborted{point}"
+            name = f"aborted{at}"
             await kill(restore, point * step_ms)
             if await list_restores(db):
                 closed += 1
