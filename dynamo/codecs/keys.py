@@ -14,4 +14,5 @@ def as_key(key: object) -> bytes:
             ) from None
     if type(key) is bytes:
         return key
-    raise InvalidRequest(f"a key must be str or bytes, not {type(key).__name__}")
+    remedy = "; pass the sort key separately, as `sort_key`" if type(key) is tuple else ""
+    raise InvalidRequest(f"a key must be str or bytes, not {type(key).__name__}{remedy}")

@@ -34,7 +34,8 @@ from dynamo.ring.ring import Region
 TIMER_GRAIN_MS: Final = 5.0
 DEADLINE_MS_MAX: Final = 60_000
 """Cap on request timeouts. Raising it: timers of finished requests are kept longer (about 40 bytes
-each); lowering it: requests with long deadlines fail sooner."""
+each), and dead gRPC clients hold call slots longer; lowering it: requests with long deadlines fail
+sooner, and streams reconnect more often."""
 
 _CALLER_FAULTS: Final = (
     Code.INVALID_REQUEST,

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
 from dynamo.config import TableConfig
+from dynamo.coordination.state import DEADLINE_MS_MAX
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, DynamoError, Failure, InvalidQuorum, InvalidRequest
 from dynamo.messages.batch import BatchPut
@@ -45,8 +46,6 @@ from dynamo_node.api.operation_ids import OperationIds, WriteId
 from dynamo_node.api.status import StatusSource
 
 DEADLINE_MS_DEFAULT = 1000
-DEADLINE_MS_MAX = 60_000
-"""Raising it: dead clients hold call slots longer; lowering it: streams reconnect more often."""
 RESPONSE_MARGIN_MS_MAX = 40
 """The node gets a tenth less time than the caller has, up to this, so that its detailed failure
 arrives before the caller's own timeout."""

@@ -236,7 +236,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "request deadline",
-        ("dynamo.coordination.state:DEADLINE_MS_MAX", "dynamo_node.api.service:DEADLINE_MS_MAX"),
+        ("dynamo.coordination.state:DEADLINE_MS_MAX",),
         "a longer deadline is capped",
         "",
         "unit/dynamo/kernel/test_kernel_input.py::test_the_timeout_is_capped",

@@ -182,6 +182,8 @@ async def test_invalid_requests_fail_before_sending(db: Database, cluster: FakeC
         await cart.get("k", timeout_ms=0)
     with pytest.raises(InvalidRequest, match="str or bytes"):
         await cart.get(7)  # type: ignore[arg-type]
+    with pytest.raises(InvalidRequest, match="as `sort_key`"):
+        await cart.batch_put([(("k", "s"), 1)])
     with pytest.raises(InvalidContext):
         await cart.put("k", 1, "context")  # type: ignore[arg-type]
     assert cluster.requests(PUT) == cluster.requests(REPLICA_GET) == []

@@ -15,6 +15,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from grpc_status import rpc_status
 
 from dynamo.config import TableConfig
+from dynamo.coordination.state import DEADLINE_MS_MAX
 from dynamo.errors import GRPC_STATUS, Code, Failure
 from dynamo.messages.batch import BATCH_RESPONSE, BatchResponse
 from dynamo.messages.kv import (
@@ -38,7 +39,7 @@ from dynamo_node.api.grpc import calls
 from dynamo_node.api.grpc.server import SERVICE, GrpcOptions, GrpcServer, start_grpc
 from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.operation_ids import OperationIds
-from dynamo_node.api.service import DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, choose_timeout_ms
+from dynamo_node.api.service import DEADLINE_MS_DEFAULT, choose_timeout_ms
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 

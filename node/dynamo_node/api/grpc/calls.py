@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 from google.protobuf.message import Message
 from grpc.aio import ServicerContext
 
+from dynamo.coordination.state import DEADLINE_MS_MAX
 from dynamo.errors import DynamoError
 from dynamo.rpc.encoding import CallAborted
 from dynamo.security.principals import Credentials
@@ -18,7 +19,6 @@ from dynamo_node.api.callers import CURRENT_CALLER, CURRENT_SESSION, build_calle
 from dynamo_node.api.grpc.errors import render_status
 from dynamo_node.api.service import (
     DEADLINE_MS_DEFAULT,
-    DEADLINE_MS_MAX,
     ApiService,
     choose_timeout_ms,
 )

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
+from dynamo.coordination.state import DEADLINE_MS_MAX
 from dynamo.errors import Code, Failure
 from dynamo_node.api.batches import check_item_count
 from dynamo_node.api.errors import to_error
@@ -18,7 +19,6 @@ from dynamo_node.api.grpc.pipeline.executor import StepExecutor
 from dynamo_node.api.grpc.pipeline.ordering import ItemOrder, Step
 from dynamo_node.api.grpc.pipeline.results import Results
 from dynamo_node.api.service import (
-    DEADLINE_MS_MAX,
     STOPPING,
     ApiService,
     choose_timeout_ms,

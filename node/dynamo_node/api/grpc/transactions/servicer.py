@@ -4,6 +4,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from dynamo.coordination.state import DEADLINE_MS_MAX
 from dynamo.errors import CannotDecode, Code, Failure, InvalidRequest
 from dynamo.model.system_tables import ITEMS_PREFIX
 from dynamo.model.transactional_regions import Regions
@@ -21,7 +22,7 @@ from dynamo_node.api.grpc.calls import get_optional, unary
 from dynamo_node.api.grpc.transactions.definitions import parse_spec, render_log, render_table
 from dynamo_node.api.grpc.transactions.page_tokens import encode_token, parse_token
 from dynamo_node.api.grpc.transactions.values import ValueConverter
-from dynamo_node.api.service import DEADLINE_MS_MAX, ApiService
+from dynamo_node.api.service import ApiService
 from dynamo_node.transactions.callers import GuardedCaller
 from dynamo_protos import transactions_pb2 as pb
 from dynamo_protos import transactions_pb2_grpc
