@@ -16,7 +16,8 @@ PROTOCOL_MIN: Final = 9
 PROTOCOL_10: Final = 10
 PROTOCOL_11: Final = 11
 PROTOCOL_12: Final = 12
-PROTOCOL_MAX: Final = PROTOCOL_12
+PROTOCOL_13: Final = 13
+PROTOCOL_MAX: Final = PROTOCOL_13
 """The newest version that this code supports."""
 
 
