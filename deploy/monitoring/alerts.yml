@@ -274,12 +274,33 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} repairs more than 0.1 % of the records that it serves"
           runbook: docs/operate/runbook.md#dynamoreplicasdiverging
+      # The time until the first disk of a cluster has no free space; absent while none is filling up.
+      - record: dynamo:disk_time_left:seconds
+        expr: min by (namespace, job) (dynamo_disk_free_bytes / (-deriv(dynamo_disk_free_bytes[30m]) > 0))
+      - alert: DynamoBacklogGrowing
+        # The kinds that are left out have the three alerts below.
+        expr: |
+          max by (namespace, job, kind) (
+            dynamo_background_lag_seconds{kind!~"expiry|register|transactional_expiry|change_log|backfill"}
+            > dynamo_background_lag_limit_seconds)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.kind }} job of {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
+          description: &backlog >-
+            {{ $cluster := printf "namespace=%q,job=%q" $labels.namespace $labels.job -}}
+            {{ range printf "max by (peer) (dynamo_member_state{%s,state='dead'}) == 1" $cluster | query | sortByLabel "peer" -}}
+            {{ .Labels.peer }} is down. {{ else }}No node is down; `dynamo doctor` looks for other causes. {{ end -}}
+            {{ with printf "dynamo:disk_time_left:seconds{%s}" $cluster | query -}}
+            The first disk is full in {{ . | first | value | humanizeDuration }}.{{ else }}No disk is filling up.{{ end }}
+          runbook: docs/operate/runbook.md#dynamobackloggrowing
       - alert: DynamoExpiryBehind
         expr: max by (namespace, job) (dynamo_expiry_lag_seconds) > 60
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} deletes expired items over a minute late"
+          description: *backlog
           runbook: docs/operate/runbook.md#dynamoexpirybehind
       - alert: DynamoChangeLogBehind
         expr: max by (namespace, job) (dynamo_change_log_lag_seconds) > 60
@@ -287,6 +308,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Changes are missing from a change log of {{ $labels.job }}"
+          description: *backlog
           runbook: docs/operate/runbook.md#dynamochangelogbehind
       - alert: DynamoBackfillStalled
         expr: max by (namespace, job) (dynamo_backfill_lag_seconds) > 3600
@@ -294,6 +316,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A backfill of {{ $labels.job }} has finished no partition for an hour"
+          description: *backlog
           runbook: docs/operate/runbook.md#dynamobackfillstalled
       - alert: DynamoArchiveStalled
         expr: max by (namespace, job) (dynamo_archive_lag_seconds) > 60

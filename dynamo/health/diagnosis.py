@@ -7,6 +7,7 @@ from typing import Literal, NamedTuple, get_args
 from dynamo.health import (
     archives,
     availability,
+    backlogs,
     copies,
     grants,
     hosts,
@@ -44,6 +45,10 @@ def _has_copies(node: NodeReport) -> bool:
     return node.status.copies is not None
 
 
+def _has_backlogs(node: NodeReport) -> bool:
+    return node.diagnostics.backlogs is not None
+
+
 def _counts_packets(node: NodeReport) -> bool:
     return node.vitals is not None and node.vitals.packet_loss is not None
 
@@ -62,6 +67,7 @@ CHECKS: dict[str, Check] = {
     "clocks": Check(hosts.check_clocks, _has_status),
     "limits": Check(hosts.check_limits, _has_host),
     "disks": Check(hosts.check_disks, _has_vitals),
+    "backlogs": Check(backlogs.check_backlogs, _has_backlogs),
     "versions": Check(hosts.check_versions, _has_status),
     "certificates": Check(hosts.check_certificates, _has_host),
     "grants": Check(grants.check_grants),

@@ -6,7 +6,7 @@ from types import MappingProxyType
 from typing import Literal, NamedTuple, TypeAlias
 
 from dynamo.config import TableConfig
-from dynamo.health.reports import CopyGroup, HostFacts, NodeReport, NodeStatus, Vitals
+from dynamo.health.reports import Backlogs, CopyGroup, HostFacts, NodeReport, NodeStatus, Vitals
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of, one_per_node
@@ -173,6 +173,12 @@ class ClusterReport(NamedTuple):
         for name, node in self.nodes.items():
             if node.vitals is not None:
                 yield name, node.vitals
+
+    def backlogs(self) -> Iterator[tuple[str, Backlogs]]:
+        """Yield the backlogs of each member that reported them."""
+        for name, node in self.nodes.items():
+            if node.diagnostics.backlogs is not None:
+                yield name, node.diagnostics.backlogs
 
     def linked_to(self, member: str) -> list[str]:
         """Return the reachable members that have a link to `member`."""

@@ -21,6 +21,8 @@ Buckets: TypeAlias = tuple[tuple[int, int], ...]
 """(slot, count) for the non-empty slots of a `LatencyHistogram`."""
 
 SAMPLE_INTERVAL_MS = 2000
+GROWTH_WINDOW_S = 600.0
+"""The time over which a node measures the growth of its data."""
 
 # The alerts of deploy/monitoring use the same thresholds.
 DISK_HUNG_S = 10.0
@@ -307,6 +309,24 @@ class UpkeepStatus(Struct, frozen=True):
     backfill_lag_seconds: float = 0.0
 
 
+class JobLag(Struct, frozen=True):
+    """How long a background job's oldest unfinished work has been due."""
+
+    lag_s: float = 0.0
+    is_growing: bool = False
+
+
+class Backlogs(Struct, frozen=True):
+    """The lags of a node's background jobs (dynamo.health.jobs), and the growth of its data."""
+
+    jobs: dict[str, JobLag] = {}
+    growth_bytes_per_s: float = 0.0
+    observed_s: float = 0.0
+    """The time over which the growth was measured; 0 just after a start."""
+    device: int = 0
+    """Equal for the nodes of one machine that share a file system."""
+
+
 class Vitals(Struct, frozen=True):
     """What a process has measured of itself within the last 15 to 20 s."""
 
@@ -357,6 +377,8 @@ class Diagnostics(Struct, frozen=True):
     upkeep: UpkeepStatus | None = None
     """None unless the node maintains transactional tables."""
     vitals: Vitals | None = None
+    backlogs: Backlogs | None = None
+    """None in releases before 0.5.0."""
 
 
 class NodeReport(NamedTuple):

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dynamo.health.findings import ClusterReport, Finding
 from dynamo.health.loss_summary import format_names
-from dynamo.health.reports import HostFacts, NodeReport, NodeStatus, RegionView, Vitals
+from dynamo.health.reports import Backlogs, HostFacts, NodeReport, NodeStatus, RegionView, Vitals
 from dynamo.model.workers import group_by_node, node_of, one_per_node
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import slots_of
@@ -83,11 +83,13 @@ def _merge_node(names: Sequence[str], reports: Mapping[str, NodeReport]) -> Node
     delays.pop(node_of(names[0]), None)
     upkeeps = [each.diagnostics.upkeep for each in up if each.diagnostics.upkeep is not None]
     vitals = [each.vitals for each in up if each.vitals is not None]
+    backlogs = [each.diagnostics.backlogs for each in up if each.diagnostics.backlogs is not None]
     diagnostics = replace(
         up[0].diagnostics,
         host=_merge_hosts(hosts) if hosts else None,
         delays=delays,
         vitals=_merge_vitals(vitals) if vitals else None,
+        backlogs=_merge_backlogs(backlogs) if backlogs else None,
         upkeep=_combine(upkeeps, highest=upkeeps[0].__struct_fields__) if upkeeps else None,
     )
     statuses = [each.status for each in up]
@@ -112,6 +114,15 @@ def _merge_vitals(vitals: Sequence[Vitals]) -> Vitals:
         recovered=tuple(path for each in vitals for path in each.recovered),
         erased_from={path: ids for each in vitals for path, ids in each.erased_from.items()},
         packet_loss={peer: max(shares) for peer, shares in losses.items()} if counted else None,
+    )
+
+
+def _merge_backlogs(backlogs: Sequence[Backlogs]) -> Backlogs:
+    jobs = _group(entry for each in backlogs for entry in each.jobs.items())
+    return replace(
+        _combine(backlogs, ("growth_bytes_per_s",)),
+        observed_s=min(each.observed_s for each in backlogs),
+        jobs={name: max(lags, key=lambda each: each.lag_s) for name, lags in jobs.items()},
     )
 
 

@@ -160,6 +160,37 @@
     dynamo_backfill_lag_seconds: 0+60x70
   firing: [DynamoExpiryBehind, DynamoChangeLogBehind, DynamoBackfillStalled]
 
+- name: a dead owner holds up tombstone GC
+  minutes: 20
+  series:
+    dynamo_background_lag_seconds{kind="tombstone"}: 0+60x20
+    dynamo_background_lag_limit_seconds{kind="tombstone"}: 60x20
+    dynamo_member_state{peer="n2",state="dead"}: 0x20
+    dynamo_member_state{peer="n3",state="dead"}: 1x20
+    dynamo_disk_free_bytes: 8400-60x20
+  firing: [DynamoBacklogGrowing]
+  notice:
+    exp_labels: {job: dynamo, kind: tombstone, severity: warning}
+    exp_annotations:
+      summary: The tombstone job of dynamo is 20m 0s behind
+      description: n3 is down. The first disk is full in 2h 0m 0s.
+      runbook: docs/operate/runbook.md#dynamobackloggrowing
+
+- name: expiry is behind without a fault, and a long job is within its limit
+  minutes: 20
+  series:
+    dynamo_expiry_lag_seconds: 0+60x20
+    dynamo_background_lag_seconds{kind="repack"}: 0+60x20
+    dynamo_background_lag_limit_seconds{kind="repack"}: 3600x20
+    dynamo_disk_free_bytes: 8400x20
+  firing: [DynamoExpiryBehind]
+  notice:
+    exp_labels: {job: dynamo, severity: warning}
+    exp_annotations:
+      summary: dynamo deletes expired items over a minute late
+      description: No node is down; `dynamo doctor` looks for other causes. No disk is filling up.
+      runbook: docs/operate/runbook.md#dynamoexpirybehind
+
 - name: the archiver has stopped
   minutes: 10
   series:

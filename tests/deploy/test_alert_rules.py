@@ -63,6 +63,9 @@ def test_exactly_the_expected_alerts_fire(case: Document, tmp_path: Path) -> Non
         expected.append({"labels": f"{{{labels}}}", "value": 1})
     check = {"expr": FIRING, "eval_time": f"{case['minutes']}m", "exp_samples": expected}
     test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}
+    if "notice" in case:
+        alert = {"alertname": case["firing"][0], "exp_alerts": [case["notice"]]}
+        test["alert_rule_test"] = [{"eval_time": check["eval_time"], **alert}]
     file = tmp_path / "test.yml"
     file.write_text(yaml.safe_dump({"rule_files": [f"{MONITORING}/alerts.yml"], "tests": [test]}))
     run_tool("promtool", "test", "rules", file)

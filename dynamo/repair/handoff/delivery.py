@@ -46,10 +46,10 @@ class _SentHint:
 class _Delivery:
     """The cursor and send window for one owner."""
 
-    __slots__ = ("after", "bytes", "cut_ms", "in_flight", "page", "resume_ms", "window")
+    __slots__ = ("after", "began_ms", "bytes", "cut_ms", "in_flight", "page", "resume_ms", "window")
 
     def __init__(self, resume_ms: float) -> None:
-        self.resume_ms = resume_ms
+        self.resume_ms = self.began_ms = resume_ms
         self.window = float(WINDOW_MIN)
         self.cut_ms = resume_ms
         self.in_flight: dict[int, _SentHint] = {}
@@ -103,6 +103,8 @@ class HintDelivery(Component):
         self._readdress_ms: float | None = None
         self._deliveries: dict[NodeId, _Delivery] = {}
         self._share = 1.0
+        self._oldest_ms: dict[NodeId, float] = {}
+        """By owner, since when its oldest hint may have waited in this epoch."""
 
     def pace(self, share: float) -> None:
         assert 0 < share <= 1, "share out of range"
@@ -113,7 +115,9 @@ class HintDelivery(Component):
 
     def keep(self, source: Source, message: HintPut, now: Instant) -> list[Effect]:
         """Store a hint. If its owner is linked (so only slow or full), schedule delivery."""
+        self._note_waiting(now.monotonic_ms)
         effects = self._hints.keep(source, message, now.monotonic_ms)
+        self._note_waiting(now.monotonic_ms)
         owner = message.owner
         if owner in self._up and owner in self._hints.kept() and owner not in self._deliveries:
             self._deliveries[owner] = _Delivery(now.monotonic_ms + NEXT_PASS_MS)
@@ -123,6 +127,7 @@ class HintDelivery(Component):
         """Readdress hints if the ring changed; otherwise start and continue deliveries."""
         effects: list[Effect] = []
         self._readdress_ms = None
+        self._note_waiting(now_ms)
         if self._hints.needs_readdressing():
             self._hints.readdress(self._absorb)
             self._readdress_ms = now_ms + READDRESS_MS
@@ -173,7 +178,9 @@ class HintDelivery(Component):
 
     def status(self, now_ms: float) -> dict[str, Any]:
         kept = self._hints.kept()
+        oldest_ms = min([now_ms, *(self._oldest_ms.get(owner, now_ms) for owner in kept)])
         return {
+            "hint_lag_ms": int(now_ms - oldest_ms),
             "hints": {owner: kept[owner].hints for owner in sorted(kept)},
             "hints_bytes": self._hints.bytes_held(),
             "hints_under_way": self.in_flight(),
@@ -185,6 +192,10 @@ class HintDelivery(Component):
             assert len(delivery.in_flight) <= WINDOW_MAX, "too many hints in flight"
             in_flight = _bytes(sent.hint for sent in delivery.in_flight.values())
             assert delivery.bytes == in_flight, "wrong count of bytes in flight"
+
+    def _note_waiting(self, now_ms: float) -> None:
+        if (owners := self._hints.kept().keys()) != self._oldest_ms.keys():
+            self._oldest_ms = {owner: self._oldest_ms.get(owner, now_ms) for owner in owners}
 
     def _fill_window(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> list[Effect]:
         """Send hints until the window is full or the pass ends."""
@@ -219,8 +230,10 @@ class HintDelivery(Component):
             self._hints.drop_corrupt(owner)
         if owner in self._hints.kept():
             delivery.restart()
-            delivery.resume_ms = now_ms + NEXT_PASS_MS
+            self._oldest_ms[owner] = delivery.began_ms
+            delivery.resume_ms = delivery.began_ms = now_ms + NEXT_PASS_MS
         else:
+            self._oldest_ms.pop(owner, None)
             del self._deliveries[owner]
 
     def _pause(self, delivery: _Delivery, now_ms: float) -> None:

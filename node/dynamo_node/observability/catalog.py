@@ -185,12 +185,28 @@ CATALOG: dict[str, list[MetricSpec]] = {
             labels=("kind",),
         ),
     ],
-    "Transactional tables": [
+    "Backlogs": [
+        MetricSpec(
+            "gauge",
+            "background_lag_seconds",
+            "Time for which the oldest unfinished work of a background job has been due.",
+            labels=("kind",),
+        ),
+        MetricSpec(
+            "gauge",
+            "background_lag_limit_seconds",
+            "The lag above which `dynamo doctor` and the alerts report the job.",
+            labels=("kind",),
+        ),
         MetricSpec(
             "gauge",
             "expiry_lag_seconds",
-            "Time for which the oldest expired item has waited for this node to delete it.",
+            "Time for which the oldest expired item, in any kind of table, has waited for this "
+            "node to delete it. Deleted strong items that are due for collection count too.",
+            source="longest_expiry_lag_seconds",
         ),
+    ],
+    "Transactional tables": [
         MetricSpec(
             "gauge",
             "change_log_lag_seconds",

@@ -13,6 +13,7 @@ from dynamo.messages.diagnostics import DiagnosticsRequest
 from dynamo.wire.version import installed_version
 from dynamo_node.network.descriptors import open_files_limit
 from dynamo_node.network.loopback import is_loopback
+from dynamo_node.observability.backlogs import BacklogHistory
 from dynamo_node.observability.traffic import TrafficHistory
 from dynamo_node.runtime.node import Node
 
@@ -30,8 +31,11 @@ def _identify_machine() -> str:
 class DiagnosticsSource:
     """Describes a running node that admits `clients_limit` clients."""
 
-    def __init__(self, node: Node, traffic: TrafficHistory, clients_limit: int) -> None:
+    def __init__(
+        self, node: Node, traffic: TrafficHistory, backlogs: BacklogHistory, clients_limit: int
+    ) -> None:
         self._node, self._traffic, self._clients_limit = node, traffic, clients_limit
+        self._backlogs = backlogs
         self._me = node.config.node(node.me)
         self._started_s = time.monotonic()
         self._release = installed_version()  # read now: an upgrade replaces it before the restart
@@ -47,7 +51,9 @@ class DiagnosticsSource:
         }
         traffic = self._traffic.latest(request.samples)
         vitals = self._node.read_vitals()
-        report = Diagnostics(self._read_host(), traffic, delays, self._read_upkeep(), vitals)
+        report = Diagnostics(
+            self._read_host(), traffic, delays, self._read_upkeep(), vitals, self._backlogs.read()
+        )
         fields: dict[str, Any] = msgspec.to_builtins(report)
         return fields
 

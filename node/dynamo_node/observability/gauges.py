@@ -9,9 +9,11 @@ from typing import get_args
 import msgspec
 
 from dynamo.config import NodeConfig
+from dynamo.health.jobs import EXPIRY_JOBS, find_job
 from dynamo.health.reports import CopyGroup, NodeStatus
 from dynamo.model.cluster_time import TimeSource
 from dynamo.wire.version import installed_version
+from dynamo_node.observability.backlogs import read_lags_s
 from dynamo_node.observability.metrics import (
     EngineState,
     LinkState,
@@ -42,6 +44,7 @@ class NodeGauges:
         archives = status.get("archives", {}).values()
         typed, uptime_s = msgspec.convert(status, NodeStatus), time.monotonic() - self._started_s
         groups = [(name, group) for group in typed.copies or () for name in group.tables]
+        lags_s = read_lags_s(self._node, status)
         return NodeState(
             status["operations_in_flight"],
             status["repairs_queued"],
@@ -61,6 +64,9 @@ class NodeGauges:
                 (at, typed.measure_uncompared_ms(each) / 1000) for at, each in groups
             ),
             swept_age_seconds=tuple((at, each.measure_unswept_s(uptime_s)) for at, each in groups),
+            longest_expiry_lag_seconds=max(lags_s.get(name, 0.0) for name in EXPIRY_JOBS),
+            background_lag_seconds=tuple(lags_s.items()),
+            background_lag_limit_seconds=tuple((name, find_job(name).limit_s) for name in lags_s),
             clock_error_seconds=typed.clock.ahead_ms / 1000,
             clock_source=tuple((each, each == typed.clock.source) for each in get_args(TimeSource)),
             ring_change_running=status["change"] is not None,

@@ -59,6 +59,9 @@ class NodeState(NamedTuple):
     swept_age_seconds: tuple[tuple[str, float], ...] = ()
     clock_error_seconds: float = 0.0
     clock_source: tuple[tuple[str, bool], ...] = ()
+    longest_expiry_lag_seconds: float = 0.0
+    background_lag_seconds: tuple[tuple[str, float], ...] = ()
+    background_lag_limit_seconds: tuple[tuple[str, float], ...] = ()
 
 
 class EngineState(NamedTuple):

@@ -59,6 +59,7 @@ from dynamo_node.network.descriptors import ConnectionBudget
 from dynamo_node.network.discovery import Discovery
 from dynamo_node.network.relay import Relays
 from dynamo_node.network.tls import NodeTls, credentials_of
+from dynamo_node.observability.backlogs import BacklogHistory
 from dynamo_node.observability.census import Census
 from dynamo_node.observability.diagnostics import DiagnosticsSource
 from dynamo_node.observability.load import LoadSource
@@ -166,7 +167,9 @@ async def running_node(
         node.read_vitals = stack.enter_context(vitals).read
         node.status = LocalStatus(node, budget)
         traffic = stack.enter_context(TrafficHistory(metrics))
-        core.diagnostics.describe = DiagnosticsSource(node, traffic, budget.clients).describe
+        backlogs = stack.enter_context(BacklogHistory(node))
+        diagnostics = DiagnosticsSource(node, traffic, backlogs, budget.clients)
+        core.diagnostics.describe = diagnostics.describe
         load = LoadSource(node, await stack.enter_async_context(Census(node)))
         core.diagnostics.describe_load = load.describe
         core.diagnostics.configure_log = load.configure_log

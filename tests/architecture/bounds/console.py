@@ -11,6 +11,13 @@ CONSOLE: tuple[Bound, ...] = (
         "unit/dynamo_node/test_traffic_history.py::test_oldest_samples_are_dropped",
     ),
     Bound(
+        "samples of a node's size and lags",
+        ("dynamo_node.observability.backlogs:SAMPLES_MAX",),
+        "the oldest are dropped",
+        "",
+        "unit/dynamo_client/test_doctor_backlogs.py::test_growth_is_measured_and_forgotten",
+    ),
+    Bound(
         "links from the console to members",
         ("dynamo_node.api.console.data.members:LINKS_MAX",),
         "pages wait for a free link, until their timeout",

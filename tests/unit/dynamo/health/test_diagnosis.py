@@ -8,16 +8,19 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.config import TableConfig
+from dynamo.health.backlogs import predict_full_s
 from dynamo.health.copies import TableCopies, report_copies
 from dynamo.health.diagnosis import diagnose
 from dynamo.health.findings import ClusterReport
 from dynamo.health.losses import Impact, TableImpact, predict_losses
 from dynamo.health.reports import (
     ArchiveStatus,
+    Backlogs,
     CopyGroup,
     Diagnostics,
     DiskStatus,
     HostFacts,
+    JobLag,
     NodeReport,
     NodeStatus,
     OpenRestore,
@@ -83,7 +86,10 @@ def alter(cluster: ClusterReport, name: str, **fields: Any) -> ClusterReport:
     node = cluster.nodes[name]
     host = {key: fields.pop(key) for key in HostFacts.__struct_fields__ if key in fields}
     vitals = {key: fields.pop(key) for key in Vitals.__struct_fields__ if key in fields}
-    diagnostics = Diagnostics(replace(HOST, **host), vitals=replace(VITALS, **vitals))
+    backlogs = {key: fields.pop(key) for key in Backlogs.__struct_fields__ if key in fields}
+    diagnostics = Diagnostics(
+        replace(HOST, **host), vitals=replace(VITALS, **vitals), backlogs=Backlogs(**backlogs)
+    )
     changed = NodeReport("h:1", replace(node.status, **fields), diagnostics)
     return cluster._replace(nodes={**cluster.nodes, name: changed})
 
@@ -330,3 +336,31 @@ def test_a_stalled_archive_is_reported_once(
     assert "backups" in diagnosis.checks
     found = [advice in each.problem + each.remedy for _, each in diagnosis.findings]
     assert found == ([True] if advice else [])
+
+
+def list_backlogs(cluster: ClusterReport) -> list[str]:
+    return [found.problem for check, found in diagnose(cluster).findings if check == "backlogs"]
+
+
+def test_a_backlog_names_its_cause_and_the_time_left() -> None:
+    jobs = {"tombstone": JobLag(300, is_growing=True), "expiry": JobLag(60)}
+    growth = {"growth_bytes_per_s": GIB / 1024, "observed_s": 60}
+    assert list_backlogs(alter(build_cluster(down=["n3"]), "n1", jobs=jobs, **growth)) == [
+        "Tombstone GC is 5 min behind on n1, and the lag is growing: it needs all owners, and n3 "
+        "is down. The data of n1 grows by 3.5 GiB an hour, and its disk will last 13 h"
+    ]
+    behind = alter(build_cluster(), "n1", jobs={"of_a_later_release": JobLag(61)})
+    assert "amount of work" in list_backlogs(behind)[0]
+    assert "n2 (hung disk)" in list_backlogs(alter(behind, "n2", disk_wait_s=11))[0]
+    assert "n2 (rebuilding)" in list_backlogs(alter(behind, "n2", partitions_missing=1))[0]
+    assert diagnose(behind).unexamined["backlogs"] == ("n2", "n3")
+
+
+def test_nodes_on_one_file_system_fill_it_together() -> None:
+    cluster = build_cluster()
+    for name, device in ("n1", 1), ("n2", 1), ("n3", 2):
+        cluster = alter(cluster, name, growth_bytes_per_s=GIB / 128, observed_s=600, device=device)
+    assert [predict_full_s(cluster, name) for name in cluster.nodes] == [3136, 3136, 6272]
+    assert [each[1] for each in summarize(cluster)] == ["critical", "critical", "warning"]
+    burst = alter(build_cluster(), "n1", growth_bytes_per_s=GIB, observed_s=60)
+    assert summarize(burst) == []

@@ -8,8 +8,10 @@ from urllib.parse import urlencode
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
+from dynamo.health.backlogs import format_time_left, group_lags, predict_full_s
 from dynamo.health.copies import report_copies
 from dynamo.health.diagnosis import diagnose
+from dynamo.health.jobs import find_job
 from dynamo.health.loss_summary import format_names, summarize_losses
 from dynamo.health.losses import predict_losses
 from dynamo.health.regions import format_lag, report_regions
@@ -98,6 +100,9 @@ _ENVIRONMENT.globals.update(
     format_reported_keys=format_reported_keys,
     predict_losses=predict_losses,
     summarize_losses=summarize_losses,
+    find_job=find_job,
+    group_lags=group_lags,
+    predict_full_s=predict_full_s,
     report_copies=report_copies,
     report_regions=report_regions,
     count_coverage=ring.count_coverage,
@@ -109,6 +114,7 @@ _ENVIRONMENT.globals.update(
 _ENVIRONMENT.filters.update(
     bytes=format_bytes,
     elapsed=format_elapsed,
+    time_left=format_time_left,
     names=format_names,
     lag=format_lag,
     counted=format_count,

@@ -1,0 +1,39 @@
+"""The background jobs that report a lag: how long their oldest unfinished work has been due.
+
+A job reports it as `NAME_lag_ms` in its component's status, or as `NAME_lag_seconds` in
+`UpkeepLag`. That alone brings it to `doctor`, the console, the metrics and the alerts. An entry in
+`JOBS` adds its title, limit and remedy.
+"""
+
+from typing import Literal, NamedTuple
+
+_RAISE_SHARE = "Raise `background_share_min`, or lower the load."
+_SEE_LOG = "If the node's log has `upkeep of ... failed`, fix that error; otherwise add nodes."
+
+
+class Job(NamedTuple):
+    """How to judge and explain one job's lag."""
+
+    title: str
+    limit_s: float = 60.0
+    """A longer lag is reported."""
+    needs: Literal["all owners", "a quorum", "no peer"] = "a quorum"
+    remedy: str = "Lower the write rate, or add nodes or workers."
+    """What to do if no fault explains the lag."""
+
+
+JOBS: dict[str, Job] = {
+    "expiry": Job("Expiry", needs="all owners"),
+    "tombstone": Job("Tombstone GC", needs="all owners"),
+    "register": Job("Expiry and GC of strong items", needs="all owners"),
+    "transactional_expiry": Job("Expiry of transactional items", remedy=_SEE_LOG),
+    "change_log": Job("Change log publishing", remedy=_SEE_LOG),
+    "backfill": Job("Backfill", 3600, remedy=_SEE_LOG),
+    "hint": Job("Hinted handoff", 3600, "all owners", _RAISE_SHARE),
+}
+EXPIRY_JOBS = ("expiry", "register", "transactional_expiry")
+
+
+def find_job(name: str) -> Job:
+    """Return a job's entry, or a default one: the node may run a later release."""
+    return JOBS.get(name) or Job(name.replace("_", " ").capitalize())

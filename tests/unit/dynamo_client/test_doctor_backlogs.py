@@ -1,0 +1,62 @@
+"""`dynamo doctor`, the console and the metrics report the backlogs of real nodes."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from doctor_checks import Doctor
+from served_console import serve_console
+
+from dynamo.config import builtin
+from dynamo.health import backlogs as backlog_checks
+from dynamo.health.jobs import JOBS
+from dynamo_client import connect
+from dynamo_node import LocalCluster
+from dynamo_node.observability import backlogs
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backlogs, "INTERVAL_S", 0.1)
+    for name, job in JOBS.items():
+        monkeypatch.setitem(JOBS, name, job._replace(limit_s=1))
+
+
+async def test_hints_wait_for_a_stopped_owner(tmp_path: Path) -> None:
+    async with (
+        LocalCluster(path=tmp_path, config=replace(builtin(4), partitions=16)) as cluster,
+        connect(cluster.seeds) as db,
+        serve_console(cluster, "n1") as http,
+    ):
+        doctor = Doctor(cluster.seeds)
+        async with doctor.turns_red("backlogs", "growing: it needs all owners, and n4 is down"):
+            await cluster.stop("n4")
+            for number in range(40):
+                await db.table("cart").put(f"key {number}", number)
+        await http.get("/console/storage", lambda page: "n4 is down" in page.text("backlogs"))
+        lag = cluster.node("n1").status.build_registry().get_sample_value
+        assert lag("dynamo_background_lag_seconds", {"kind": "hint"}) > 0
+        await cluster.start("n4")
+        await doctor.until_quiet("backlogs", "Hinted handoff")
+
+
+async def test_growth_is_measured_and_forgotten(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backlogs, "SAMPLES_MAX", 30)
+    monkeypatch.setattr(backlog_checks, "GROWTH_WINDOW_S", 0.2)
+    monkeypatch.setattr(backlog_checks, "FULL_CRITICAL_S", 0)
+    monkeypatch.setattr(backlog_checks, "FULL_WARNING_S", backlog_checks.YEAR_S)
+    async with (
+        LocalCluster(path=tmp_path, config=replace(builtin(1), partitions=16)) as cluster,
+        connect(cluster.seeds) as db,
+        serve_console(cluster, "n1") as http,
+    ):
+        await http.get("/console/storage", lambda page: "over a year" in page.text("disks"))
+        doctor = Doctor(cluster.seeds)
+        async with doctor.turns_red("backlogs", "The data of n1 grows by"):
+            for number in range(40):
+                await db.table("cart").put(f"key {number}", bytes(100_000))
+        await doctor.until_quiet("backlogs", "grows by")
