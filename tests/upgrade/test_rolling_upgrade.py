@@ -20,7 +20,7 @@ from ddb_backups import back_up, read_items, restore, set_recovery, wait_until_a
 from ddb_clients import create_client, create_table, wire
 from gateway_process import GatewayProcess
 
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.transactions.storage.layout import name_items
 from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_bench.harness.stores import read_payloads
@@ -29,7 +29,12 @@ from dynamo_client import InvalidRequest, backups, connect
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 
 FIRST_RELEASE = "3d7d69b"
-RELEASES = {FIRST_RELEASE: PROTOCOL_MIN, "1f54060": PROTOCOL_10, "6a54a96": PROTOCOL_11}
+RELEASES = {
+    FIRST_RELEASE: PROTOCOL_MIN,
+    "1f54060": PROTOCOL_10,
+    "6a54a96": PROTOCOL_11,
+    "09652ea": PROTOCOL_12,
+}
 """The protocol by commit."""
 ROOT = Path(__file__).parents[2]
 NODES, US_NODES = ("n1", "n2", "n3"), ("us1", "us2", "us3")
@@ -214,7 +219,9 @@ async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster
     missed = await cluster.write_while_stopped("n3", gateway_urls[0])
     for name in NODES[:2]:
         await cluster.restart(name, "new")
-    assert await cluster.count_stored("n3", missed) == [0] * len(missed)
+    stored = await cluster.count_stored("n3", missed)
+    if cluster.old_protocol < PROTOCOL_12:  # Later releases fetch the items themselves.
+        assert stored == [0] * len(missed)
     await cluster.start("n3", "new")
     await cluster.wait_for_progress()
     assert (await cluster.dynamo("table", "create", "added"))[0] == 0
@@ -271,7 +278,7 @@ async def test_an_upgraded_cluster_gains_regions_without_a_failed_operation(clus
     await cluster.stop_loads()
 
 
-@pytest.mark.parametrize("cluster", ["6a54a96"], indirect=True)
+@pytest.mark.parametrize("cluster", ["6a54a96", "09652ea"], indirect=True)
 async def test_regions_workers_and_backups_go_on_through_an_upgrade(cluster):
     cluster.options["n3"] = ("--workers", "2")
     cluster.options["gateway"] = ("--backup-location", str(cluster.directory / "backups"))
@@ -294,7 +301,7 @@ async def test_regions_workers_and_backups_go_on_through_an_upgrade(cluster):
     await cluster.restart("n3", "old")
     await cluster.restart("n3", "new")
     assert "n3+1" in (await cluster.dynamo("status"))[1]["nodes"]
-    assert await cluster.active_versions() == {PROTOCOL_11}
+    assert await cluster.active_versions() == {cluster.old_protocol}
     assert await cluster.dynamo("upgrade", "finalize") == (0, {"finalized": True})
     times["new"] = await write_and_archive(cluster, "new")
     await cluster.stop_loads()
