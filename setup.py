@@ -67,6 +67,7 @@ HOT_MODULES = [
     "dynamo/wire/sender.py",
     "node/dynamo_node/runtime/node.py",
     "node/dynamo_node/runtime/storage_driver.py",
+    "dynamo/repair/gc/due_times.py",
     "dynamo/merkle/sketch.py",
     "dynamo/merkle/tree.py",
     "dynamo/merkle/forest.py",

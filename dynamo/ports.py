@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from dynamo.model.types import ItemKey, PartitionId
 
 if TYPE_CHECKING:  # The client imports this module, and only nodes have the forest's zlib-ng.
+    from dynamo.due.index import DueIndex
     from dynamo.merkle.forest import Forest
 
 MEMORY_FULL = "memory full"
@@ -153,6 +154,10 @@ class RecordStore(Protocol):
     @property
     def register_forest(self) -> "Forest":
         """The same for the registers of strong tables."""
+
+    @property
+    def due_index(self) -> "DueIndex":
+        """The items that expiry and tombstone GC must visit, which the store also saves."""
 
     @property
     def prefetcher(self) -> Prefetcher:

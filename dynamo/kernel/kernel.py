@@ -22,6 +22,7 @@ from dynamo.coordination.writes.grouped import COALESCED_MIN
 from dynamo.errors import ProtocolViolation
 from dynamo.kernel.wiring import Components, EpochContext
 from dynamo.messages import topics  # noqa: F401 (declares every message)
+from dynamo.messages.batch import ReplicaRecords
 from dynamo.messages.diagnostics import RegionalStatusRequest
 from dynamo.messages.events import (
     Ack,
@@ -265,6 +266,7 @@ class Kernel:
         handlers.update(components.responses.handlers())
         for component in self._all:
             handlers.update(component.handlers())
+        handlers[ReplicaRecords] = components.collection.route_records(handlers[ReplicaRecords])
         handlers[AdminRequest] = components.admit_command
         handlers[StrongPut] = components.protect_registers(handlers[StrongPut])
         handlers[StrongPuts] = partial(split_puts, handlers[StrongPut])

@@ -184,6 +184,7 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     RegisterGets: _read_listed_registers,
     batch.ReplicaGets: _read_keys,
     anti_entropy.ReadItems: _read_keys,
+    anti_entropy.TombstonesCollected: _read_rows,
     batch.ReplicaPuts: _read_rows,
     shipping.Shipment: _read_rows,
     kv.ReplicaPage: _read_rows,

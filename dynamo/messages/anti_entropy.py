@@ -6,6 +6,7 @@ ListItems ───────────▶ ListItemsResponse      list the i
 ReadItems ───────────▶ ReplicaPage            fetch the records that differ
 StableVectorRequest ─▶ StableVectorResponse   exchange stable version vectors
 GcSafetyRequest ─────▶ GcSafetyResponse       check for copies outside the owners
+TombstonesCollected                           remove the same tombstones on every owner
 AntiEntropyRequest ──▶ StatusResponse         a client triggers a round
 """
 
@@ -111,6 +112,11 @@ def _check_gc_response(raw: tuple[Any, ...]) -> bool:
     return _are_partition_entries(raw[2], dict) and all(
         _is_version_vector(place[2]) for place in raw[2]
     )
+
+
+def _check_collected(raw: tuple[Any, ...]) -> bool:
+    is_bounded = are_floors(((raw[1], raw[2], raw[4]),)) and len(raw[5]) <= KEYS_AT_ONCE_MAX
+    return is_bounded and _is_version_vector(raw[3]) and are_keyed_rows(raw[5], (bytes, bytes))
 
 
 def _are_partition_entries(places: tuple[Any, ...], third: type) -> bool:
@@ -269,6 +275,23 @@ class GcSafetyResponse(NamedTuple):
 
 
 GC_SAFETY_RESPONSE = declare(GcSafetyResponse, 64, check=_check_gc_response)
+
+
+class TombstonesCollected(NamedTuple):
+    """The keys and digests of tombstones that the sender has removed. It needs protocol 13.
+
+    `stable` is the stable vector that covers them, and `floor` the newest stamp in them.
+    """
+
+    kind: int
+    partition: PartitionId
+    n: int
+    stable: dict[Actor, int]
+    floor: int
+    items: tuple[tuple[ItemKey, bytes], ...]
+
+
+TOMBSTONES_COLLECTED = declare(TombstonesCollected, 430, check=_check_collected)
 
 
 class AntiEntropyRequest(NamedTuple):

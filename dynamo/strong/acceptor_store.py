@@ -69,6 +69,7 @@ from dynamo.protocol import PROTOCOL_10
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot, hash_ballot
 from dynamo.strong.chain import build_link
+from dynamo.strong.gc.due_times import find_register_due
 from dynamo.strong.gc.floors import NO_FLOOR, Floor, Floors
 from dynamo.strong.outbox import send_acceptances, send_promises
 from dynamo.strong.promises import Promises
@@ -198,8 +199,14 @@ class AcceptorStore(Component):
 
     def _write(self, key: ItemKey, state: Acceptor, token: Hashable) -> None:
         record = state.encoded()
+        self._index_write(key, b"", state.value)
         self._announce(key, record)
         self._store.put(register_key(key), record, token)
+
+    def _index_write(self, key: ItemKey, before: bytes, after: bytes) -> None:
+        if (due := find_register_due(after)) is not None:
+            previous = find_register_due(before) if before else None
+            self._store.due_index.record_write(key, previous, due)
 
     def _read(self, key: ItemKey) -> Acceptor | None:
         """Return the stored state, or None if it is corrupt."""
@@ -473,6 +480,7 @@ class AcceptorStore(Component):
         if self._damaged:  # `before` may stand for a corrupt register, whose hash is unknown
             self._write(key, after, token)
             return
+        self._index_write(key, before.value, after.value)
         delta = 0
         if after.accepted != before.accepted:
             delta = hash_ballot(key, before.accepted) ^ hash_ballot(key, after.accepted)

@@ -226,14 +226,22 @@ class StrongCoordinator(Component):
         """Avoid the ballots that an earlier kernel used in the same base epoch."""
         self._proposer.counter = previous._proposer.counter
 
-    def schedule_repair(self, key: ItemKey, now_ms: float, mark_ms: int = 0) -> None:
-        """Schedule a no-op round, which rewrites a corrupt register or deletes an expired value.
+    def rewrite(
+        self, key: ItemKey, mark_ms: int, now_ms: float
+    ) -> tuple[StrongRequest, list[Effect]]:
+        """Start a no-op round, which rewrites a corrupt register or deletes an expired value.
 
         With `mark_ms`, a wall-clock time, it also marks a deleted item for collection.
         """
+        request = self._begin_noop(key, now_ms)
+        request.mark_ms = mark_ms
+        return request, self._proposer.add(request, now_ms)
+
+    def schedule_repair(self, key: ItemKey, now_ms: float) -> None:
+        """Schedule a `rewrite`, unless too many are pending."""
         if key not in self._repairs and len(self._repairs) < REPAIRS_MAX:
             self._repairs.add(key)
-            self._timers.add(now_ms + REPAIR_DELAY_MS, partial(self._run_repair, key, mark_ms))
+            self._timers.add(now_ms + REPAIR_DELAY_MS, partial(self._run_repair, key))
 
     def reinstate(self, event: Reinstate, now: Instant) -> list[Effect]:
         """Run a round for a recovered register. No other node can, so it is never forwarded."""
@@ -244,13 +252,11 @@ class StrongCoordinator(Component):
         request.message, request.reinstatement = None, event
         return self._proposer.add(request, now.monotonic_ms)
 
-    def _run_repair(self, key: ItemKey, mark_ms: int, now_ms: float) -> list[Effect]:
+    def _run_repair(self, key: ItemKey, now_ms: float) -> list[Effect]:
         self._repairs.discard(key)
         if table_of_key(key) not in self._state.tables:
             return []  # the key itself is damaged
-        request = self._begin_noop(key, now_ms)
-        request.mark_ms = mark_ms
-        return self._proposer.add(request, now_ms)
+        return self.rewrite(key, 0, now_ms)[1]
 
     def _settle(self, key: ItemKey, now_ms: float) -> list[Effect]:
         """Decide an item's newest value for a change stream, without competing with its writers."""

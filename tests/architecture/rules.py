@@ -34,8 +34,8 @@ LAYERS: dict[int, tuple[str, ...]] = {
         "protocol",
         "util",
     ),
-    1: ("ring", "records", "merkle", "crdt"),
-    2: ("messages", "component", "ports"),
+    1: ("ring", "records", "merkle", "crdt", "due"),
+    2: ("messages", "component", "due_job", "ports"),
     3: ("coordination", "membership", "regions", "repair", "replica", "security", "strong"),
     4: ("kernel",),
     5: (

@@ -1,4 +1,4 @@
-"""The background sweep: reads every stored item, to find corruption and audit the Merkle trees."""
+"""The background sweep: reads every stored item, to find corruption and audit derived state."""
 
 from collections.abc import Callable
 from itertools import islice
@@ -12,9 +12,11 @@ from dynamo.repair.anti_entropy.trees import ROWS_MAX, MerkleTrees
 
 SWEEP_PAUSE_MS = 500.0
 """Pause between sweep steps of about 2 ms: a million items take half an hour. Raising it finds
-tombstones and corruption later; lowering it takes more time from clients."""
+corruption later; lowering it takes more time from clients."""
 DAMAGED_AT_ONCE_MAX = 64
 """Corrupt items submitted for repair per sweep step."""
+
+Visit = Callable[[ItemKey, bytes], None]
 
 
 class Sweep:
@@ -27,7 +29,7 @@ class Sweep:
         self._after = ItemKey(b"")
         self.pause_ms = SWEEP_PAUSE_MS
 
-    def step(self, visit: Callable[[ItemKey, bytes], None]) -> float:
+    def step(self, visit: Visit) -> float:
         """Pass the next rows to `visit`, and return the delay until the next step, in ms."""
         trees = self._trees
         if not self._left:
@@ -54,16 +56,40 @@ class Sweep:
         return self.pause_ms if self._left else self._interval_ms
 
 
-class RegisterTreeUpkeep(Component):
+class RecordSweep(Component):
+    """Sweeps the records, and submits the corrupt ones for repair."""
+
+    kind = "sweep"
+
+    def __init__(self, trees: MerkleTrees, interval_ms: float, visit: Visit) -> None:
+        self._trees, self._interval_ms, self._sweep = trees, interval_ms, Sweep(trees, interval_ms)
+        self._visit = visit
+        self._sweep_ms = 0.0
+        """0 until the first step is scheduled."""
+
+    def pace(self, share: float) -> None:
+        self._sweep.pause_ms = SWEEP_PAUSE_MS / share
+
+    def deadline(self) -> float | None:
+        return self._sweep_ms
+
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        self._sweep_ms = self._sweep_ms or now_ms + self._interval_ms
+        if now_ms < self._sweep_ms:
+            return []
+        self._sweep_ms = now_ms + self._sweep.step(self._visit)
+        damaged = islice(self._trees.damaged_keys, DAMAGED_AT_ONCE_MAX)
+        return [NeedsRepair(ItemKey(key)) for key in damaged]
+
+
+class RegisterTreeUpkeep(RecordSweep):
     """Builds the trees of registers, and sweeps the registers for corruption on every owner."""
 
     kind = "register sweep"
 
-    def __init__(self, trees: MerkleTrees, interval_ms: float) -> None:
-        self._trees, self._interval_ms, self._sweep = trees, interval_ms, Sweep(trees, interval_ms)
+    def __init__(self, trees: MerkleTrees, interval_ms: float, visit: Visit) -> None:
+        super().__init__(trees, interval_ms, visit)
         self._build_ms, self._build_pause_ms = 0.0, PAUSE_MS
-        self._sweep_ms = 0.0
-        """0 until the first step is scheduled."""
 
     def pace(self, share: float) -> None:
         self._sweep.pause_ms, self._build_pause_ms = SWEEP_PAUSE_MS / share, PAUSE_MS / share
@@ -81,6 +107,6 @@ class RegisterTreeUpkeep(Component):
             self._trees.grow()
             self._build_ms = now_ms + self._build_pause_ms
         else:
-            self._sweep_ms = now_ms + self._sweep.step(lambda key, record: None)
+            self._sweep_ms = now_ms + self._sweep.step(self._visit)
         damaged = islice(self._trees.damaged_keys, DAMAGED_AT_ONCE_MAX)
         return [NeedsRepair(register_key(ItemKey(key))) for key in damaged]

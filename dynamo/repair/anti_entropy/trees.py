@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import Any, Final, Protocol
 
 from dynamo.config import TableConfig
+from dynamo.due.index import DueIndex
 from dynamo.errors import CorruptData
 from dynamo.merkle.forest import Forest, Layout
 from dynamo.merkle.sketch import KeySketch
@@ -38,6 +39,7 @@ from dynamo.ports import (
 )
 from dynamo.records.codec import MARK_AT, MARK_BYTES, compute_mark, decode_record
 from dynamo.records.fingerprint import fingerprint
+from dynamo.repair.gc.due_times import find_record_due
 from dynamo.ring.ring import Ring
 
 ROWS_MAX: Final = 256
@@ -456,7 +458,7 @@ class MerkleTrees:
 
 
 class MerkleStore(MerkleTrees):
-    """A `RecordStore` that hashes every write of a record."""
+    """A `RecordStore` that hashes and indexes every write of a record."""
 
     def __init__(
         self,
@@ -469,6 +471,7 @@ class MerkleStore(MerkleTrees):
         super().__init__(store, ring, me, tables, target)
         self._engine = store
         self.register_forest: Forest = store.register_forest
+        self.due_index: DueIndex = store.due_index
         self.feed: LogFeed = store.feed
         self.tombstone_runs = TombstoneRuns()
         """For range reads. They are kept here because every write of an item passes through."""
@@ -477,6 +480,9 @@ class MerkleStore(MerkleTrees):
         return self._engine.head(key, size)
 
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
+        if (due := find_record_due(record)) is not None:
+            before = self._last_record if key == self._last_key else self.held(key)
+            self.due_index.record_write(key, find_record_due(before), due)
         self._update_tree(key, record)
         if self.tombstone_runs.firsts:
             self.tombstone_runs.split(key)

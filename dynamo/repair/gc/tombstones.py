@@ -1,9 +1,13 @@
 """Tombstone GC. A tombstone is removed only with proof that every owner has had it.
 
-  1. A sweep finds tombstones older than `tombstone_age_ms`, expired values and corrupt records.
+  1. The due index yields the tombstones that are older than `tombstone_age_ms`.
   2. All members confirm that they have nothing to hand off for the partition (`safety_check`).
   3. Owners exchange Merkle roots and seen vectors, and merge the vectors if the roots match.
-  4. Each owner removes the tombstones that the stable vector covers (`stable_vectors`).
+     Where they do not, a repair pass takes the place of the match (`pass_proofs`).
+  4. An owner removes the tombstones that the stable vector covers (`stable_vectors`), and tells the
+     others to do the same, so that their trees stay equal.
+
+Steps 2 and 3 run only while the stable vector fails to cover a tombstone.
 
 An unreachable member stops GC, and a metric counts the waiting tombstones. The minimum age only
 keeps outcomes available for client retries; safety does not depend on it.
@@ -11,11 +15,10 @@ keeps outcomes available for client retries; safety does not depend on it.
 
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
-from functools import partial
-from itertools import islice
 from typing import Any
 
-from dynamo.component import Component, Decision, Handler, NeedsRepair
+from dynamo.component import Component, Decision, Handler
+from dynamo.due_job import DueJob, Place, Progress, Rows
 from dynamo.errors import CorruptData
 from dynamo.limits import Timing
 from dynamo.merkle.tree import ROOT
@@ -23,39 +26,38 @@ from dynamo.messages.anti_entropy import (
     CLAIMS_AT_ONCE_MAX,
     STABLE_VECTOR_REQUEST,
     STABLE_VECTOR_RESPONSE,
+    TOMBSTONES_COLLECTED,
     GcSafetyRequest,
     GcSafetyResponse,
     StableVectorEntry,
     StableVectorRequest,
     StableVectorResponse,
+    TombstonesCollected,
 )
-from dynamo.messages.events import Send
+from dynamo.messages.events import Broadcast, Send
 from dynamo.metrics import Metrics
-from dynamo.model.hlc import stamp_ms
-from dynamo.model.keys import table_of_key
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
-from dynamo.records.codec import decode_record
+from dynamo.protocol import PROTOCOL_13, ProtocolVersions
+from dynamo.records.codec import DIGEST_BYTES, decode_record, ends_with_payload
 from dynamo.records.record import Record
-from dynamo.repair.anti_entropy.sweep import DAMAGED_AT_ONCE_MAX, SWEEP_PAUSE_MS, Sweep
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.safety_check import GcSafetyCheck, node_of
-from dynamo.repair.gc.stable_vectors import ALL_DOTS, SeenVector, covers, newest_operation
-from dynamo.repair.gc.ttl_reaper import TtlReaper
+from dynamo.repair.gc.stable_vectors import (
+    ALL_DOTS,
+    SeenVector,
+    covers,
+    merge_vectors,
+    newest_operation,
+)
 from dynamo.repair.state import RepairState
+from dynamo.ring.ring import Ring
 
-CANDIDATES_MAX = 4096
-"""Tombstones awaiting proof in memory, about 200 bytes each. A later sweep finds the rest."""
 EMPTY_ROOT = 1
 """Sent for an empty tree, because a root of 0 means that the tree is unavailable."""
 
-_TOMBSTONE_LAST_BYTES = (0x90, 0xC0)
-"""Last byte of an encoded record that has no values, or whose last value is a delete."""
 
-
-class TombstoneGc(Component):
-    kind = "sweep"
-
+class TombstoneGc(Component, DueJob):
     def __init__(
         self,
         known: RepairState,
@@ -66,30 +68,32 @@ class TombstoneGc(Component):
         may_collect: Callable[[], bool],
         first_round: int,
         safety_check: GcSafetyCheck,
-        ttl_reaper: TtlReaper,
+        may_compare: Callable[[], bool],
+        ring: Ring,
+        versions: ProtocolVersions,
         is_restoring: Callable[[TableId], bool],
     ) -> None:
         """`may_collect` is true if GC is safe: durable writes survive a power loss, and no ring
         change or restore is running. `first_round` exceeds the rounds of earlier epochs and boots.
+        `may_compare` is false while a touch may still arrive: nodes before protocol 13 take a match
+        of the roots as the confirmation of an expiry.
         """
         self._trees, self._in_sync, self._stable, self._writer = known
         self._timing, self._ready = timing, ready
         self._wall_ms, self._metrics, self._is_enabled = wall_ms, metrics, may_collect
-        self._safety_check, self._ttl_reaper = safety_check, ttl_reaper
+        self._safety_check, self._may_compare = safety_check, may_compare
+        self._ring, self._versions = ring, versions
         self._is_restoring = is_restoring
         self._cleared: dict[TreeName, SeenVector] = {}
         """Trees that passed the safety check before the current round."""
         self._equal: dict[TreeName, set[NodeId]] = {}
         """Co-owners whose roots matched in the current round."""
-        self._candidates: dict[TreeName, dict[ItemKey, Record]] = {}
-        self._sweep = Sweep(self._trees, float(timing.exchange_interval_ms))
-        self._sweep_ms: float | None = None
+        self._candidates: dict[TreeName, dict[Actor, int]] = {}
+        """The trees of this round, each with a zero vector over its waiting tombstones' writers."""
+        self._uncovered: dict[TreeName, dict[Actor, int]] = {}
+        """The same for the next round."""
         self._round_ms: float | None = None
         self._round, self._losses = first_round, 0
-
-    def pace(self, share: float) -> None:
-        assert 0 < share <= 1, "share out of range"
-        self._sweep.pause_ms = SWEEP_PAUSE_MS / share
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {
@@ -99,21 +103,15 @@ class TombstoneGc(Component):
                 source, request
             ),
             GcSafetyResponse: self._on_safety_response,
+            TombstonesCollected: self._on_collected,
         }
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Run a sweep step or a round of vector exchange, whichever is due."""
+        """Run a round of vector exchange, if one is due."""
         interval_ms = float(self._timing.exchange_interval_ms)
-        if self._sweep_ms is None:
-            self._sweep_ms = self._round_ms = now_ms + interval_ms
-        if now_ms >= self._sweep_ms:
-            self._sweep_ms = now_ms + self._sweep.step(partial(self._examine, up))
-            damaged = islice(self._trees.damaged_keys, DAMAGED_AT_ONCE_MAX)
-            return [
-                *self._ttl_reaper.take_effects(),
-                *(NeedsRepair(ItemKey(key)) for key in damaged),
-            ]
-        if self._round_ms is not None and now_ms >= self._round_ms:
+        if self._round_ms is None:
+            self._round_ms = now_ms + interval_ms
+        if now_ms >= self._round_ms:
             self._round_ms = now_ms + interval_ms
             return self._start_round(up, now_ms)
         if behind := self._stable.behind:
@@ -122,57 +120,83 @@ class TombstoneGc(Component):
         return []
 
     def deadline(self) -> float | None:
-        if self._sweep_ms is None or self._round_ms is None or self._stable.behind:
-            return 0.0
-        return min(self._sweep_ms, self._round_ms)
-
-    def validate(self) -> None:
-        assert self._count() <= CANDIDATES_MAX, "too many tombstones wait"
+        return 0.0 if self._round_ms is None or self._stable.behind else self._round_ms
 
     def tables_changed(self) -> None:
         self._safety_check.tables_changed()
 
-    def status(self, now_ms: float) -> dict[str, Any]:
-        return {"tombstones_waiting": self._count()}
+    def find_cutoff_ms(self) -> int:
+        return self._wall_ms() - self._timing.tombstone_age_ms
 
-    def _examine(self, up: set[NodeId], key: ItemKey, record: bytes) -> None:
-        if not self._is_restoring(table_of_key(key)):
-            if record[-1] in _TOMBSTONE_LAST_BYTES:
-                self._add_candidate(key, record)
-            self._ttl_reaper.reap(key, record, up)
+    def find_delay_ms(self, place: Place, up: set[NodeId], now_ms: float) -> int | None:
+        owners = self._ring.preference_list(place.partition, self._trees.copies[place.table])
+        if not self._is_enabled() or self._is_restoring(place.table):
+            return None
+        return 0 if owners[0] == self._writer.node else self._timing.exchange_interval_ms // 2
 
-    def _add_candidate(self, key: ItemKey, data: bytes) -> None:
-        """Track a tombstone if it is old enough and CANDIDATES_MAX allows."""
-        name = self._trees.name_of(key)
-        record = _decode_tombstone(data)
-        if (
-            record is None
-            or not self._is_enabled()
-            or name is None
-            or self._count() >= CANDIDATES_MAX
-        ):
-            return
-        if stamp_ms(newest_operation(record)) + self._timing.tombstone_age_ms <= self._wall_ms():
-            self._candidates.setdefault(name, {})[key] = record
+    def process(self, place: Place, rows: Rows, up: set[NodeId], now_ms: float) -> Progress:
+        """Remove the tombstones that the stable vector covers, and seek proof for the others."""
+        name = place.partition, self._trees.copies[place.table]
+        co_owners = self._in_sync.co_owners_of(name)
+        stable = self._stable.stable_vector(name, co_owners)
+        covered: Rows = []
+        blocked: list[ItemKey] = []
+        floor = 0
+        for key, data in rows:
+            if (record := _decode_tombstone(data)) is None:
+                continue
+            if covers(stable, record.history):
+                covered.append((key, data[:DIGEST_BYTES]))
+                floor = max(floor, newest_operation(record))
+            else:
+                blocked.append(key)
+                self._uncovered.setdefault(name, {}).update(dict.fromkeys(record.history.vector, 0))
+        if blocked and not co_owners:  # a sole owner exchanges no vectors
+            self._add_local_dots(name, self._uncovered[name])
+        self._remove(name, floor, [key for key, _ in covered])
+        links = self._versions.links
+        peers = tuple([node for node in co_owners if node in up and links[node] >= PROTOCOL_13])
+        notice = TombstonesCollected(TOMBSTONES_COLLECTED, *name, dict(stable), floor, (*covered,))
+        return Progress([Broadcast(peers, notice)] if covered and peers else [], blocked=blocked)
 
-    def _count(self) -> int:
-        return sum(map(len, self._candidates.values()))
+    def _on_collected(
+        self, source: NodeId, notice: TombstonesCollected, now: Instant
+    ) -> list[Decision]:
+        """Remove identical tombstones, unless the local vector was reset since it was reported."""
+        name, trees = (notice.partition, notice.n), self._trees
+        if not (self._is_enabled() and self._in_sync.is_shared(source, name)):
+            return []
+        durable = self._stable.durable(name)
+        if merge_vectors(durable, notice.stable) is not durable or trees.refusal() == MEMORY_FULL:
+            return []
+        keys = [
+            key
+            for key, digest in notice.items
+            if trees.covers(name, key)
+            and (data := trees.held(key)) is not None
+            and data[:DIGEST_BYTES] == digest
+            and not ends_with_payload(data)
+        ]
+        self._remove(name, notice.floor, keys)
+        return []
+
+    def _remove(self, name: TreeName, floor: int, keys: list[ItemKey]) -> None:
+        self._stable.learn([(*name, floor)])
+        for key in keys:
+            self._trees.delete(key, None)
+        self._metrics.tombstones_removed += len(keys)
 
     def _start_round(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Request proofs for the trees with candidates, and remove those already proven."""
+        """Request proofs for the trees in which a tombstone was not covered."""
         self._round, self._losses = self._round + 1, self._stable.losses
         self._cleared, self._equal = self._safety_check.cleared(), {}
-        effects = self._send_vectors(self._ttl_reaper.start_round() | self._candidates.keys(), up)
-        writers = {name: self._candidate_writers(name) for name in self._candidates}
-        effects += self._safety_check.start_round(writers, up, self._round)
-        for name in self._candidates:
-            if not self._in_sync.co_owners_of(name) and self._is_enabled():
-                self._add_local_dots(name, writers[name])  # a sole owner exchanges no vectors
-            self._remove_stable(name)
         self._candidates = {
-            name: candidates for name, candidates in self._candidates.items() if candidates
+            name: self._candidate_writers(name) | writers
+            for name, writers in self._uncovered.items()
         }
-        return effects
+        self._uncovered = {}
+        effects = self._send_vectors(self._candidates.keys(), up)
+        return effects + self._safety_check.start_round(self._candidates, up, self._round)
 
     def _send_vectors(self, names: AbstractSet[TreeName], up: set[NodeId]) -> list[Decision]:
         """Send each linked co-owner the roots and vectors of the shared trees among `names`."""
@@ -199,9 +223,7 @@ class TombstoneGc(Component):
         return (*name, self._root(name), taken, dict(self._stable.durable(name)))
 
     def _candidate_writers(self, name: TreeName) -> dict[Actor, int]:
-        """Return a zero vector over the writers in the candidates' histories."""
-        candidates = self._candidates.get(name, {}).values()
-        return {actor: 0 for record in candidates for actor in record.history.vector}
+        return self._candidates.get(name, {})
 
     def _add_local_dots(self, name: TreeName, writers: SeenVector) -> None:
         """Add the dots of this node's incarnations and of non-owners to the seen vector.
@@ -237,7 +259,7 @@ class TombstoneGc(Component):
         answers: list[StableVectorEntry] = []
         for partition, n, root, taken, durable in request.claims:
             name = PartitionId(partition), n
-            if not self._ttl_reaper.may_delete() or name not in self._in_sync.names(source):
+            if not self._may_compare() or not self._in_sync.is_shared(source, name):
                 continue
             equal = root != 0 and self._root(name) == root
             if not self._is_enabled():
@@ -259,14 +281,11 @@ class TombstoneGc(Component):
         """Merge the co-owner's vectors where the roots matched and no record was lost since."""
         for partition, n, root, taken, durable in response.claims:
             name = PartitionId(partition), n
-            if name not in self._in_sync.names(source):
+            if not self._in_sync.is_shared(source, name):
                 continue
             equal = root != 0 and (response.id, self._stable.losses) == (self._round, self._losses)
             if equal:
-                matched = self._equal.setdefault(name, set())
-                matched.add(source)
-                if matched.issuperset(self._in_sync.co_owners_of(name)):
-                    self._ttl_reaper.mark_matched(name)
+                self._equal.setdefault(name, set()).add(source)
             if self._is_enabled():
                 self._stable.report(name, source, durable)
                 if equal:
@@ -280,21 +299,6 @@ class TombstoneGc(Component):
         if tree is None or name[0] not in self._ready:
             return 0
         return tree.hash(ROOT) or EMPTY_ROOT
-
-    def _remove_stable(self, name: TreeName) -> None:
-        """Delete the candidates that the stable vector covers, unless they have changed."""
-        if self._trees.refusal() == MEMORY_FULL:
-            return
-        stable_vector = self._stable.stable_vector(name, self._in_sync.co_owners_of(name))
-        candidates = self._candidates[name]
-        for key, record in list(candidates.items()):
-            if covers(stable_vector, record.history):
-                del candidates[key]
-                data = self._trees.held(key)
-                if data is not None and _decode_tombstone(data) == record:
-                    self._stable.record_removal(name, record)
-                    self._trees.delete(key, None)
-                    self._metrics.tombstones_removed += 1
 
 
 def _decode_tombstone(data: bytes) -> Record | None:

@@ -1,11 +1,9 @@
 """Turns expired values into tombstones (decision 028).
 
-The tombstone sweep finds expired values. Once all owners have matched at a time after the expiry,
-the owner with the lowest name deletes the value and replicates the delete.
+An owner confirms each expiry with all co-owners (`expiry_check`), deletes the value and replicates
+the delete. That has its own dot, and is collected like any other tombstone.
 
-A touch is acknowledged before the old expiry by every clock, so owners that match later all know of
-it. The delete has its own dot and is collected like any other tombstone. On a full disk, any
-owner confirms the expiry item by item instead (`expiry_check`).
+A partition's first owner is in charge. The others follow later, for values that only they have.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,21 +11,23 @@ from functools import partial
 from typing import Protocol
 
 from dynamo.config import TableConfig
+from dynamo.due.queue import NEVER_MS
+from dynamo.due_job import DueJob, Place, Progress, Rows
 from dynamo.errors import CorruptData
+from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
 from dynamo.messages.events import Broadcast, Effect
-from dynamo.messages.kv import REPLICA_PUT, ReplicaPut
 from dynamo.metrics import Metrics
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Actor, ItemKey, NodeId, OperationId, PartitionId, TableId
-from dynamo.ports import DISK_FULL, MEMORY_FULL
-from dynamo.records.codec import DIGEST_BYTES, EXPIRING_FORMAT, decode_record, encode_record
+from dynamo.ports import MEMORY_FULL
+from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.expiry import align_expiries, delete_expired, expired_operations
 from dynamo.records.record import Record, RetryWindow, adds_values, merge, operation_id
-from dynamo.repair.anti_entropy.sync_status import SyncStatus
-from dynamo.repair.anti_entropy.trees import MerkleStore, TreeName
+from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.gc.expiry_check import ExpiryCheck
+from dynamo.ring.ring import Ring
 
 NO_REQUEST_ID = 0
 """Acknowledgements are ignored; anti-entropy repairs a lost delete."""
@@ -48,96 +48,100 @@ class DotIssuer(Protocol):
         """Return the highest counter that this node may have issued and forgotten."""
 
 
-class TtlReaper:
+class TtlReaper(DueJob):
     def __init__(
         self,
         trees: MerkleStore,
-        in_sync: SyncStatus,
+        ring: Ring,
         issuer: DotIssuer,
         tables: Mapping[TableId, TableConfig],
         window: RetryWindow,
+        interval_ms: int,
         over_ms: Callable[[], int],
         metrics: Metrics,
-        may_delete: Callable[[], bool],
+        may_delete: Callable[[Place], bool],
         check: ExpiryCheck,
     ) -> None:
         """`over_ms` returns a wall-clock time that has passed on every node. `may_delete` is false
-        during a ring change or restore, which could still deliver a touch."""
-        self._trees, self._in_sync, self._issuer = trees, in_sync, issuer
-        self._tables, self._window = tables, window
+        during a ring change, a rebuild or a restore, which could still deliver a touch."""
+        self._trees, self._ring, self._issuer = trees, ring, issuer
+        self._tables, self._window, self._interval_ms = tables, window, interval_ms
         self._over_ms, self._metrics = over_ms, metrics
-        self.may_delete, self._check = may_delete, check
-        self._mine = frozenset([name for name in trees.names() if self._is_responsible(name)])
-        self.awaiting_match: set[TreeName] = set()
-        """Trees with a value that expired after the owners last matched."""
-        self._matched_ms: dict[TreeName, int] = {}
-        self.round_started_ms = 0
-        self._effects: list[Effect] = []
+        self._may_delete, self._check = may_delete, check
 
-    def start_round(self) -> set[TreeName]:
-        """Return the trees whose roots this round must compare."""
-        self.round_started_ms = self._over_ms()
-        for name in [name for name in self.awaiting_match if not self._in_sync.co_owners_of(name)]:
-            self.mark_matched(name)
-        return self.awaiting_match
+    def find_cutoff_ms(self) -> int:
+        return self._over_ms()
 
-    def mark_matched(self, name: TreeName, over_ms: int | None = None) -> None:
-        """Record that all owners matched in this round, or after the wall-clock time `over_ms`."""
-        self._matched_ms[name] = self.round_started_ms if over_ms is None else over_ms
-        self.awaiting_match.discard(name)
+    def find_delay_ms(self, place: Place, up: set[NodeId], now_ms: float) -> int | None:
+        owners, me = self._list_owners(place), self._issuer.node
+        if me not in owners or not self._may_delete(place):
+            return None
+        delay_ms = owners.index(me) * self._interval_ms
+        # After an outage, the first owner also gets a head start on the backlog.
+        may_ask = self._check.may_ask(self._list_co_owners(place), now_ms - delay_ms)
+        return delay_ms if may_ask else None
 
-    def reap(self, key: ItemKey, data: bytes, up: set[NodeId]) -> None:
-        """Delete a swept record's expired values, or request the match that allows it."""
-        if data[DIGEST_BYTES + 1] != EXPIRING_FORMAT:
-            return
-        name, cause = self._trees.name_of(key), self._trees.refusal()
-        if name is None or cause == MEMORY_FULL or not self.may_delete():
-            return  # deletes need memtable space too
-        co_owners = tuple(self._in_sync.co_owners_of(name))
-        checks_item = cause == DISK_FULL and bool(co_owners) and up.issuperset(co_owners)
-        if not (checks_item or name in self._mine):
-            return
+    def adjust_time_ms(self, place: Place, data: bytes, time_ms: int) -> int:
+        if self._tables[place.table].conflict_rule != "crdt":
+            return time_ms
         try:
-            record = self._align(key, decode_record(data))
+            return min(align_expiries(decode_record(data)).expiries.values(), default=NEVER_MS)
         except CorruptData:
-            return
-        if expired := expired_operations(record, self._matched_ms.get(name, 0)):
-            after = self._delete(key, record, expired)
-            put = ReplicaPut(REPLICA_PUT, NO_REQUEST_ID, key, after, data[:DIGEST_BYTES])
-            self._effects.append(Broadcast(tuple(node for node in co_owners if node in up), put))
-        elif expired_operations(record, over_ms := self._over_ms()):
-            if checks_item:
-                reap = partial(self._reap_merged, co_owners)
-                digest = data[:DIGEST_BYTES]
-                self._effects.append(self._check.begin(key, digest, co_owners, over_ms, reap))
-            else:
-                self.awaiting_match.add(name)
+            return NEVER_MS
 
-    def take_effects(self) -> list[Effect]:
-        """Return and clear the deletes to replicate."""
-        effects, self._effects = self._effects, []
-        return effects
+    def count_in_flight(self, now_ms: float) -> int:
+        return self._check.count_items(now_ms)
 
-    def _reap_merged(
-        self, co_owners: tuple[NodeId, ...], key: ItemKey, others: list[bytes], over_ms: int
-    ) -> list[Effect]:
-        """Delete what had expired at `over_ms`, unless a live value would have to be stored."""
-        table, data = self._tables.get(table_of_key(key)), self._trees.held(key)
-        if table is None or data is None or not self.may_delete():
+    def process(self, place: Place, rows: Rows, up: set[NodeId], now_ms: float) -> Progress:
+        keys, reap = tuple([key for key, _ in rows]), partial(self._reap, place, self._over_ms())
+        if not (co_owners := self._list_co_owners(place)):
+            return Progress(reap({key: [] for key in keys}), started=keys)
+        digests = [data[:DIGEST_BYTES] for _, data in rows]
+        return Progress([self._check.begin(keys, digests, co_owners, reap, now_ms)], started=keys)
+
+    def _list_owners(self, place: Place) -> tuple[NodeId, ...]:
+        return self._ring.preference_list(place.partition, self._tables[place.table].placement)
+
+    def _list_co_owners(self, place: Place) -> tuple[NodeId, ...]:
+        return tuple([node for node in self._list_owners(place) if node != self._issuer.node])
+
+    def _reap(self, place: Place, over_ms: int, items: dict[ItemKey, list[bytes]]) -> list[Effect]:
+        """Delete what had expired at `over_ms`, given the co-owners' differing records."""
+        if place.table not in self._tables or not self._may_delete(place):
             return []
+        if self._trees.refusal() == MEMORY_FULL:
+            return []  # deletes need memtable space too
+        deletes: list[tuple[ItemKey, bytes, bytes]] = []
+        size = 0
+        for key, others in items.items():
+            data = self._trees.held(key)
+            if data is not None and (after := self._reap_item(key, data, others, over_ms)):
+                deletes.append((key, after, data[:DIGEST_BYTES]))
+                if (size := size + len(after)) >= BYTES_AT_ONCE_TARGET:
+                    break
+        if not deletes or not (co_owners := self._list_co_owners(place)):
+            return []
+        return [Broadcast(co_owners, ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(deletes)))]
+
+    def _reap_item(
+        self, key: ItemKey, data: bytes, others: list[bytes], over_ms: int
+    ) -> bytes | None:
+        """Return the new record, if any. A live value that this node lacks is left to repair."""
+        rule = self._tables[table_of_key(key)].conflict_rule
         try:
             local = record = decode_record(data)
             for other in others:
-                record = merge(record, decode_record(other), table.conflict_rule, self._window)
+                record = merge(record, decode_record(other), rule, self._window)
         except CorruptData:
-            return []
+            return None
         record = self._align(key, record)
-        expired = expired_operations(record, over_ms)
-        kept = record._replace(values=tuple(v for v in record.values if v.operation not in expired))
-        if not expired or adds_values(local, kept) or self._trees.refusal() == MEMORY_FULL:
-            return []
-        after = self._delete(key, record, expired)
-        return [Broadcast(co_owners, ReplicaPut(REPLICA_PUT, NO_REQUEST_ID, key, after, b""))]
+        if not (expired := expired_operations(record, over_ms)):
+            return None
+        if others:
+            kept = tuple([value for value in record.values if value.operation not in expired])
+            if adds_values(local, record._replace(values=kept)):
+                return None
+        return self._delete(key, record, expired)
 
     def _align(self, key: ItemKey, record: Record) -> Record:
         is_document = self._tables[table_of_key(key)].conflict_rule == "crdt"
@@ -157,7 +161,3 @@ class TtlReaper:
         self._trees.put(key, after, None)
         self._metrics.values_expired += len(expired)
         return after
-
-    def _is_responsible(self, name: TreeName) -> bool:
-        """Whether this node deletes for all owners."""
-        return all(self._issuer.node < other for other in self._in_sync.co_owners_of(name))

@@ -7,6 +7,7 @@ from collections.abc import Collection, Hashable
 from itertools import islice
 from typing import Any
 
+from dynamo.due.index import DueIndex
 from dynamo.merkle.forest import Forest
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.ports import COPIED, MEMORY_FULL, ChangeLogPage, KeyWrites, Prefetcher
@@ -58,6 +59,7 @@ class MemoryEngine:
         """Always empty."""
         self.register_forest = Forest()
         self.forest = Forest(registers=self.register_forest)
+        self.due_index = DueIndex(self)
         self.prefetcher = Prefetcher()
         self.feed = RecentGroups()
         self._logged: Writes = {}

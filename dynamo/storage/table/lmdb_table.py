@@ -238,14 +238,20 @@ class LmdbTable:
             self._raise(error)
         return items
 
-    def all_meta(self) -> dict[str, bytes]:
-        """Return all named values. Safe in any thread."""
+    def read_meta_slice(self, after: bytes, bytes_max: int) -> dict[bytes, bytes]:
+        """Return the next named values, in order. Safe in any thread."""
+        found: dict[bytes, bytes] = {}
         try:
             with self._environment.begin() as reading:
                 rows = reading.cursor(self._meta)
-                return {name.decode(errors="replace"): value for name, value in rows}
+                has_row = rows.set_range(after + b"\x00")
+                while has_row and bytes_max > 0:
+                    found[rows.key()] = value = rows.value()
+                    bytes_max -= len(value)
+                    has_row = rows.next()
         except lmdb.Error as error:
             self._raise(error)
+        return found
 
     def count_rows(self) -> int:
         """Return the number of physical rows that hold items. Safe in any thread."""

@@ -35,7 +35,7 @@ class Rewrite:
         self._table = table
         self._slice_bytes = slice_bytes
         self._copy: LmdbTable | None = None
-        self._cursor = b""
+        self._cursor = self._meta_cursor = b""
         self.failure = ""
         """Why the copy must be discarded. The table is unaffected."""
         table.on_write = self._mirror
@@ -43,13 +43,13 @@ class Rewrite:
     @property
     def is_complete(self) -> bool:
         """Whether the copy holds all items and metadata."""
-        return self._cursor == AFTER_ALL_KEYS and not self.failure
+        return self._meta_cursor == AFTER_ALL_KEYS and not self.failure
 
     def copy_slice(self) -> int:
         """Blocking job. Copy the next items and return their size in bytes."""
         items = self._table.read_slice(self._cursor, AFTER_ALL_KEYS, self._slice_bytes)
         recoded: Items = [(key, self._codec.recode(key, value or b"")) for key, value in items]
-        self._write(recoded, {} if items else self._final_meta())
+        self._write(recoded, {} if items else self._read_meta())
         self._cursor = items[-1][0] if items else AFTER_ALL_KEYS
         if self.is_complete and self._copy and self._copy.count_rows() != self._table.count_rows():
             # A damaged key is out of order and can make the cursor skip healthy rows.
@@ -68,10 +68,14 @@ class Rewrite:
         remove_copy(self._table)
         return 0
 
-    def _final_meta(self) -> dict[str, bytes]:
-        meta = self._table.all_meta()
+    def _read_meta(self) -> dict[str, bytes]:
+        """Return the next slice of the metadata, which includes the pages of the due index."""
+        rows = self._table.read_meta_slice(self._meta_cursor, self._slice_bytes)
+        is_last = sum(map(len, rows.values())) < self._slice_bytes
+        self._meta_cursor = AFTER_ALL_KEYS if is_last else max(rows)
+        meta = {name.decode(errors="replace"): value for name, value in rows.items()}
         meta |= recode_states(meta, self._codec)
-        if self._codec.keyring is not None:
+        if is_last and self._codec.keyring is not None:
             meta |= encode_key_usage(active_key(self._codec.keyring))
         return meta
 

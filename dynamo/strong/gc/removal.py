@@ -25,8 +25,8 @@ from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.strong.acceptor_store import AcceptorStore
 
-CHECKS_MAX = 64
-"""Checks that wait for responses. The oldest is abandoned, and repeated by the next pass."""
+CHECKS_MAX = 1024
+"""Checks that wait for responses. The oldest is abandoned, and its items are retried later."""
 
 
 class _Check:

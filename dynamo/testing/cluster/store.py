@@ -279,6 +279,8 @@ class TrackedEngine:
         self.scan_keys, self.recent_keys = real.scan_keys, real.recent_keys
         self.has_reserve, self.recent_registers = real.has_reserve, real.recent_registers
         self.register_forest = real.register_forest
+        self.due_index = real.due_index
+        self.due_index.pages.store = self
         self.compact, self.disk_status = real.compact, real.disk_status
         self.is_durable, self.pinned = real.is_durable, real.pinned
         self.changed, self.written, self.feed = real.changed, real.written, real.feed

@@ -12,7 +12,7 @@ from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.model.keys import register_key
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.record import operation_id
-from dynamo.repair.gc import tombstones
+from dynamo.repair.anti_entropy import sweep
 from dynamo.strong.register import ANY_VERSION
 from dynamo.strong.stored import read_register
 
@@ -111,7 +111,7 @@ def test_background_sweep_repairs_unread_corruption() -> None:
 
 
 def test_concurrent_corruption_repairs_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tombstones, "DAMAGED_AT_ONCE_MAX", 3)
+    monkeypatch.setattr(sweep, "DAMAGED_AT_ONCE_MAX", 3)
     cluster = checkpointed(KEYS)
     damage(cluster, KEYS[:5])
     engine = cluster.machines[NodeId("n2")].engine

@@ -12,7 +12,6 @@ from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import encode_record
 from dynamo.records.record import Record
 from dynamo.repair import throttle
-from dynamo.repair.gc import tombstones
 
 HOUR_MS = 3_600_000.0
 DAY_MS = 24 * HOUR_MS
@@ -274,18 +273,6 @@ def test_stable_version_vector_survives_a_restart() -> None:
         cluster.start(at)
         deliver(cluster, at, KEYS[0], before)
     assert removed(cluster, KEYS[0])
-
-
-def test_gc_candidates_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tombstones, "CANDIDATES_MAX", 4)
-    cluster = new_cluster()
-    write_and_delete(cluster, KEYS)
-    seen = set()
-    for _ in range(12):
-        cluster.pass_ms(DAY_MS / 6)
-        seen.add(cluster.kernel("n1").status()["tombstones_waiting"])
-    assert max(seen) <= 4
-    assert all(removed(cluster, key) for key in KEYS)
 
 
 def test_corruption_resets_the_stable_version_vector() -> None:

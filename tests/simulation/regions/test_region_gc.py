@@ -99,10 +99,7 @@ def test_a_delete_outlasts_an_outage_and_a_table_of_one_region_is_still_collecte
 
 
 @pytest.mark.long
-def test_tombstones_that_wait_for_a_region_leave_room_for_others(monkeypatch) -> None:
-    for module in ("tombstones", "regional"):
-        monkeypatch.setattr(f"dynamo.repair.gc.{module}.CANDIDATES_MAX", 8)
-
+def test_tombstones_that_wait_for_a_region_do_not_delay_others() -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
         simulation.regions.isolate("us")
         for key in map(str, range(20)):

@@ -59,7 +59,7 @@ _DELAYS = _RESTING._replace(kinds=("echo",), tracks=3)
 MUTATIONS: dict[str, Mutation] = {
     "deleted registers are never marked": Mutation(
         "They stay for ever.",
-        ((sweep.RegisterSweep, "_choose_action", lambda *_: sweep._Action.NONE),),
+        ((sweep.RegisterSweep, "find_delay_ms", lambda *_: None),),
         _RESTING._replace(tracks=0, keys=1, limit_ms=15_000.0),
     ),
     "floor forgets versions": Mutation(

@@ -1,7 +1,6 @@
 """Mutations that make values expire early or reappear."""
 
 from dataclasses import replace
-from typing import Any
 
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.writes import documents, touch
@@ -16,17 +15,12 @@ from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo.testing.workloads.ttl import TTL_SKEW_MS
 from mutations.mutation import Mutation
 
-_reap, _convert = TtlReaper.reap, ClusterTime.convert
+_convert = ClusterTime.convert
 
 
 def _use_local_clock(self: ClusterTime, local: Instant) -> Instant:
     _convert(self, local)  # the status and the peers still need its record of the local clock
     return local
-
-
-def _reap_without_comparing(self: TtlReaper, key: Any, data: bytes, up: Any) -> None:
-    self._matched_ms = dict.fromkeys(self._mine, self._over_ms())
-    _reap(self, key, data, up)
 
 
 _mark_of = codec.compute_mark
@@ -80,7 +74,7 @@ MUTATIONS = {
     ),
     "value reaped without comparing replicas": Mutation(
         "An owner that has missed a touch deletes the value for all others.",
-        ((TtlReaper, "reap", _reap_without_comparing),),
+        ((TtlReaper, "_list_co_owners", lambda *_: ()),),
         _MISSED_TOUCHES._replace(timing=_VALUES.timing),
     ),
     "last received expiry wins": Mutation(

@@ -243,6 +243,7 @@ SAMPLES: list[Any] = [
     v.ReplicaVersionsResponse(
         v.REPLICA_VERSIONS_RESPONSE, 31, (1, 3, "n1"), (1, 4, "n1"), (LINK,), True, False
     ),
+    x.TombstonesCollected(x.TOMBSTONES_COLLECTED, 1, 3, {"n1/a": 9}, 7, ((b"k" * 9, b"digest"),)),
     x.GcSafetyRequest(x.GC_SAFETY_REQUEST, 25, 3, ((1, 3, ("n1/a",)),)),  # type: ignore[arg-type]
     x.GcSafetyResponse(x.GC_SAFETY_RESPONSE, 25, ((1, 3, {"n1/a": 9}),)),  # type: ignore[arg-type]
 ]

@@ -1,10 +1,13 @@
-"""Tombstone GC in a cluster with regions (decision 255).
+"""Tombstone GC where Merkle roots do not match (decisions 012 and 255).
 
-Roots rarely match across a WAN while writes are in flight. A repair pass proves what a match is
-needed for: that this node has everything a co-owner had at the time when the pass began. So
+Roots rarely match across a WAN or in a hot partition, because writes are always in flight. A repair
+pass proves what a match is needed for: that this node has everything a co-owner had at the time
+when the pass began. So
 
   - a co-owner's seen vector is adopted as it was at the start of a completed pass, and
-  - a safety check, or an expiry, counts once a pass with every co-owner has begun after it.
+  - a safety check counts once a pass with every co-owner has begun after it.
+
+Without regions, a match is cheaper and usually happens, so a pass follows only mismatches.
 """
 
 from collections.abc import Iterable
@@ -18,14 +21,18 @@ from dynamo.messages.anti_entropy import (
     StableVectorRequest,
     StableVectorResponse,
 )
-from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.model.types import Instant, NodeId
+from dynamo.protocol import PROTOCOL_13
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.stable_vectors import SeenVector, merge_vectors
-from dynamo.repair.gc.tombstones import CANDIDATES_MAX, TombstoneGc
+from dynamo.repair.gc.tombstones import TombstoneGc
 from dynamo.repair.passes.service import Passes
 
+MISMATCHES_BEFORE_PASS = 2
+"""Raising it delays GC in hot partitions; lowering it causes passes after chance mismatches."""
 
-class RegionalTombstoneGc(TombstoneGc):
+
+class TombstoneGcWithPasses(TombstoneGc):
     def __init__(self, passes: Passes, *arguments: Any, **options: Any) -> None:
         """The other arguments are those of `TombstoneGc`."""
         super().__init__(*arguments, **options)
@@ -33,33 +40,17 @@ class RegionalTombstoneGc(TombstoneGc):
         self._up: set[NodeId] = set()
         self._confirmed: dict[TreeName, tuple[float, SeenVector]] = {}
         """Safety checks that wait for passes: their time, and the non-owners' dots."""
-        self._expired: dict[TreeName, tuple[float, int]] = {}
-        """Expiries that wait for passes: a time, and a wall-clock time that had passed by then."""
+        self._mismatches: dict[tuple[NodeId, TreeName], int] = {}
+        """How often in a row a co-owner's root has differed from the local one."""
 
     def _start_round(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         self._up = up
         self._use_matches()
-        for name in list(self._candidates):
-            if self._is_crowding(name):
-                del self._candidates[name]
         effects = super()._start_round(up, now_ms)
-        for name in self._ttl_reaper.awaiting_match:
-            over_ms = self._ttl_reaper.round_started_ms
-            since_ms, _ = self._expired.setdefault(name, (now_ms, over_ms))
-            self._request_passes(name, since_ms, up)
         for name in self._candidates:
-            self._request_passes(name, 0.0, up)
+            since_ms = self._confirmed[name][0] if name in self._confirmed else 0.0
+            self._request_passes(name, 0.0 if self._ring.regions else since_ms, up)
         return effects
-
-    def _add_candidate(self, key: ItemKey, data: bytes) -> None:
-        name = self._trees.name_of(key)
-        if name is not None and not self._is_crowding(name, 1):
-            super()._add_candidate(key, data)
-
-    def _is_crowding(self, name: TreeName, added: int = 0) -> bool:
-        """Keep half of the room for trees that wait for no absent node, as in another region."""
-        needed = [*self._in_sync.co_owners_of(name), *self._safety_check.of(name)]
-        return not self._up.issuperset(needed) and self._count() + added > CANDIDATES_MAX // 2
 
     def _on_safety_response(
         self, source: NodeId, response: GcSafetyResponse, now: Instant
@@ -72,17 +63,12 @@ class RegionalTombstoneGc(TombstoneGc):
         return effects
 
     def _use_matches(self) -> None:
-        """Finish the safety checks and expiries that every co-owner has matched since."""
+        """Finish the safety checks that every co-owner has matched since."""
         for name, (since_ms, dots) in list(self._confirmed.items()):
             if not self._list_unmatched(name, since_ms):
                 del self._confirmed[name]
                 if self._is_enabled():
                     self._take_local_dots(name, self._candidate_writers(name), dots)
-        for name, (since_ms, over_ms) in list(self._expired.items()):
-            if not self._list_unmatched(name, since_ms):
-                del self._expired[name]
-                if self._ttl_reaper.may_delete():
-                    self._ttl_reaper.mark_matched(name, over_ms)
 
     def _list_unmatched(self, name: TreeName, since_ms: float) -> list[NodeId]:
         co_owners = self._in_sync.co_owners_of(name)
@@ -92,7 +78,12 @@ class RegionalTombstoneGc(TombstoneGc):
         """Nothing is requested while an owner is away, because nothing could be removed."""
         if up.issuperset(self._in_sync.co_owners_of(name)):
             for peer in self._list_unmatched(name, since_ms):
-                self._passes.request(peer, [name])
+                if any(self._needs_pass(each, name) for each in self._in_sync.co_owners_of(name)):
+                    self._passes.request(peer, [name])
+
+    def _needs_pass(self, peer: NodeId, name: TreeName) -> bool:
+        is_busy = self._mismatches.get((peer, name), 0) >= MISMATCHES_BEFORE_PASS
+        return bool(self._ring.regions) or (is_busy and self._versions.active >= PROTOCOL_13)
 
     def _send_vectors(self, names: AbstractSet[TreeName], up: set[NodeId]) -> list[Decision]:
         """Send nothing for a tree with an unreachable owner, which may be away for weeks."""
@@ -115,11 +106,14 @@ class RegionalTombstoneGc(TombstoneGc):
 
     def _request_vectors(self, peer: NodeId, claims: Iterable[StableVectorEntry]) -> None:
         """Start a pass for each vector that could not be adopted, because the roots differed."""
-        for partition, n, _, theirs, _ in claims:
+        for partition, n, root, theirs, _ in claims:
             name = partition, n
             if self._is_enabled() and self._in_sync.is_shared(peer, name):
+                count = self._mismatches.pop((peer, name), 0)
+                if root != self._root(name):
+                    self._mismatches[peer, name] = count + 1
                 mine = self._stable.taken(name)
-                if merge_vectors(mine, theirs) is not mine:
+                if merge_vectors(mine, theirs) is not mine and self._needs_pass(peer, name):
                     self._passes.request(peer, [name], vectors=True)
 
     def _adopt(self, name: TreeName, seen: SeenVector) -> None:

@@ -1,0 +1,54 @@
+"""Builds the due index from the stored items, and frees the pages that it no longer uses."""
+
+from dynamo.component import Component, Decision
+from dynamo.due.index import DueIndex
+from dynamo.model.keys import HINT_PREFIX, find_item, is_register_key
+from dynamo.model.types import ItemKey, NodeId
+from dynamo.ports import MEMORY_FULL, RecordStore
+from dynamo.repair.anti_entropy.service import PAUSE_MS
+from dynamo.repair.anti_entropy.trees import ROWS_MAX
+from dynamo.repair.gc.due_times import find_record_due
+from dynamo.strong.gc.due_times import find_acceptor_due
+
+_END = ItemKey(HINT_PREFIX)
+
+
+def index_row(index: DueIndex, key: ItemKey, data: bytes | None) -> None:
+    """Add the entry of a stored record or register, if it needs one."""
+    find_due = find_acceptor_due if is_register_key(key) else find_record_due
+    if key < _END and (due := find_due(data)) is not None:
+        index.add(due[0], due[1], find_item(key))
+
+
+class DueScan(Component):
+    """The scan runs once after an upgrade, and if a page of the index is corrupt."""
+
+    kind = "due index"
+    share_min = 0.125
+
+    def __init__(self, store: RecordStore) -> None:
+        self._store, self._index = store, store.due_index
+        self._step_ms, self._pause_ms = 0.0, PAUSE_MS
+
+    def pace(self, share: float) -> None:
+        self._pause_ms = PAUSE_MS / share
+
+    def deadline(self) -> float | None:
+        is_idle = self._index.scan_cursor is None and not self._index.pages.obsolete
+        return None if is_idle else self._step_ms
+
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        if now_ms >= self._step_ms:
+            self._step_ms = now_ms + self._pause_ms
+            if self._store.refusal() != MEMORY_FULL:
+                self._index.pages.empty_obsolete(ROWS_MAX)
+                self._continue_scan()
+        return []
+
+    def _continue_scan(self) -> None:
+        after = self._index.scan_cursor
+        if after is not None and self._store.prefetcher.load_range(after, _END, ROWS_MAX):
+            rows = self._store.scan(after, _END, ROWS_MAX)
+            for key, data in rows:
+                index_row(self._index, key, data)
+            self._index.scan_cursor = rows[-1][0] if len(rows) == ROWS_MAX else None
