@@ -6,6 +6,7 @@ through a class with the same methods.
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from dynamo.dynamodb import catalog_rules, jobs
@@ -23,8 +24,9 @@ from dynamo.transactions.engine.catalog import (
     unknown_table,
 )
 from dynamo.transactions.engine.commit import CommitRequest, Target, run_transaction
-from dynamo.transactions.engine.edits import UpdateRejected
-from dynamo.transactions.engine.ranges import RecordPage
+from dynamo.transactions.engine.edits import UpdateRejected, hide_expired
+from dynamo.transactions.engine.items import is_hidden
+from dynamo.transactions.engine.ranges import ReadPage, RecordPage
 from dynamo.transactions.engine.registers import Resume
 from dynamo.transactions.engine.selection import Query, Scan, open_range
 from dynamo.transactions.engine.snapshot_read import read_together
@@ -79,7 +81,10 @@ class EngineTables:
             catalog.forget(ref.name)
             table = await catalog.open(ref, deadline_ms)
             image = await engine.items.get(table.locate(key, sort_key), deadline_ms)
-        return decode_image(image) if is_small(image) else await load_image(image)
+        value = decode_image(image) if is_small(image) else await load_image(image)
+        if table.expiry and is_hidden(ref, table, value, engine.store.wall_ms()):
+            return None
+        return value
 
     async def get_direct(
         self,
@@ -108,6 +113,9 @@ class EngineTables:
             elif (envelope := decode_envelope(stored.payload)).is_settled(generation):
                 images[at] = envelope.image
         values = await offload.compute(decode_images, [*images.values()])
+        if table.expiry:
+            now_ms = self.engine.store.wall_ms()
+            values = [None if is_hidden(ref, table, each, now_ms) else each for each in values]
         return dict(zip(images, values, strict=True))
 
     async def update(self, target: Target, fn: Update, deadline_ms: float) -> Written:
@@ -116,11 +124,13 @@ class EngineTables:
         table = catalog.find(ref) or await catalog.open(ref, deadline_ms)
         try:
             try:
-                return await items.write(table.locate(key, sort_key), fn, deadline_ms)
+                item = table.locate(key, sort_key)
+                return await items.write(item, hide_expired(ref, table, fn), deadline_ms)
             except UnknownTable:
                 catalog.forget(ref.name)
             table = await catalog.open(ref, deadline_ms)
-            return await items.write(table.locate(key, sort_key), fn, deadline_ms)
+            item = table.locate(key, sort_key)
+            return await items.write(item, hide_expired(ref, table, fn), deadline_ms)
         except UpdateRejected as rejected:
             cause = rejected.cause
         raise cause
@@ -135,7 +145,7 @@ class EngineTables:
         """
         table = await self.engine.catalog.open(ref, deadline_ms)
         items = [table.locate(key, sort_key) for key, sort_key, _ in writes]
-        fns = [fn for _, _, fn in writes]
+        fns = [hide_expired(ref, table, fn) for _, _, fn in writes]
         return await self.engine.items.write_direct(items, fns, deadline_ms) if items else ({}, {})
 
     async def write(self, request: CommitRequest, deadline_ms: float) -> list[Written] | None:
@@ -154,9 +164,25 @@ class EngineTables:
     ) -> RecordPage:
         async def read(table: OpenTable) -> RecordPage:
             first = await open_range(self.engine, table, selection, after, deadline_ms)
-            return await first(size, deadline_ms)
+            return await self._read_live(ref, first, size, deadline_ms)
 
         return await self.engine.catalog.run(ref, deadline_ms, read)
+
+    async def _read_live(
+        self, ref: TableRef, read: ReadPage, size: int, deadline_ms: float
+    ) -> RecordPage:
+        """Read a page, and later those behind it, without the items that have expired."""
+        page, catalog = await read(size, deadline_ms), self.engine.catalog
+        if ref.shows_expired:
+            return page
+        table = catalog.find(ref) or await catalog.open(ref, deadline_ms)
+        if table.expiry and page.records:
+            now_ms = self.engine.store.wall_ms()
+            live = [each for each in page.records if not is_hidden(ref, table, each.value, now_ms)]
+            page = page._replace(records=live, last_expired=None if live else page.records[-1])
+        if page.following is None:
+            return page
+        return page._replace(following=partial(self._read_live, ref, page.following))
 
     async def create(self, name: str, spec: TableSpec, regions: Regions = ()) -> TableInfo:
         return await TableLifecycle(self.engine).create(name, spec, regions)

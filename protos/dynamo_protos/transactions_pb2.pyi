@@ -556,7 +556,7 @@ class TxQueryRequest(_message.Message):
     """Optional. An index query needs a grant without a prefix."""
     reverse: _builtins.bool
     limit: _builtins.int
-    """A page has at most 256 items and about 1 MiB, also with 0, and may have fewer."""
+    """A page has at most 256 items and about 1 MiB, also with 0, and may have fewer or none."""
     page_token: _builtins.bytes
     @_builtins.property
     def key(self) -> Global___TxValue:

@@ -20,10 +20,10 @@ from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.engine.catalog import TableRef, unknown_table
 from dynamo.transactions.engine.change_log import hash_for_shard
 from dynamo.transactions.errors import TableNotReady, TransactionConflict
+from dynamo.transactions.expiry import find_expiry_ms
 from dynamo.transactions.schema import LogInfo, TableInfo, TableSpec
 from dynamo.transactions.storage.layout import shorten_key
 from dynamo.transactions.tables import EngineTables
-from dynamo.transactions.upkeep.sweep import find_expiry_ms
 from dynamo.transactions.values import LogRecord
 from dynamo_client.item import Entry
 from dynamo_client.streams.group import SliceFilter

@@ -17,10 +17,10 @@ from dynamo.transactions.engine.ranges import RecordPage
 from dynamo.transactions.engine.registers import Resume
 from dynamo.transactions.engine.selection import Query, Scan, check_segment
 from dynamo.transactions.errors import ConditionFailed
+from dynamo.transactions.expiry import find_expiry_ms
 from dynamo.transactions.storage.bounds import find_range
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import EngineTables
-from dynamo.transactions.upkeep.sweep import find_expiry_ms
 from dynamo.transactions.values import Record, Replace, Update, Updated, Written
 from dynamo.util.tuples import new_tuple
 from dynamo_client._requests.arguments import as_flag, as_key, as_list
@@ -373,6 +373,14 @@ class TransactionalTable(Generic[V, MaybeV]):
     ) -> Group[TransactionalChange[V]]:
         """Return a member of a consumer group, like `Table.group`. It needs a change log."""
         return Group(QUALIFIER + self.name, name, leases, self.watch, **options)
+
+    def _show_expired(self) -> "TransactionalTable[V, MaybeV]":
+        """Return the table as the DynamoDB API has it: an expired item exists until its deletion.
+
+        The nodes' service, which restricted users go through, never shows one.
+        """
+        ref = self._ref._replace(shows_expired=True)
+        return TransactionalTable(self._transactions, ref, self.codec)
 
     def _parse_write(self, fields: object) -> tuple[Any, Any, bool, Any]:
         """Return a batch write's key, value, `if_absent` and sort key. Raises InvalidRequest."""

@@ -39,6 +39,8 @@ class TableRef(NamedTuple):
 
     name: str
     id: str | None = None
+    shows_expired: bool = False
+    """Whether an expired item exists until the nodes delete it, as in the DynamoDB API."""
 
 
 class OpenTable:
@@ -52,6 +54,7 @@ class OpenTable:
             index.name: IndexFields.build(index.id, index.describe())
             for index in definition.indexes
         }
+        self.expiry = self.info.spec.expiry
         self.item_check = find_item_check(self.info)
         self.log = definition.log.created_ms if definition.log else 0
         self.valid_until_ms = self.used_ms = 0.0

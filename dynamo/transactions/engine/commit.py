@@ -151,7 +151,11 @@ class _Attempt:
         self, engine: Engine, request: CommitRequest, items: list[ItemLocation], deadline_ms: float
     ) -> None:
         self._engine, self._request, self._deadline_ms = engine, request, deadline_ms
-        self._items, self._updates = [*items], [*request.updates]
+        self._items = [*items]
+        self._updates = [
+            edits.hide_expired(target.table, item.table, fn)
+            for target, item, fn in zip(request.targets, items, request.updates, strict=True)
+        ]
         self._id = engine.store.random.randbytes(12)
         self._primary_at = min(range(len(items)), key=lambda at: items[at].slot)
         self._prepares: dict[int, asyncio.Future[Written]] = {}
@@ -217,8 +221,9 @@ class _Attempt:
         if is_untried:
             image = await engine.items.find_image(self._primary, envelope, self._deadline_ms)
             fn = self._updates[self._primary_at]
+            current = edits.expire_before(engine.store, self._primary, Envelope(b"", 0, image), fn)
             try:
-                edits.propose(engine.store, self._primary, Envelope(b"", 0, image), fn)
+                edits.propose(engine.store, self._primary, current, fn)
             except UpdateRejected as rejected:
                 reasons[self._primary_at] = rejected.cause
                 if token:  # the item may show the effect of a twin that has just committed

@@ -6,8 +6,10 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from dynamo.dynamodb.stored_items import Checked
+from dynamo.errors import Code, Failure
 from dynamo.protocol import PROTOCOL_11
-from dynamo.transactions.engine.catalog import ItemLocation
+from dynamo.transactions.engine.catalog import ItemLocation, OpenTable, TableRef
+from dynamo.transactions.expiry import has_expired
 from dynamo.transactions.storage.envelope import (
     Entry,
     Envelope,
@@ -24,6 +26,9 @@ from dynamo.util.tuples import new_tuple
 
 NONCE_BYTES = 8
 RETIRED_TOKENS, RETIRED_TOKEN_BYTES = 8, 8
+_TIME_UNCHECKED = Failure(
+    Code.NOT_SERVING, "the item may have expired, but the node has yet to check its clock; retry"
+)
 
 
 class BlockedByIntent(Exception):
@@ -45,6 +50,36 @@ class Proposal(NamedTuple):
 
     image: bytes | None
     rows: RowIds
+
+
+class _AfterExpiry(NamedTuple):
+    """An update function that runs only after its item, if expired, has been deleted."""
+
+    fn: Update
+
+    def __call__(self, old: Any) -> Any:
+        return self.fn(old)
+
+
+def hide_expired(ref: TableRef, table: OpenTable, fn: Update) -> Update:
+    """Return a caller's function in the form to which an expired item is missing."""
+    return fn if table.expiry is None or ref.shows_expired else _AfterExpiry(fn)
+
+
+def expire_before(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) -> Envelope:
+    """Delete an expired item that `fn` must not see. Raises BlockedByIntent, Unavailable.
+
+    The log thus has the same records as if the nodes had deleted the item first.
+    """
+    field = item.table.expiry
+    if field is None or type(fn) is not _AfterExpiry:
+        return envelope
+    if not has_expired(field, decode_image(envelope.image), store.wall_ms()):
+        return envelope
+    if not store.is_time_checked():
+        raise _TIME_UNCHECKED.error()
+    envelope = upgrade(store, item, envelope)
+    return _install(store, envelope, Proposal(None, ()), item.table.log, is_expiry=True)
 
 
 def upgrade(store: Store, item: ItemLocation, envelope: Envelope) -> Envelope:
@@ -70,6 +105,8 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
     """Run an update function on an upgraded envelope. Raises UpdateRejected."""
     value: Any
     encoded: bytes | None = None
+    if type(fn) is _AfterExpiry:
+        fn = fn.fn
     try:
         if isinstance(fn, Replace):
             value, encoded = fn.value, fn.encoded
@@ -108,7 +145,7 @@ def write(
     store: Store, item: ItemLocation, envelope: Envelope, fn: Update, *, is_expiry: bool = False
 ) -> tuple[Envelope, Written]:
     """Change an item. Raises BlockedByIntent, UpdateRejected."""
-    envelope = upgrade(store, item, envelope)
+    envelope = upgrade(store, item, expire_before(store, item, envelope, fn))
     proposal = propose(store, item, envelope, fn)
     after = _install(store, envelope, proposal, item.table.log, is_expiry)
     return after, Written(envelope.image, proposal.image)
@@ -118,7 +155,8 @@ def prepare(
     store: Store, item: ItemLocation, envelope: Envelope, fn: Update, intent: Intent
 ) -> tuple[Envelope, Written]:
     """Claim an item for a transaction. Raises BlockedByIntent, UpdateRejected."""
-    stored, envelope = envelope, upgrade(store, item, envelope)
+    stored = expire_before(store, item, envelope, fn)
+    envelope = upgrade(store, item, stored)
     image, rows = propose(store, item, envelope, fn)
     if image is None and stored.image is not None and _follows_logs(item, stored):
         envelope = stored  # a full disk has no room for index rows that a delete does not need

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from dynamo.errors import (
     AccessDenied,
@@ -16,12 +16,13 @@ from dynamo.errors import (
 )
 from dynamo.operations.overload import is_disk_full
 from dynamo.transactions.engine import edits
-from dynamo.transactions.engine.catalog import Catalog, ItemLocation
+from dynamo.transactions.engine.catalog import Catalog, ItemLocation, OpenTable, TableRef
 from dynamo.transactions.engine.change_log import ChangePublisher
 from dynamo.transactions.engine.edits import BlockedByIntent
 from dynamo.transactions.engine.recovery import CommitStatus, IntentRecovery
 from dynamo.transactions.engine.registers import Backoff, EnvelopeFull, Registers, Resume, Step
 from dynamo.transactions.errors import TransactionConflict
+from dynamo.transactions.expiry import has_expired
 from dynamo.transactions.storage.envelope import Envelope
 from dynamo.transactions.storage.port import Store
 from dynamo.transactions.values import Update, Written
@@ -171,6 +172,12 @@ class Items:
             backoff = backoff or Backoff(self._store, deadline_ms)
             if not await backoff.wait():
                 raise TransactionConflict()
+
+
+def is_hidden(ref: TableRef, table: OpenTable, value: Any, now_ms: int) -> bool:
+    """Return whether a value has expired, and so is missing for the caller that passed `ref`."""
+    field = None if ref.shows_expired else table.expiry
+    return field is not None and has_expired(field, value, now_ms)
 
 
 def as_not_applied(error: OutcomeUnknown) -> DynamoError:

@@ -51,6 +51,8 @@ class RecordPage(NamedTuple):
     """For a scan, the id of the table whose hashes order it. A query's order never changes."""
     fields: tuple[Field, ...] = ()
     """On the first page from an index: the parts of a value that give its position there."""
+    last_expired: Record | None = None
+    """If all of the page's items had expired, the last one. A caller can resume behind it."""
 
     def check_order(self, order: int) -> None:
         """Raise InvalidRequest unless the page continues a scan in `order`; 0 is unknown."""

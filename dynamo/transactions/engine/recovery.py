@@ -71,7 +71,7 @@ def conceal(store: Store, items: Iterable[ItemLocation]) -> tuple[Address, ...]:
     places = dict.fromkeys(
         (item.table.ref, (*store.find_segment(item.slot)[:2], item.slot.table)) for item in items
     )
-    return tuple(Address(_CONCEALED + name, id or "", pack(at), b"") for (name, id), at in places)
+    return tuple(Address(_CONCEALED + ref.name, ref.id or "", pack(at), b"") for ref, at in places)
 
 
 def is_concealed(mark: Mark) -> bool:

@@ -17,7 +17,7 @@ from dynamo.transactions.engine.commit import (
     locate_all,
     run_transaction,
 )
-from dynamo.transactions.engine.items import as_not_applied
+from dynamo.transactions.engine.items import as_not_applied, is_hidden
 from dynamo.transactions.engine.registers import Backoff
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import TransactionCancelled, TransactionConflict
@@ -68,7 +68,12 @@ async def _read_until_stable(
                 [None if a == b else TransactionConflict() for a, b in pairs]
             )
         earlier = later
-    return await offload.compute(lambda: [decode_image(image) for _, image in earlier])
+    values = await offload.compute(lambda: [decode_image(image) for _, image in earlier])
+    now_ms = store.wall_ms()
+    return [
+        None if is_hidden(target.table, item.table, value, now_ms) else value
+        for target, item, value in zip(targets, items, values, strict=True)
+    ]
 
 
 async def _claim(engine: Engine, targets: Sequence[Target], deadline_ms: float) -> list[object]:

@@ -26,6 +26,7 @@ from dynamo.process import offload
 from dynamo.records.expiry_times import NEVER
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import CommitRequest, Target
+from dynamo.transactions.engine.ranges import RecordPage
 from dynamo.transactions.engine.selection import Query, Scan, check_segment
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import (
@@ -34,6 +35,7 @@ from dynamo.transactions.errors import (
     TransactionCancelled,
     TransactionConflict,
 )
+from dynamo.transactions.expiry import find_expiry_ms
 from dynamo.transactions.schema import (
     LogInfo,
     TableInfo,
@@ -48,7 +50,6 @@ from dynamo.transactions.service.requests import Item, Outcome, Request, Row, en
 from dynamo.transactions.storage.bounds import BOUNDS
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import ACTIONS_MAX, EngineTables, needs_backfill
-from dynamo.transactions.upkeep.sweep import find_expiry_ms
 from dynamo.transactions.values import LogPage, Record, Written
 
 REQUEST_BYTES_MAX = 8 << 20
@@ -272,15 +273,10 @@ class _Call:
             keys = _parse_keys(last.key, last.sort_key, "after")
             after = Record(*keys, parse_value(last.value, "after"))
         ref, size = TableRef(request.table, request.table_id), _parse_limit(request.limit)
-        now_ms = self._engine.store.now_ms
-        until_ms = now_ms() + PAGE_FILL_MS
+        started_ms = self._engine.store.now_ms()
         page = await self._tables.read_page(ref, selection, after, size, self._deadline_ms)
         page.check_order(last.order if last else 0)
-        fields = page.fields
-        # A caller can only resume behind an item, so a page must have one.
-        while page.following and len(page.records) < (size if now_ms() < until_ms else 1):
-            more = await page.following(size - len(page.records), self._deadline_ms)
-            page = more._replace(records=page.records + more.records)
+        fields, page = page.fields, await self._fill_page(page, size, started_ms)
         rows, left = [], PAGE_BYTES
         for record in page.records[:size]:
             rows.append(Row(record.key, record.sort_key, await _encode_and_yield(record.value)))
@@ -288,9 +284,26 @@ class _Call:
                 break
         if page.following is None and len(rows) == len(page.records):
             return requests.Rows(rows, None, page.order, fields)
-        record = page.records[len(rows) - 1]
+        record = page.records[len(rows) - 1] if rows else page.last_expired
+        assert record is not None, "only the last page ends without an item"
         value = encode(keep_fields(record.value, fields))
         return requests.Rows(rows, Row(*record[:2], value, page.order), page.order, fields)
+
+    async def _fill_page(self, page: RecordPage, size: int, started_ms: float) -> RecordPage:
+        """Read on until the page has an item, because a caller can only resume behind one.
+
+        Once half of the request's time is used, an expired item will do.
+        """
+        now_ms, limit, more = self._engine.store.now_ms, size, page
+        while page.following and len(page.records) < size:
+            if page.records and now_ms() >= started_ms + PAGE_FILL_MS:
+                break
+            if page.last_expired and 2 * now_ms() >= started_ms + self._deadline_ms:
+                break
+            limit = size - len(page.records) if more.records else min(4 * limit, PAGE_ITEMS_MAX)
+            more = await page.following(limit, self._deadline_ms)
+            page = more._replace(records=page.records + more.records)
+        return page
 
     async def _list_logs(self, table: str | None) -> list[LogInfo]:
         if table is None:

@@ -18,6 +18,7 @@ from dynamo.transactions.engine.catalog import ItemLocation
 from dynamo.transactions.engine.recovery import CommitStatus
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import TransactionConflict
+from dynamo.transactions.expiry import find_expiry_s
 from dynamo.transactions.storage.definition import Definition, load_field
 from dynamo.transactions.storage.envelope import Envelope, decode_envelope, decode_image
 from dynamo.transactions.storage.port import Slot
@@ -26,7 +27,7 @@ from dynamo.transactions.upkeep.directory import Directory, LocalTable
 from dynamo.transactions.upkeep.failures import FailureLog
 from dynamo.transactions.upkeep.pacing import DUE_ITEMS, Pacer
 from dynamo.transactions.upkeep.replicas import LocalReplicas
-from dynamo.transactions.upkeep.sweep import expire_item, find_expiry_s
+from dynamo.transactions.upkeep.sweep import expire_item
 
 AGENDA_BYTES_MAX = 64 << 20
 """Memory for the items that expire next, at about 110 bytes each. A node that holds more scans its

@@ -2,17 +2,15 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from functools import partial
-from math import ceil
 from typing import Any
 
 from msgspec.structs import replace
 
-from dynamo.errors import Code, Failure, InvalidRequest
+from dynamo.errors import Code, Failure
 from dynamo.operations.overload import is_disk_full
 from dynamo.process import offload
-from dynamo.records.expiry_times import NEVER
 from dynamo.transactions.engine import edits
 from dynamo.transactions.engine.background import TIMEOUT_MS
 from dynamo.transactions.engine.catalog import (
@@ -25,7 +23,8 @@ from dynamo.transactions.engine.catalog import (
 from dynamo.transactions.engine.indexes import list_named_rows
 from dynamo.transactions.engine.ranges import list_envelopes
 from dynamo.transactions.engine.wiring import Engine
-from dynamo.transactions.schema import Field, TableSpec, extract_field, parse_number
+from dynamo.transactions.expiry import has_expired
+from dynamo.transactions.schema import Field
 from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import (
     Envelope,
@@ -41,13 +40,9 @@ from dynamo.transactions.values import KEEP
 
 PAGE_ITEMS = 64
 """Items handled at once. Raising it speeds up a backfill at the expense of requests."""
-EXPIRY_HORIZON_S = 5 * 365 * 86_400
-"""An older expiry time is taken for a mistake, and ignored."""
 ORPHAN_AGE_MS = 86_400_000
 """The age at which an index row whose write was never decided is removed."""
 
-_NEVER_S = 1 << 36
-"""In the year 4147. A time in milliseconds is beyond it."""
 _WHOLE = Segment()
 _UNPUBLISHED = Failure(Code.DEADLINE_EXCEEDED, "changes could not be written to the log; retry")
 
@@ -131,24 +126,6 @@ async def expire_item(engine: Engine, item: ItemLocation, deadline_ms: float) ->
         await engine.items.write(item, expire, deadline_ms, is_expiry=True)
 
 
-def find_expiry_s(field: Field, value: Any, now_s: int) -> int | None:
-    """Return the Unix time from which a value has expired, or None if it never does."""
-    with suppress(InvalidRequest, ArithmeticError):
-        part = extract_field(value, field)
-        if (
-            part is not None
-            and now_s - EXPIRY_HORIZON_S < (time_s := parse_number(part)) < _NEVER_S
-        ):
-            return ceil(time_s)
-    return None
-
-
-def find_expiry_ms(spec: TableSpec, value: Any, now_ms: int) -> int:
-    """Return the time after which the nodes delete an item, or NEVER."""
-    time_s = None if spec.expiry is None else find_expiry_s(spec.expiry, value, now_ms // 1000)
-    return NEVER if time_s is None else time_s * 1000
-
-
 async def _read_pages(
     engine: Engine, table: int, segment: Segment, pacer: Pacer
 ) -> AsyncIterator[Page]:
@@ -207,9 +184,7 @@ def _delete_if_expired(engine: Engine, field: Field, value: Any) -> Any:
 
 
 def _has_expired(engine: Engine, field: Field, value: Any) -> bool:
-    now_s = engine.store.wall_ms() // 1000
-    expiry_s = find_expiry_s(field, value, now_s)
-    return expiry_s is not None and expiry_s <= now_s and engine.store.is_time_checked()
+    return has_expired(field, value, engine.store.wall_ms()) and engine.store.is_time_checked()
 
 
 async def _is_dead(

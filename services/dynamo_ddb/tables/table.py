@@ -51,7 +51,7 @@ class Table:
         self._item_bytes = 0
         self.limits: Limits = {}
         self.allows_stale_reads = False
-        self.store = transactions.table(info)
+        self.store = transactions.table(info)._show_expired()
         self.indexes = {
             index.name: SecondaryIndex(index, self.schema) for index in self.definition.indexes
         }

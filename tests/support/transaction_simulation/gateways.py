@@ -32,6 +32,8 @@ DURATIONS_MS = {
 class SimulatedGateway:
     """A client machine. It has the methods of `Gateway`, which run in its current process."""
 
+    hides_expired = True
+
     def __init__(self, simulation: Simulation, name: str, counts: Counter[str]) -> None:
         self.name, self._simulation, self._counts = name, simulation, counts
         self._process = ClientProcess(name)

@@ -207,7 +207,7 @@ async def test_only_the_requests_of_clients_count_as_load(cluster, db, monkeypat
 
 async def test_the_nodes_expire_items_without_any_maintainer(db):
     await db.transactions.create_table("sessions", expiry=Field("until", "number"))
-    table = db.transactions.table("sessions")
+    table = db.transactions.table("sessions")._show_expired()
     await table.put("old", {"until": int(time.time()) - 5})
     await table.put("new", {"until": int(time.time()) + 3600})
     async with asyncio.timeout(60):

@@ -41,6 +41,8 @@ _ACTIONS = {"keep": "ConditionCheck", "add": "Update", "put": "Put", "delete": "
 class DynamoDbGateway:
     """A `Gateway` at a loopback port. An undocumented error raises CannotMeasure."""
 
+    hides_expired = False
+
     def __init__(
         self, http: aiohttp.ClientSession, port: int, sweep: Callable[[], Awaitable[None]]
     ) -> None:

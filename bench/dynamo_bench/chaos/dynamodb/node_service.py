@@ -38,6 +38,8 @@ REPLAYS = "tokens that the nodes recognized"
 class NodeServiceGateway:
     """A `Gateway`. Other requests go to `fallback`."""
 
+    hides_expired = True
+
     def __init__(self, db: Database, fallback: Gateway) -> None:
         self._transactions, self._fallback = db.transactions, fallback
         self._transactions.use_nodes()

@@ -176,7 +176,7 @@ class _Checker:
                 yield _build_call(attempt, attempt.steps)
             # The tests of a cancelled transaction need not have been false at the same moment.
             for at in attempt.false_tests if attempt.outcome == "rejected" else ():
-                test = Step(*attempt.steps[at][:3], is_negated=True)
+                test = attempt.steps[at]._replace(effect="keep", value=None, is_negated=True)
                 yield _build_call(attempt, (test,))
         for attempts in self._writes.values():
             yield from self._merge_attempts(attempts)
@@ -189,7 +189,9 @@ class _Checker:
         possible = [each for each in attempts if each.outcome in ("done", "unknown")]
         if not possible:
             return
-        request, began = _Request(possible[0].id, possible[0].steps), min(a.began for a in possible)
+        # A write that hides an expired value deletes it first, which the expiry below stands for.
+        steps = tuple(step._replace(hides_expired=False) for step in possible[0].steps)
+        request, began = _Request(possible[0].id, steps), min(a.began for a in possible)
         ended = min((each.ended for each in possible if each.outcome == "done"), default=inf)
         added = [step.item for step in request.steps if step.effect == "add"]
         if ended == inf and added and not any(request.id in self._find_trail(a) for a in added):

@@ -43,6 +43,7 @@ class Value(NamedTuple):
     shelf: str
     """The partition key of the indexes. The early one is sorted by balance."""
     expires_s: int = 0
+    """If set, it has passed by every clock before the value is written."""
 
     def __repr__(self) -> str:
         return f"<version {len(self.trail)} by #{self.trail[-1]}: {self.balance} on {self.shelf}>"
@@ -57,8 +58,12 @@ class Step(NamedTuple):
     effect: Literal["keep", "add", "put", "delete", "expire"] = "keep"
     value: Value | None = None
     is_negated: bool = False
+    hides_expired: bool = False
+    """Whether the test must take an expired value for a missing one."""
 
     def holds(self, old: Value | None) -> bool:
+        if self.hides_expired and old and old.expires_s:
+            old = None
         if self.test == "equals":
             holds = old == self.operand
         elif old is None:

@@ -129,6 +129,8 @@ class _ConcurrentRequests(NativeRequests):
 class NativeGateway:
     """A `Gateway` on a real connection."""
 
+    hides_expired = True
+
     def __init__(self, transactions: Transactions, regions: dict[str, int]) -> None:
         self._requests = _ConcurrentRequests(transactions, dict.fromkeys(TABLES, regions))
 

@@ -32,6 +32,7 @@ COLOURS = ("red", "blue")
 TOKEN_ATTEMPTS = 4
 THINK_S = 0.02
 """The longest pause of a client between two requests."""
+EXPIRED_FOR_S = 30 * 86_400
 RETRY_S, PATIENCE_S = 0.2, 90.0
 """The pause between the attempts of a request that must succeed, and their total time."""
 
@@ -46,6 +47,9 @@ class Failed(Exception):
 
 class Gateway(Protocol):
     """One way to the tables. Every method raises Failed."""
+
+    hides_expired: bool
+    """Whether `read` and `write` take an expired item for missing before it is deleted."""
 
     async def create(self, table: str) -> None:
         """Create a table unless it exists, and wait until it is ready."""
@@ -252,9 +256,11 @@ class Workload:
         self._record(Attempt(next(self._ids), "query", began, self._now(), tuple(steps)))
 
     async def _read(self, items: Sequence[Item]) -> None:
-        began = self._now()
-        values = await self._choose().read(items)
-        steps = [Step(item, "equals", value) for item, value in zip(items, values, strict=True)]
+        began, gateway = self._now(), self._choose()
+        steps = [
+            Step(item, "equals", value, hides_expired=gateway.hides_expired)
+            for item, value in zip(items, await gateway.read(items), strict=True)
+        ]
         self._record(Attempt(next(self._ids), "read", began, self._now(), tuple(steps)))
 
     async def _write(self, id: int, steps: Sequence[Step], *, has_token: bool) -> None:
@@ -275,9 +281,11 @@ class Workload:
     async def _attempt(
         self, id: int, steps: Sequence[Step], token: str | None, through: Gateway | None = None
     ) -> Outcome:
-        attempt = Attempt(id, "write", self._now(), 0.0, tuple(steps))
+        gateway = through or self._choose()
+        tested = [step._replace(hides_expired=gateway.hides_expired) for step in steps]
+        attempt = Attempt(id, "write", self._now(), 0.0, tuple(tested))
         try:
-            await (through or self._choose()).write(steps, token)
+            await gateway.write(steps, token)
         except Failed as failure:
             attempt = attempt._replace(outcome=failure.outcome, false_tests=failure.false_tests)
         self._record(attempt._replace(ended=self._now()))
@@ -307,7 +315,8 @@ class Workload:
         if test.operand and self._rng.random() < 0.7:
             return test._replace(effect="delete")
         expires = flag.table == EARLY and self._rng.random() < 0.3
-        value = Value((id,), id % 50, self._draw_shelf(flag.group), expires * int(self._wall_s()))
+        expires_s = expires * int(self._wall_s() - EXPIRED_FOR_S)
+        value = Value((id,), id % 50, self._draw_shelf(flag.group), expires_s)
         return test._replace(effect="put", value=value)
 
     def _draw_tables(self) -> Sequence[str]:

@@ -17,11 +17,11 @@ from dynamo.model.system_tables import GATEWAY_JOBS, is_internal
 from dynamo.records.codec import decode_record
 from dynamo.records.expiry_times import NEVER
 from dynamo.strong.stored import read_register
+from dynamo.transactions.expiry import find_expiry_s
 from dynamo.transactions.schema import Field
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import Definition, load_field
 from dynamo.transactions.storage.envelope import decode_envelope, decode_image, unpack
-from dynamo.transactions.upkeep.sweep import find_expiry_s
 from dynamo.util.quantities import format_count
 from dynamo_client.backups.repository.streams import Row
 from dynamo_client.backups.restoring.transactional import name_catalog_entry

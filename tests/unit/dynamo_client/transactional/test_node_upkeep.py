@@ -25,7 +25,7 @@ UNTIL, BY_KIND = Field("until", "number"), Index("by-kind", "kind")
 async def create(items=0, lifetime_s=10**6, **options):
     cluster = MemoryCluster()
     client = cluster.connect()
-    table = client.table(await client.create_table("t", **options))
+    table = client.table(await client.create_table("t", **options))._show_expired()
     await put(table, cluster, range(items), lifetime_s)
     await client.flush()
     return cluster, client, table
@@ -241,7 +241,7 @@ async def test_the_items_of_a_writer_that_died_after_its_commit_expire_on_time()
         await client.write([Action(table, key, lambda _: value) for key in "ab"])
         await cluster.crash(client)
         await passing(15)
-    reader = cluster.connect().table("t")
+    reader = cluster.connect().table("t")._show_expired()
     assert [await reader.get(key) for key in "ab"] == [None, None]
 
 

@@ -318,7 +318,7 @@ async def test_maintainer_expires_items_and_logs() -> None:
     cluster = MemoryCluster()
     client = cluster.connect()
     info = await client.create_table("t", change_log=True, expiry=Field("ttl", "number"))
-    table, now_s = client.table(info), cluster.stores[client].wall_ms() // 1000
+    table, now_s = client.table(info)._show_expired(), cluster.stores[client].wall_ms() // 1000
     for key, ttl in {"soon": now_s + 60, "ancient": 5, "text": "never", "later": 2 * now_s}.items():
         await table.put(key, {"ttl": ttl})
     maintainer = asyncio.ensure_future(cluster.connect().maintain(interval_ms=3_600_000))

@@ -25,7 +25,8 @@ async def measure_expiry(
     async with Cluster(directory) as cluster, connect(cluster.seeds) as db:
         create_step_logger()("expiring writes")
         tx = db.transactions
-        table = tx.table(await tx.create_table("expiring", expiry=Field("until", "number")))
+        info = await tx.create_table("expiring", expiry=Field("until", "number"))
+        table = tx.table(info)._show_expired()
 
         async def write(number: int, until_s: int) -> None:
             try:

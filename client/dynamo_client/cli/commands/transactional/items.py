@@ -6,7 +6,7 @@ from dynamo.codecs.json_view import format_value
 from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.table_model import TableModel
 from dynamo.transactions.errors import ConditionFailed
-from dynamo.transactions.upkeep.sweep import find_expiry_ms
+from dynamo.transactions.expiry import find_expiry_ms
 from dynamo_client._requests.batch.write import Write
 from dynamo_client._requests.ttl import to_datetime
 from dynamo_client.cli.output import DONE, NOT_APPLIED
