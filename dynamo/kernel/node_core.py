@@ -41,6 +41,7 @@ from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.topology import Topology, has_same_quorums, initial_topology
 from dynamo.membership.upgrade import UpgradeManager
+from dynamo.messages.anti_entropy import STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE
 from dynamo.messages.batch import REPLICA_PUTS
 from dynamo.messages.events import ClientGone, Effect, Event, PeerDown, PeerUp, Received, Send
 from dynamo.messages.kv import REPLICA_PUT, REPLICA_REFUSED, ReplicaRefused
@@ -67,6 +68,7 @@ _TRANSFER_ID_OFFSET = 1 << 31
 """Keeps the request ids of transfers apart from those of the kernel."""
 
 _WRITE_KINDS = frozenset([REPLICA_PUT, REPLICA_PUTS, ACCEPT_REQUEST, ACCEPT_BATCH, RESERVE_ACCEPT])
+_VECTOR_KINDS = (STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE)
 
 WAS_MEMBER = "was a member"
 """Metadata key set once the node has been a member. A stored value: do not reword it."""
@@ -246,6 +248,8 @@ class NodeCore:
         refused: list[Effect] = []
         for raw in event.messages:
             spec = SPECS.get(raw[0]) if raw else None
+            if is_behind and spec is not None and raw[0] in _VECTOR_KINDS:
+                continue  # The vectors say nothing of a table that has entered their tree since.
             if (
                 spec is not None
                 and spec.epoch_check

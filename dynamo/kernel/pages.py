@@ -3,7 +3,7 @@
 Invariant: a copied page's GC watermarks are logged before its partition can count for reads.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from dynamo.component import Decision
 from dynamo.coordination.state import CoordinatorState
@@ -18,6 +18,7 @@ from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.transfers import Transfers
 from dynamo.repair.recovery.rebuild import Rebuild
+from dynamo.repair.recovery.stale_records import detach_vectors, list_corrections
 from dynamo.replica.replica import Replica
 from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.gc.copies import RegisterCopies
@@ -61,19 +62,22 @@ class PageRouter:
         copying: Rebuild = self._scheduler.wake(self._rebuild)
         if self._transfers is not None and self._transfers.waits_for(source, message.id):
             copying = self._transfers
+        message, vectors = detach_vectors(message)
         if copying.waits_for(source, message.id):
             self._vectors.learn(message.floors)
+            store, (partition, after) = self._state.store, copying.requested(message.id)
             try:
+                self._merge_records(list_corrections(store, partition, after, message, vectors))
                 self._state.metrics.rebuilt_records += self._merge_records(message.items)
                 self._state.metrics.rebuilt_records += self._registers[copying].merge_page(
-                    source, *copying.requested(message.id), message, self._dropped.covers
+                    source, partition, after, message, self._dropped.covers
                 )
             except CorruptData as error:
                 return [Disconnect(source, str(error))]
         now_ms, up = now.monotonic_ms, self._state.peers.up
         return copying.page(source, message, now_ms) + copying.advance(up, now_ms)
 
-    def _merge_records(self, rows: Sequence[tuple[ItemKey, bytes]]) -> int:
+    def _merge_records(self, rows: Iterable[tuple[ItemKey, bytes]]) -> int:
         """Merge a page's records; return how many changed anything."""
         absorb, changed = self._replica.absorb, 0
         prefix, is_wanted = b"", False

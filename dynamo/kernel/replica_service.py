@@ -25,6 +25,7 @@ from dynamo.messages.factories import send
 from dynamo.messages.kv import (
     DIGEST_ONLY,
     REPLICA_GET,
+    REPLICA_PAGE,
     REPLICA_REFUSED,
     RefillScan,
     RegisterScan,
@@ -41,9 +42,11 @@ from dynamo.model.keys import table_of_key
 from dynamo.model.placements import count_in
 from dynamo.model.types import Instant, NodeId, TableId
 from dynamo.ports import UNKNOWN_TABLE
-from dynamo.protocol import PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_13, PROTOCOL_MIN
 from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
+from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.hints import HintStore
+from dynamo.repair.recovery.stale_records import attach_vectors
 from dynamo.replica.replica import Replica
 from dynamo.strong.gc.floors import FLOORS_ROW, Floors
 
@@ -58,9 +61,10 @@ class ReplicaService(Component):
         hints: HintStore,
         snapshots: SnapshotService,
         floors: Floors,
+        vectors: StableVectors,
     ) -> None:
         self._state, self._replica, self._floors = state, replica, floors
-        self._hints, self._snapshots = hints, snapshots
+        self._hints, self._snapshots, self._vectors = hints, snapshots, vectors
         self._narrow: set[int] = set()
         """Tables with a smaller N, which this node may not own in a partition that it holds."""
         self.tables_changed()
@@ -122,9 +126,14 @@ class ReplicaService(Component):
         tables = self._list_copyable(source, isinstance(message, RefillScan))
         response = self._replica.scan(source, message, protocol, tables)
         page, floors = response.message, self._floors.encoded
-        if floors and isinstance(page, ReplicaPage):
-            return [Send(source, page._replace(items=((FLOORS_ROW, floors), *page.items)))]
-        return [response]
+        assert isinstance(page, ReplicaPage), "a scan is answered with a page"
+        if floors:
+            page = page._replace(items=((FLOORS_ROW, floors), *page.items))
+        omits_nothing = page.whole and page.kind == REPLICA_PAGE
+        if protocol >= PROTOCOL_13 and omits_nothing and not isinstance(message, RegisterScan):
+            listed = self._state.tables if tables is None else tables
+            page = attach_vectors(page, self._vectors, message.partition, listed)
+        return [Send(source, page)]
 
     def _list_copyable(self, peer: NodeId, is_refill: bool) -> set[TableId] | None:
         """Return the tables that a peer may copy from this node; None for all.

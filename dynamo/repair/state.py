@@ -73,6 +73,7 @@ def build_repair_state(
     stable_vectors = StableVectors(
         trees, writer.actor, trees.copies, trees.names(), names, missing, former
     )
+    stable_vectors.changing = {table.id for table in tables if table.extra}
     _forget_losses(trees, in_sync, stable_vectors)
     return RepairState(trees, in_sync, stable_vectors, writer)
 

@@ -3,12 +3,18 @@
 A quorum is a majority of the owners. During a ring change or a resize it is a majority of the old
 owners and a majority of the new ones. After an eviction it needs more of the old owners, until they
 have copied the table from each other.
+
+A rolled-back disk may report a value whose tombstone was collected. If an owner lacks the newest
+value and its floor covers it, a round therefore waits for further promises, until they show
+whether enough owners can have that value for it to be decided (decision 093).
 """
 
 from collections.abc import Collection, Iterable
 
 from dynamo.model.types import NodeId
+from dynamo.ports import CORRUPT
 from dynamo.strong.acceptor import NO_BALLOT, Ballot
+from dynamo.strong.register import may_be_collected
 
 
 class VoterSet:
@@ -56,6 +62,10 @@ class VoterSet:
         side, size = self._sides[0]
         return sum(node in nodes for node in side) >= size
 
+    def can_hold_decision(self, nodes: Collection[NodeId]) -> bool:
+        """Return whether the nodes include as many old owners as have every decided value."""
+        return len([node for node in self._sides[0][0] if node in nodes]) >= self._copies
+
     def has_quorum_without(self, nodes: Collection[NodeId]) -> bool:
         return self.is_quorum([node for node in self.nodes if node not in nodes])
 
@@ -93,8 +103,8 @@ class WriteRound:
         self._holders: set[NodeId] = set()
         self.value = b""
         """The newest accepted value among the promises."""
-        self.floors: list[bytes] = []
-        """What acceptors without a value reported. It matters only if none has one."""
+        self.floors: dict[NodeId, bytes] = {}
+        """What acceptors without a value reported."""
         self.decided: Ballot | None = None
         """The ballot of that value, if it is known to be decided."""
         self.joiners: tuple[NodeId, ...] = ()
@@ -104,14 +114,26 @@ class WriteRound:
         """Return whether this promise completes a quorum. `voted` is False for a copied value."""
         if accepted > self._newest:
             self._newest, self.value, self._holders = accepted, value, set()
-        elif value and self._newest == NO_BALLOT:
-            self.floors.append(value)
+        elif value and accepted == NO_BALLOT:
+            self.floors[node] = value
         if voted and accepted == self._newest:
             self._holders.add(node)
         is_quorum = self._count_vote(node)
         if is_quorum and self._voter_set.is_quorum(self._holders):
             self.decided = self._newest
+        elif is_quorum and self.value and self.floors:
+            is_quorum = self._has_quorum = self._drop_if_collected()
         return is_quorum
+
+    def _drop_if_collected(self) -> bool:
+        """Drop the newest value if it was collected. Return False while that is unknown."""
+        voters, floors = self._voter_set, self.floors
+        lacking = {node for node in floors if may_be_collected(self.value, floors[node])}
+        if not voters.can_hold_decision(set(voters.nodes) - lacking):
+            self._newest, self.value, self.decided = NO_BALLOT, b"", NO_BALLOT
+            return True
+        corrupt = {node for node, cause in self.against.items() if cause == CORRUPT}
+        return voters.can_hold_decision((self._votes - lacking) | corrupt)
 
     def propose(self, next_counter: int) -> None:
         """Enter the accept phase."""

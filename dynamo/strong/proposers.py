@@ -430,7 +430,7 @@ class Proposer:
         """Apply the waiting requests and send the result to `nodes`, the reachable quorum."""
         assert item.round is not None, "no round"
         try:
-            value = item.round.value or reduce(merge_absent, item.round.floors, b"")
+            value = item.round.value or reduce(merge_absent, item.round.floors.values(), b"")
             register = decode_register(value, item.round.decided)
             register = apply_expiry(register, self._expiry_clock_ms)
         except CorruptData as error:

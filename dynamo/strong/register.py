@@ -198,6 +198,19 @@ def merge_absent(one: bytes, other: bytes) -> bytes:
     return encode_register(Register(changes, None, floor))
 
 
+def may_be_collected(value: bytes, absent: bytes) -> bool:
+    """Return whether a live value is old enough to have been deleted and collected.
+
+    `absent` is the floor that an owner without the register reports.
+    """
+    try:
+        register, floor = decode_register(value), decode_register(absent)
+    except CorruptData:
+        return False
+    is_covered = register.changes < floor.changes and register.newest_stamp <= floor.floor
+    return is_covered and register.payload is not None
+
+
 def _apply_touch(register: Register, change: RegisterChange) -> tuple[Register, ChangeOutcome]:
     current, requested, version = register.expires_ms, change.expires_ms, register.version
     if version == NO_VALUE or change.expected not in (ANY_VERSION, version):

@@ -5,6 +5,7 @@
 
 A tombstone whose history the stable vector covers has reached every owner and can be removed. A
 late value whose dot is seen but not stored was overwritten or deleted, and is dropped as stale.
+An owner that still stores such a value has a rolled-back disk, and is sent a new tombstone.
 
 Three rules keep a seen vector correct:
 
@@ -31,6 +32,7 @@ from dynamo.model.causal_history import History
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
+from dynamo.records.codec import decode_record, encode_record
 from dynamo.records.record import OVERWRITTEN, Record, operation_stamp, restrict_record
 from dynamo.repair.anti_entropy.trees import TreeName
 
@@ -81,6 +83,8 @@ class StableVectors:
         self.behind: set[TreeName] = set()
         """Trees in which a tombstone was removed because a co-owner had collected it. Their vectors
         are exchanged at once, before a third owner can push the tombstone back."""
+        self.changing: Collection[TableId] = ()
+        """Tables whose owners are changing, so that a new owner may lack any of their values."""
         self.known: set[bytes] = set()
         """Two-byte prefixes of the partitions that have a durable vector."""
         for name in self._partitions:
@@ -211,6 +215,28 @@ class StableVectors:
         }
         return restrict_record(record, values, operations)
 
+    def build_tombstone(self, key: ItemKey, theirs: bytes) -> bytes | None:
+        """Return a record that deletes a co-owner's values, if the item was collected here."""
+        state = self._partitions.get(self._name(key))
+        if state is None or not state.durable or table_of_key(key) in self.changing:
+            return None
+        try:
+            is_absent = self._store.get(key) is None
+        except CorruptData:
+            return None
+        return strip_collected(theirs, None, state.durable, state.floor) if is_absent else None
+
+    def group_collected(
+        self, partition: PartitionId, tables: Iterable[TableId]
+    ) -> dict[TreeName, list[TableId]]:
+        """Return, by tree, those of the tables whose collected values a vector can identify."""
+        groups: dict[TreeName, list[TableId]] = {}
+        for table in tables:
+            name = partition, self._copies.get(table, 0)
+            if name in self._partitions and self.durable(name) and table not in self.changing:
+                groups.setdefault(name, []).append(table)
+        return groups
+
     def _name(self, key: ItemKey) -> TreeName:
         return partition_of_key(key), self._copies.get(table_of_key(key), 0)
 
@@ -273,6 +299,29 @@ def is_removed(seen: SeenVector, record: Record) -> bool:
     """Return whether an owner that has this vector and lacks the record has collected it."""
     live = any(value.payload is not None for value in record.values)
     return not live and bool(seen) and covers(seen, record.history)
+
+
+def strip_collected(data: bytes, held: bytes | None, seen: SeenVector, floor: int) -> bytes | None:
+    """Return a record without the values that an owner has collected; None if it has no such value.
+
+    The other arguments are that owner's record of the item, its durable vector and its floor.
+    """
+    try:
+        record, kept = decode_record(data), () if held is None else decode_record(held).values
+    except CorruptData:
+        return None
+    collected = {
+        value.operation
+        for value in record.values
+        if value.payload is not None
+        and value.counter <= seen.get(value.actor, 0)
+        and operation_stamp(value.operation) <= floor
+    }.difference(value.operation for value in kept)
+    if not collected:
+        return None
+    values = tuple(value for value in record.values if value.operation not in collected)
+    operations = {**record.operations, **dict.fromkeys(sorted(collected), OVERWRITTEN)}
+    return encode_record(restrict_record(record, values, operations))
 
 
 def merge_vectors(one: SeenVector, other: SeenVector) -> SeenVector:

@@ -118,6 +118,9 @@ class PassHost(Protocol):
     def spread(self, peer: NodeId, name: TreeName, rows: Rows) -> None:
         """Pass on records that were new here."""
 
+    def delete_collected(self, peer: NodeId, rows: Iterable[tuple[ItemKey, bytes]]) -> None:
+        """Send the peer tombstones for those of its records that were collected here."""
+
     def complete(self, puller: "Puller", names: Sequence[TreeName]) -> None:
         """Record that these trees are complete."""
 
@@ -421,6 +424,8 @@ class Puller:
         host.metrics.keys_repaired += len(fresh)
         self.fetched += len(fresh)
         host.spread(self.peer, name, fresh)
+        if len(fresh) < len(page.items):
+            host.delete_collected(self.peer, page.items)
         return page
 
 

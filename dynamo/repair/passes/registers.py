@@ -1,7 +1,8 @@
 """Passes over the registers of strong tables (decision 327).
 
 A node pulls from every co-owner, in its own region too, and copies the registers that have a higher
-ballot there. No round runs, so a pass competes with no writer and ends under any load.
+ballot there. No round runs for an item in use, so a pass competes with no writer and ends under any
+load.
 
 The messages are those of the other passes, wrapped in `RegisterPass`.
 """
@@ -61,7 +62,7 @@ class Registers(Protocol):
 
     def is_newer(self, key: ItemKey, record: bytes) -> bool: ...
 
-    def is_unsynced(self, key: ItemKey) -> bool: ...
+    def is_pending(self, key: ItemKey, record: bytes) -> bool: ...
 
     def count_removals(self, partition: PartitionId) -> int: ...
 
@@ -244,19 +245,19 @@ class _RegisterPuller(Puller):
         return page
 
     def _copy(self, name: TreeName, rows: Iterable[tuple[ItemKey, bytes]], removals: int) -> Rows:
-        """Copy the newer registers, and return those that must wait for a local sync."""
-        unsynced: Rows = []
+        """Copy the newer registers, and return those that must wait for a sync or a round."""
+        pending: Rows = []
         for key, record in rows:
             if not self._is_newer(name, key, record):
                 continue
             if self._registers.copy(key, record, removals):
                 self.fetched += 1
                 self._host.metrics.keys_repaired += 1
-            elif self._registers.is_unsynced(key):
-                unsynced.append((key, record))
+            elif self._registers.is_pending(key, record):
+                pending.append((key, record))
             else:
                 self.failed.add(name)
-        return unsynced
+        return pending
 
     def _is_newer(self, name: TreeName, key: ItemKey, record: bytes) -> bool:
         return self._trees.covers(name, key) and self._registers.is_newer(key, record)

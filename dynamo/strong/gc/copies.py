@@ -5,12 +5,13 @@ all owners. Nothing would then outrank it.
 
 Invariant: when a copy completes, each local register is held by a source or is above the floor. The
 sources overlap every majority, so a value that all of them lack was collected or never decided.
+A source that omits corrupt records lacks nothing: the local register may be the last intact copy.
 """
 
 from collections.abc import Callable, Iterator, Sequence
 
 from dynamo.errors import CorruptData
-from dynamo.messages.kv import ReplicaPage
+from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage
 from dynamo.model.keys import (
     is_register_key,
     item_of_register,
@@ -68,7 +69,7 @@ class RegisterCopies:
             lacking[source] = set()
         if not page.whole and not self._is_given_up(source):
             return 0
-        if floors and page.whole and (page.last or page.items):
+        if floors and page.whole and page.kind == REPLICA_PAGE and (page.last or page.items):
             last = None if page.last else page.items[-1][0]
             lacking.setdefault(source, set()).update(
                 key

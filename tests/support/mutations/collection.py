@@ -76,12 +76,6 @@ MUTATIONS: dict[str, Mutation] = {
         ),
         seed=16,
     ),
-    "rebuild keeps collected registers": Mutation(
-        "A rolled-back disk brings a deleted value back.",
-        ((RegisterCopies, "complete", lambda *_: None),),
-        _RESTING._replace(kinds=("old image", "crash"), gap_ms=300.0, rest_ms=1500.0),
-        seed=4,
-    ),
     "stream starts afresh after a collection": Mutation(
         "A slow consumer misses the versions before it.",
         ((ChainLink, "may_follow_collection", False),),
@@ -90,8 +84,12 @@ MUTATIONS: dict[str, Mutation] = {
 }
 
 RARE = {
+    "rebuild keeps collected registers": Mutation(
+        "A rolled-back disk votes with a deleted value.",
+        ((RegisterCopies, "complete", lambda *_: None),),
+    ),
     "removal asks only a majority": Mutation(
-        "The owner that missed the delete brings the value back.",
+        "The owner that missed the delete votes with the old value.",
         ((TombstoneRemoval, "begin", _ask_majority),),
     ),
 }

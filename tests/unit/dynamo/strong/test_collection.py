@@ -31,6 +31,7 @@ from dynamo.strong.register import ANY_VERSION, NO_VALUE
 from dynamo.testing.cluster.in_memory import Envelope
 
 KEY, AGE_MS = KEYS[0], 1000
+BLOCKED = b"no response"
 
 
 class RecordingCluster(MembershipCluster):
@@ -70,7 +71,7 @@ class RecordingCluster(MembershipCluster):
                 get = StrongGet(STRONG_GET, self.next_id(), 0, 0, LEDGER, key, b"")
                 if self.ask(node, get) is None:
                     self.pass_ms(200)  # a rejected ballot is retried after a pause
-                found.add(self.answers[get.id].payload)
+                found.add(self.answers[get.id].payload if get.id in self.answers else BLOCKED)
         self.partition_network()
         return found
 
@@ -151,7 +152,7 @@ def test_a_linked_owner_that_missed_the_delete_does_not_bring_it_back(owner: Nod
 
 def test_mutation_that_asks_only_a_majority_is_detected() -> None:
     with apply_mutation(RARE["removal asks only a majority"]):
-        assert any(b"old" in read_after_a_missed_delete(owner) for owner in (N1, N2, N3))
+        assert any(BLOCKED in read_after_a_missed_delete(owner) for owner in (N1, N2, N3))
 
 
 def test_nothing_changes_before_the_upgrade_is_finalized() -> None:
@@ -240,13 +241,24 @@ def plant(cluster: RecordingCluster, node: NodeId, rows: list[tuple[Any, bytes]]
         cluster.stores[node].put(key, data, None)
 
 
-def test_rolled_back_disk_drops_what_was_collected() -> None:
+def rebuild_rolled_back_disk() -> RecordingCluster:
     cluster = RecordingCluster()
     image = copy_registers(cluster)
     delete_all_but_one(cluster)
+    cluster.lost_kinds = {REGISTER_PASS}
     cluster.lose_disk(N3)
     plant(cluster, N3, image)
     cluster.pass_ms(3000)
+    return cluster
+
+
+def test_mutation_that_keeps_collected_registers_is_detected() -> None:
+    with apply_mutation(RARE["rebuild keeps collected registers"]):
+        assert BLOCKED in rebuild_rolled_back_disk().read_everywhere(KEYS[1])
+
+
+def test_rolled_back_disk_drops_what_was_collected() -> None:
+    cluster = rebuild_rolled_back_disk()
     assert cluster.count_registers() == 3
     assert [cluster.read_everywhere(key) for key in KEYS[:2]] == [{b"old"}, {None}]
 
