@@ -22,3 +22,15 @@ def test_large_reports_every_phase(tmp_path: Path) -> None:
     for phase in ("load rate", "after a kill", "after a clean stop", "rebuild", "join", "peak"):
         assert any(name.startswith(phase) and figure > 0 for name, figure in figures.items())
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the command needs Linux")
+@pytest.mark.parametrize("options", [["ttl"], ["delete"], ["ttl", "--strong"]], ids=" ".join)
+def test_churn_counts_what_the_stores_hold(tmp_path: Path, options: list[str]) -> None:
+    command = [str(Path(sys.executable).with_name("dynamo-bench")), "large", "--churn", *options]
+    command += ["--keys", "1000", "--minutes", "0.15", "--dir", str(tmp_path), "--json"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+    assert done.returncode == 0, done.stderr
+    figures = {row["name"]: row["figure"] for row in map(json.loads, done.stdout.splitlines()[1:])}
+    stored = figures["at the end: short-lived items in a store"]
+    assert 0 < stored <= figures["short-lived keys written"]

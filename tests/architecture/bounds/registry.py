@@ -99,17 +99,27 @@ OPERATIONS: tuple[Bound, ...] = (
     Bound(
         "removals of deleted strong items that wait for their owners",
         ("dynamo.strong.gc.removal:CHECKS_MAX",),
-        "the oldest is abandoned, and repeated by the next sweep",
+        "the oldest is abandoned, and its items are retried",
         "",
         "unit/dynamo/strong/test_collection.py::test_pending_checks_are_bounded",
     ),
     Bound(
-        "expired items that wait for their owners' records on a full disk",
-        ("dynamo.repair.gc.expiry_check:CHECKS_MAX",),
-        "the oldest is abandoned, and repeated by the next sweep",
+        "expired or deleted items per step and in flight, and the steps that writes can earn",
+        ("dynamo.kernel.due_work:STEP_ITEMS_MAX", "dynamo.kernel.due_work:CREDIT_MAX"),
+        "the others wait in the due index",
+        "dynamo_expiry_lag_seconds",
+        "guarantees/permanent_deletes/test_removal_keeps_pace.py::test_a_step_is_bounded",
+    ),
+    Bound(
+        "entries of the due index in memory",
+        (
+            "dynamo.due.index:BUFFERS_BYTES_MAX",
+            "dynamo.due.index:PAGE_BYTES_MAX",
+            "dynamo.due.queue:MERGED_PAGES_MAX",
+        ),
+        "the latest are written to the disk",
         "",
-        "unit/dynamo/repair/test_expiry_check.py"
-        "::test_abandoned_and_incomplete_checks_delete_nothing",
+        "unit/dynamo/storage/test_due_index.py::test_many_queues_share_the_buffers",
     ),
     Bound(
         "drops, moves and direct writes of internal tables that wait for the catalog",
@@ -389,15 +399,14 @@ OPERATIONS: tuple[Bound, ...] = (
         f"{_EXCHANGE_TEST}::test_pages_are_bounded_in_keys_and_bytes",
     ),
     Bound(
-        "tombstones awaiting GC, and partitions per GC message",
+        "partitions per tombstone GC message",
         (
-            "dynamo.repair.gc.tombstones:CANDIDATES_MAX",
             "dynamo.messages.anti_entropy:CLAIMS_AT_ONCE_MAX",
             "dynamo.messages.anti_entropy:PLACES_AT_ONCE_MAX",
         ),
-        "a later sweep finds the other tombstones; further partitions go in the next message",
+        "further partitions go in the next message",
         "dynamo_tombstones_waiting",
-        "guarantees/permanent_deletes/test_deletes_and_gc.py::test_gc_candidates_are_bounded",
+        "guarantees/permanent_deletes/test_deletes_and_gc.py::test_gc_messages_are_bounded",
     ),
     Bound(
         "corrupt records queued for repair per sweep slice",

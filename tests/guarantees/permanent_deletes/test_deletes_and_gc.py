@@ -275,6 +275,15 @@ def test_stable_version_vector_survives_a_restart() -> None:
     assert removed(cluster, KEYS[0])
 
 
+def test_gc_messages_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("repair.gc.tombstones", "messages.anti_entropy"):  # the sender and the check
+        monkeypatch.setattr(f"dynamo.{module}.CLAIMS_AT_ONCE_MAX", 2)
+    cluster = new_cluster()
+    write_and_delete(cluster, KEYS)
+    cluster.pass_ms(DAY_MS + HOUR_MS)
+    assert all(removed(cluster, key) for key in KEYS)
+
+
 def test_corruption_resets_the_stable_version_vector() -> None:
     """Otherwise the repair from another owner would be dropped as stale."""
     cluster = new_cluster()

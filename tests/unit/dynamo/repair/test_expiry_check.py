@@ -1,28 +1,51 @@
 """An item's expiry is confirmed only by the responses of all co-owners."""
 
 from itertools import count
-from typing import Any
 
-from dynamo.model.types import ItemKey, NodeId
-from dynamo.repair.gc.expiry_check import CHECKS_MAX, ExpiryCheck
+import pytest
 
-N2, N3, KEY = NodeId("n2"), NodeId("n3"), ItemKey(b"an item")
+from dynamo.messages.batch import REPLICA_RECORDS, ReplicaRecords
+from dynamo.repair.gc.expiry_check import TIMEOUT_MS, ExpiryCheck
+
+PEERS, KEYS, DIGESTS = ("n2", "n3"), (b"a", b"b", b"c"), (b"1", b"2", b"3")
 
 
-def test_abandoned_and_incomplete_checks_delete_nothing() -> None:
-    reaped: list[tuple[Any, ...]] = []
+def begin():
+    check, reaped = ExpiryCheck(0, count().__next__, 100), {}
+    check.advance(set(PEERS), -100)
+    check.begin(KEYS, DIGESTS, PEERS, lambda items: reaped.update(items) or [], 0)
+    return check, reaped
 
-    def reap(*arguments: Any) -> list[Any]:
-        reaped.append(arguments)
-        return []
 
-    check = ExpiryCheck(0, count().__next__)
-    for id in range(CHECKS_MAX + 1):
-        check.begin(KEY, b"digest", (N2, N3), id, reap)
-        check.same(N2, id, 0.0)
-    check.refused(N3, 1, "rebuilding", 0.0)
-    for id in range(3):
-        check.answered(N3, id, b"newer", 0.0)
-    check.lost(N3, "link lost", 0.0)
-    check.same(N3, 3, 0.0)
-    assert reaped == [(KEY, [b"newer"], 2)]
+def respond(check, node, id, found, refused=()):
+    return check.on_records(node, ReplicaRecords(REPLICA_RECORDS, id, found, refused), 0)
+
+
+def test_differing_items_are_read_and_refused_ones_are_kept():
+    check, reaped = begin()
+    for node in ("n2", "n2", "n9"):
+        respond(check, node, 0, DIGESTS)
+    assert not reaped
+    (second,) = respond(check, "n3", 0, (b"1", b"other", None), (2,))
+    assert (reaped, second.message.keys, second.message.brief) == ({b"a": []}, (b"b",), 0)
+    respond(check, "n2", 1, (None,))
+    respond(check, "n3", 1, (b"touched",))
+    assert reaped == {b"a": [], b"b": [b"touched"]}
+
+
+@pytest.mark.parametrize(
+    "abandon",
+    [
+        lambda check: check.refused("n3", 0, "rebuilding", 0),
+        lambda check: check.lost("n3", "link lost", 0),
+        lambda check: check.count_items(TIMEOUT_MS),
+    ],
+    ids=["refused", "lost", "timeout"],
+)
+def test_abandoned_checks_delete_nothing(abandon):
+    check, reaped = begin()
+    respond(check, "n2", 0, DIGESTS)
+    assert check.may_ask(PEERS, 0)
+    abandon(check)
+    respond(check, "n3", 0, DIGESTS)
+    assert (reaped, check.count_items(0), check.may_ask(PEERS, 0)) == ({}, 0, False)

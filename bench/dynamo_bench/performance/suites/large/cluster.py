@@ -20,6 +20,7 @@ JOINING = NAMES[-1]
 BATCH_KEYS = 256
 BATCHES_IN_FLIGHT = 8
 TIMEOUT_MS = 60_000
+SCRAPES_MAX = 15
 POLL_S = 0.1
 WAIT_S = 3600.0
 """Time allowed for a rebuild, a join or anti-entropy."""
@@ -54,7 +55,17 @@ class LargeCluster:
     @asynccontextmanager
     async def connected(self) -> AsyncIterator[tuple[Database, Table | StrongTable]]:
         async with connect(*self.nodes.seeds, timeout_ms=TIMEOUT_MS, codec=RAW) as database:
-            yield database, (database.strong if self.dataset.is_strong else database.table)(STRICT)
+            yield database, self.open_table(database)
+
+    def open_table(self, database: Database) -> Table | StrongTable:
+        return (database.strong if self.dataset.is_strong else database.table)(STRICT)
+
+    async def scrape(self) -> list[dict[str, float]]:
+        """A node's first scrape imports its HTTP server, which can outlast the scrape's timeout."""
+        for _ in range(SCRAPES_MAX):
+            if all(metrics := await self.nodes.metrics()):
+                return metrics
+        raise CannotMeasure(f"a node did not serve its metrics in {SCRAPES_MAX} attempts")
 
     async def load(self, first: int, end: int) -> float:
         """Write the keys with these numbers and return the rate per second."""
@@ -107,7 +118,9 @@ class LargeCluster:
 
 
 @asynccontextmanager
-async def start_cluster(directory: Path, dataset: Dataset) -> AsyncIterator[LargeCluster]:
+async def start_cluster(
+    directory: Path, dataset: Dataset, timing: dict[str, Any] | str = "local"
+) -> AsyncIterator[LargeCluster]:
     """Start an empty cluster in a new directory. A fourth node is configured to join later."""
     await asyncio.to_thread(directory.mkdir)
     base = free_base_port(nodes=len(NAMES))
@@ -115,7 +128,9 @@ async def start_cluster(directory: Path, dataset: Dataset) -> AsyncIterator[Larg
         name: NodeAddress(HOST, base + i, HOST, base + i, HOST) for i, name in enumerate(NAMES)
     }
     tables = {STRICT: TABLES[STRICT] | ({"conflict_rule": "strong"} if dataset.is_strong else {})}
-    async with NodeGroup(directory, addresses, {}, joining=[JOINING], tables=tables) as nodes:
+    async with NodeGroup(
+        directory, addresses, {}, joining=[JOINING], tables=tables, timing=timing
+    ) as nodes:
         cluster = LargeCluster(nodes, dataset)
         sampling = asyncio.create_task(cluster.sample_memory())
         try:

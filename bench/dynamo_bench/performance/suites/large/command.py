@@ -2,9 +2,10 @@
 
 import sys
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 import uvloop
@@ -15,6 +16,7 @@ from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.options import Directory, refuse_options
 from dynamo_bench.harness.output import Check
 from dynamo_bench.performance.suites.large import growth
+from dynamo_bench.performance.suites.large.churn import TIMING, Churn, measure_churn
 from dynamo_bench.performance.suites.large.cluster import Dataset, LargeCluster, start_cluster
 from dynamo_bench.performance.suites.large.restart import measure_restarts
 from dynamo_bench.performance.suites.large.strong import measure_strong
@@ -26,6 +28,7 @@ RandomOrder = Annotated[
 ]
 Seconds = Annotated[float, typer.Option(min=0.05, help="Seconds per turn of gets.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object per figure.")]
+Phase = Callable[[LargeCluster], AsyncIterator[Check]]
 
 
 def cold(
@@ -37,7 +40,8 @@ def cold(
     as_json: AsJson = False,
 ) -> None:
     """Measure anti-entropy and hot gets after restarts with a cold page cache. Linux only."""
-    uvloop.run(_run(Dataset(keys, value_bytes, is_random), seconds, directory, as_json, False))
+    phases: list[Phase] = [growth.measure_load, partial(measure_restarts, turn_s=seconds)]
+    uvloop.run(_run(Dataset(keys, value_bytes, is_random), phases, directory, as_json))
 
 
 def large(
@@ -53,19 +57,42 @@ def large(
         typer.Option(
             "--strong",
             help="Instead, measure memory with a strong table, most of which is written directly "
-            "to the stopped nodes' stores.",
+            "to the stopped nodes' stores. With --churn, use a strong table.",
         ),
     ] = False,
+    churn: Annotated[
+        Churn | None,
+        typer.Option(
+            help="Instead, write short-lived keys at half of the peak rate, beside the permanent "
+            "ones, and measure whether the stores level off."
+        ),
+    ] = None,
+    minutes: Annotated[float, typer.Option(min=0.01, max=1440, help="Duration of --churn.")] = 15.0,
 ) -> None:
     """Measure load rate, memory, restart, rebuild and join with many keys. Linux only."""
-    if is_strong:
-        refuse_options(context, ["seconds"], "does not apply with --strong")
+    phases: list[Phase] = [
+        growth.measure_load,
+        partial(measure_restarts, turn_s=seconds),
+        growth.measure_rebuild,
+        growth.measure_join,
+    ]
+    if churn is None:
+        refuse_options(context, ["minutes"], "applies only with --churn")
+    if churn or is_strong:
+        refuse_options(context, ["seconds"], "does not apply with --strong or --churn")
+        phases = [
+            partial(measure_churn, churn=churn, run_s=60 * minutes) if churn else measure_strong
+        ]
     dataset = Dataset(keys, value_bytes, is_random, is_strong)
-    uvloop.run(_run(dataset, seconds, directory, as_json, True))
+    uvloop.run(_run(dataset, phases, directory, as_json, TIMING if churn else "local"))
 
 
 async def _run(
-    dataset: Dataset, turn_s: float, parent: Path | None, as_json: bool, moves_data: bool
+    dataset: Dataset,
+    phases: list[Phase],
+    parent: Path | None,
+    as_json: bool,
+    timing: dict[str, Any] | str = "local",
 ) -> None:
     if sys.platform != "linux":
         raise CannotMeasure(f"evicting files from the page cache needs Linux, not {sys.platform}")
@@ -74,22 +101,17 @@ async def _run(
     else:
         output.show_facts(output.create_console(), machine_facts())
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=parent) as directory:
-        async with start_cluster(Path(directory) / "large", dataset) as cluster:
-            async for check in _measure(cluster, turn_s, moves_data):
+        async with start_cluster(Path(directory) / "large", dataset, timing) as cluster:
+            async for check in _measure(cluster, phases):
                 if as_json:
                     output.print_json(check._asdict())
                 else:
                     typer.echo(_format(check))
 
 
-async def _measure(cluster: LargeCluster, turn_s: float, moves_data: bool) -> AsyncIterator[Check]:
-    phases = [growth.measure_load(cluster), measure_restarts(cluster, turn_s)]
-    if cluster.dataset.is_strong:
-        phases = [measure_strong(cluster)]
-    elif moves_data:
-        phases += [growth.measure_rebuild(cluster), growth.measure_join(cluster)]
+async def _measure(cluster: LargeCluster, phases: list[Phase]) -> AsyncIterator[Check]:
     for phase in phases:
-        async for check in phase:
+        async for check in phase(cluster):
             yield check
     yield growth.check_memory(cluster, "in the whole run")
 

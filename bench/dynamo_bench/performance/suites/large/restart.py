@@ -22,7 +22,6 @@ HOT_KEYS = 2000
 HOT_READERS = 64
 COLD_READERS = 4
 TURNS = 5
-SCRAPES_MAX = 15
 CHECKPOINTS = ("dynamo_checkpoints_total", "dynamo_checkpoint_running")
 COMPARED_S_MAX = 10.0
 READ_PERCENT_MAX = 5.0
@@ -54,20 +53,12 @@ async def measure_restarts(large: LargeCluster, turn_s: float) -> AsyncIterator[
             yield Check(name, ratio, "×", bound, ratio >= HOT_RATIO_MIN)
             yield Check(f"after a {how}: their server CPU per get", cpu_ratio, "×", "", True)
             # A kill in the middle of a checkpoint makes the node repeat it, from a cold table.
-            begun = await _count_checkpoints(large)
+            begun = sum(each[name] for each in await large.scrape() for name in CHECKPOINTS)
             yield Check(f"after a {how}: checkpoints meanwhile, all nodes", begun, "", "", True)
         ratio, p99_ratio, _ = await _compare_gets(large, small, turn_s, COLD_READERS)
         beside = f"beside {COLD_READERS} readers of random keys"
         yield Check(f"{beside}: hot gets, to a small cluster", ratio, "×", "", True)
         yield Check(f"{beside}: their p99, to a small cluster", p99_ratio, "×", "", True)
-
-
-async def _count_checkpoints(cluster: LargeCluster) -> float:
-    """A node's first scrape imports its HTTP server, which can outlast the scrape's timeout."""
-    for _ in range(SCRAPES_MAX):
-        if all(metrics := await cluster.nodes.metrics()):
-            return sum(each[name] for each in metrics for name in CHECKPOINTS)
-    raise CannotMeasure(f"a node did not serve its metrics in {SCRAPES_MAX} attempts")
 
 
 async def _start_cold(cluster: LargeCluster, when: str) -> AsyncIterator[Check]:

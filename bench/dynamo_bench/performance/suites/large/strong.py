@@ -19,7 +19,7 @@ from dynamo.model.keys import is_register_key, item_key, register_key
 from dynamo.model.types import TableId
 from dynamo.ports import COPIED
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.storage.engine import CHANGES, JOURNAL, LEAVES
+from dynamo.storage.engine import CHANGES, DUE_INDEX, JOURNAL, LEAVES
 from dynamo.storage.memory.saved_history import PART_PREFIX
 from dynamo.storage.offline import read_store
 from dynamo.storage.opening import open_engine
@@ -112,7 +112,8 @@ def _fill_stores(
 
 def _list_own_states(states: dict[str, bytes]) -> set[str]:
     """Return the names of the metadata that does not describe the records."""
-    return {name for name in states if not name.startswith((CHANGES, JOURNAL, LEAVES, PART_PREFIX))}
+    derived = CHANGES, JOURNAL, LEAVES, PART_PREFIX, DUE_INDEX
+    return {name for name in states if not name.startswith(derived)}
 
 
 def _flush(engine: Engine) -> None:
