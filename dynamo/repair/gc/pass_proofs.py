@@ -71,8 +71,14 @@ class TombstoneGcWithPasses(TombstoneGc):
                     self._take_local_dots(name, self._candidate_writers(name), dots)
 
     def _list_unmatched(self, name: TreeName, since_ms: float) -> list[NodeId]:
-        co_owners = self._in_sync.co_owners_of(name)
-        return [peer for peer in co_owners if self._in_sync.matched_ms(peer, name) <= since_ms]
+        """Only a pass has a known start: a session's hashes may be older than their arrival."""
+        passed_ms = self._passes.passed_ms
+        return [
+            peer
+            for peer in self._in_sync.co_owners_of(name)
+            if self._in_sync.matched_ms(peer, name) <= since_ms
+            or passed_ms.get((peer, name), 0.0) < since_ms
+        ]
 
     def _request_passes(self, name: TreeName, since_ms: float, up: set[NodeId]) -> None:
         """Nothing is requested while an owner is away, because nothing could be removed."""

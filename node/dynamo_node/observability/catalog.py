@@ -165,7 +165,7 @@ CATALOG: dict[str, list[MetricSpec]] = {
         MetricSpec(
             "gauge",
             "tombstones_waiting",
-            "Tombstones old enough for GC that some owner lacked at the last sweep.",
+            "Estimated tombstones old enough for GC that some owner is not known to have.",
         ),
         MetricSpec("counter", "values_expired", "Expired values that this node deleted."),
         MetricSpec(
@@ -178,9 +178,11 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "gauge",
             "background_share",
             "Fraction of full speed allowed to background work; falls while client p99 exceeds "
-            "twice its baseline. Kinds: `endings` (TTL), `exchange` (anti-entropy), `handoff`, "
+            "twice its baseline. Kinds: `endings` (expiry and tombstone GC), "
+            "`due index` (its scan after an upgrade), `passes` (repair passes), "
+            "`exchange` (anti-entropy), `handoff`, "
             "`registers` and `register sweep` (anti-entropy and sweep of strong tables), "
-            "`rebuild`, `snapshot`, `strays` (former-owner handoff), `sweep` (tombstone GC), "
+            "`rebuild`, `snapshot`, `strays` (former-owner handoff), `sweep` (finds damage), "
             "`transfers`.",
             labels=("kind",),
         ),
