@@ -25,7 +25,7 @@ from dynamo.model.causal_history import COUNTER_INFINITY, NO_GAPS, History
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import ItemKey, OperationId
 from dynamo.records.expiry import align_expiries, evaluation_time_ms, live_values
-from dynamo.records.expiry_times import NO_EXPIRIES, Expiries, are_valid_expiries
+from dynamo.records.expiry_times import NEVER, NO_EXPIRIES, Expiries, are_valid_expiries
 from dynamo.records.record import (
     EMPTY_CONTEXT,
     FENCED,
@@ -194,6 +194,24 @@ def ends_with_payload(data: bytes) -> bool:
     The last value's payload comes last. Without one, a record ends with nil or an empty array.
     """
     return len(data) > 0 and data[-1] != 0xC0 and data[-1] != 0x90
+
+
+def has_expired(data: bytes, now_ms: int) -> bool:
+    """Return whether a record has expiries and no value that outlives `now_ms`.
+
+    It skips the validation of `decode_record`, and returns False for a malformed record.
+    """
+    try:
+        if data[DIGEST_BYTES + 1] != EXPIRING_FORMAT:
+            return False
+        parts = _unpack(memoryview(data)[DIGEST_BYTES:], use_list=False)
+        expiries, values = parts[-2:]
+        return all(
+            payload is None or expiries.get(operation, NEVER) <= now_ms
+            for _, _, _, operation, payload in values
+        )
+    except (ValueError, TypeError, LookupError, AttributeError):
+        return False
 
 
 def decode_document_value(payload: bytes) -> Value:

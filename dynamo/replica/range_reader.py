@@ -41,7 +41,7 @@ from dynamo.model.ranges import KeyRange
 from dynamo.model.tombstone_runs import TombstoneRuns
 from dynamo.model.types import Instant, ItemKey, PartitionId, TableId
 from dynamo.ports import BEHIND, CORRUPT, DAMAGED_KEYS_MAX, RecordStore
-from dynamo.records.codec import decode_record, ends_with_payload
+from dynamo.records.codec import decode_record, ends_with_payload, has_expired
 
 RANGE_ITEMS_MAX = 128
 """Records per page. Raising it saves requests; lowering it shortens event loop pauses."""
@@ -129,9 +129,9 @@ class RangeReader(Component):
             key_range = KeyRange(register_key(after), register_key(until), message.reverse)
         votes = self._votes if is_strong and isinstance(message, RegisterQuery) else None
         if (runs := self._find_runs(table_of_key(after))) is None:
-            items, more = self._read(key_range, message.limit, votes)
+            items, more = self._read(key_range, message.limit, votes, now.wall_ms)
         else:
-            items, more = self._read_live(key_range, min(message.limit, RANGE_ITEMS_MAX), runs)
+            items, more = self._read_live(key_range, message.limit, runs, now.wall_ms)
         if self._is_damaged(key_range, items[-1][0] if more else key_range.end):
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, CORRUPT))]
         if is_strong:
@@ -141,10 +141,13 @@ class RangeReader(Component):
             return [Send(source, ReplicaSame(REPLICA_SAME, id))]
         return [Send(source, page)]
 
-    def _read(self, key_range: KeyRange, limit: int, votes: VoteCodec | None) -> tuple[Items, bool]:
+    def _read(
+        self, key_range: KeyRange, limit: int, votes: VoteCodec | None, wall_ms: int
+    ) -> tuple[Items, bool]:
         """Return records until `limit` of them are live, and whether more may follow.
 
-        Tombstones do not count, or a small limit would cost a request per tombstone.
+        Tombstones and expired records are returned but do not count, or a small limit would cost a
+        request for each. The time thus decides only where the page ends.
         """
         items: Items = []
         size = live = 0
@@ -161,7 +164,7 @@ class RangeReader(Component):
                     return items, True
                 entry = votes.encode(key, record) if votes else record
                 items.append((key, entry))
-                live += limit >= RANGE_ITEMS_MAX or _counts_toward_limit(key, entry, votes)
+                live += limit >= RANGE_ITEMS_MAX or _counts_toward_limit(key, entry, votes, wall_ms)
                 if live == limit:
                     return items, True
             if len(rows) < batch_size:
@@ -170,11 +173,11 @@ class RangeReader(Component):
         return items, True
 
     def _read_live(
-        self, key_range: KeyRange, limit: int, runs: TombstoneRuns
+        self, key_range: KeyRange, limit: int, runs: TombstoneRuns, wall_ms: int
     ) -> tuple[Items, bool]:
         """Like `_read`, but return no tombstone except one at which the page had to end."""
         items: Items = []
-        size, reverse = 0, key_range.reverse
+        size, live, reverse = 0, 0, key_range.reverse
         first: ItemKey | None = None  # of the current run
         for _ in range(SCANS_MAX):
             rows = self._store.scan(key_range.after, key_range.until, ROWS_AT_ONCE, reverse=reverse)
@@ -187,7 +190,8 @@ class RangeReader(Component):
                 if items and size > RANGE_BYTES_MAX:
                     return items, True
                 items.append((key, record))
-                if len(items) == limit:
+                live += limit >= RANGE_ITEMS_MAX or not has_expired(record, wall_ms)
+                if live == limit or len(items) == RANGE_ITEMS_MAX:
                     return items, True
             if len(rows) < ROWS_AT_ONCE:
                 return items, False
@@ -211,9 +215,9 @@ class RangeReader(Component):
         return bool(hit) or len(damaged) >= DAMAGED_KEYS_MAX
 
 
-def _counts_toward_limit(key: ItemKey, entry: bytes, votes: VoteCodec | None) -> bool:
+def _counts_toward_limit(key: ItemKey, entry: bytes, votes: VoteCodec | None, wall_ms: int) -> bool:
     if votes is None:
-        return is_register_key(key) or _has_value(entry)
+        return is_register_key(key) or (not has_expired(entry, wall_ms) and _has_value(entry))
     _, payload, _ = votes.decode(entry) or (0, None, 0)
     return payload is not None
 

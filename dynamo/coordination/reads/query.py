@@ -62,6 +62,8 @@ from dynamo.util.timers import TimerWheel
 PAGE_BYTES_MAX = 1 << 20
 """Page size, which one item may exceed. Raising it: fewer requests; lowering it: shorter event loop
 pauses and less data buffered for a slow client."""
+FULL_PAGE_LIMIT = 1 << 16
+"""A limit above the size of any replica's page."""
 TIEBREAK_MS_MIN = 20.0
 """The shortest wait for the remaining owners of a strong page. Raising it: slower pages beside a
 stalled owner; lowering it: more items are read one by one."""
@@ -81,6 +83,7 @@ class _PendingQuery:
         "key_range",
         "owners",
         "read",
+        "replica_limit",
         "request",
         "source",
         "started_ms",
@@ -91,6 +94,7 @@ class _PendingQuery:
     def __init__(self, source: Source, request: Query, read: QuorumRead, now: Instant) -> None:
         self.source, self.request, self.read = source, request, read
         self.key_range = KeyRange(request.after, request.until, request.reverse)
+        self.replica_limit = request.limit
         self.answers: list[tuple[NodeId, RangeResponse]] = []
         self.owners: tuple[NodeId, ...] = ()
         self.candidates: list[NodeId] = []
@@ -130,9 +134,13 @@ class QueryCoordinator(Component):
             state.metrics.query_failed.observe(0.0)
             state.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
-        id = self._ids.next()
-        self._open[id] = query = self._prepare(source, request, now)
+        query = self._prepare(source, request, now)
         query.deadline_ms = now_ms + state.timeout_ms(request.deadline_ms)
+        return self._start(query, now_ms)
+
+    def _start(self, query: _PendingQuery, now_ms: float) -> list[Decision]:
+        id = self._ids.next()
+        self._open[id] = query
         self._timers.add(query.deadline_ms, id)
         self._schedule_hedge(id, query.candidates[: query.read.needed], now_ms)
         return self._ask_more(id, query, now_ms)
@@ -236,7 +244,7 @@ class QueryCoordinator(Component):
         if node != self._state.me:
             self._state.peers.record_request(node, now_ms)
         known = digest_of(*query.answers[0][1]) if query.answers else b""
-        fields = (id, *query.key_range, request.limit, known)
+        fields = (id, *query.key_range, query.replica_limit, known)
         if self._state.tables[table_of_key(request.after)].is_strong and self._can_vote(node):
             return Send(node, RegisterQuery(REGISTER_QUERY, *fields, self._state.rings.epoch))
         return Send(node, ReplicaQuery(REPLICA_QUERY, *fields))
@@ -286,11 +294,13 @@ class QueryCoordinator(Component):
             page = merged_page(query.answers, rule, state.window, reverse=request.reverse)
         except CorruptData as error:
             return self._fail(id, Code.CORRUPT_DATA, now_ms, str(error))
-        self._close(id, now_ms)
-        state.metrics.query_ok.observe(now_ms - query.started_ms)
         items, upto, stamp, expiries = select_visible(
             page, request.limit, PAGE_BYTES_MAX, rule, query.wall_ms
         )
+        if not items and _is_cut_short(query, len(page.items)):
+            return self._read_full_page(id, now_ms)
+        self._close(id, now_ms)
+        state.metrics.query_ok.observe(now_ms - query.started_ms)
         response = QueryResponse(QUERY_RESPONSE, request.id, items, upto, Stamp(stamp), expiries)
         sent = self._send_page(query, response, now_ms)
         if state.me in query.owners:
@@ -298,6 +308,14 @@ class QueryCoordinator(Component):
         owner = query.answers[0][0]
         repairs = [Send(owner, RepairRequest(REPAIR_REQUEST, key)) for key in page.differing]
         return [*sent, *repairs]
+
+    def _read_full_page(self, id: int, now_ms: float) -> list[Decision]:
+        """Read again without the limit, or each item that a replica wrongly takes for live would
+        cost a request. The new id keeps late responses to the first read from counting."""
+        first = self._open.pop(id)
+        query = self._prepare(first.source, first.request, Instant(now_ms, first.wall_ms))
+        query.deadline_ms, query.replica_limit = first.deadline_ms, FULL_PAGE_LIMIT
+        return self._start(query, now_ms)
 
     def _send_page(
         self, query: _PendingQuery, response: QueryResponse, now_ms: float
@@ -349,9 +367,11 @@ class QueryCoordinator(Component):
                     requests.append(self._ask(id, query, now_ms))
             if requests or (query.read.pending and now_ms < query.tiebreak_until_ms):
                 return requests
+        items, expiries = strong_items(votes, self._votes)
+        if upto and _is_cut_short(query, len(votes)) and not any(item[1] for item in items):
+            return self._read_full_page(id, now_ms)
         self._close(id, now_ms)
         self._state.metrics.query_ok.observe(now_ms - query.started_ms)
-        items, expiries = strong_items(votes, self._votes)
         response = QueryResponse(QUERY_RESPONSE, query.request.id, items, upto, Stamp(0), expiries)
         return self._send_page(query, response, now_ms)
 
@@ -375,6 +395,12 @@ class QueryCoordinator(Component):
         self._state.metrics.query_failed.observe(now_ms - query.started_ms)
         failure = read_failure(query.read, code, message)
         return [Send(query.source, failed(query.request.id, failure))]
+
+
+def _is_cut_short(query: _PendingQuery, covered: int) -> bool:
+    """Return whether the limit ended a page of `covered` records well before another replica's."""
+    longest = max(len(answer.items) for _, answer in query.answers)
+    return query.replica_limit <= covered < longest // 2
 
 
 def _is_empty_end_of_partition(query: _PendingQuery) -> bool:

@@ -82,6 +82,18 @@ def test_siblings_come_together_and_their_context_replaces_them(shelf: Shelf) ->
     assert shelf.read("n3", shelf.walk()) == [(b"a", (b"both",))]
 
 
+@pytest.mark.parametrize("reverse", [False, True])
+def test_one_small_page_skips_the_deletes_that_a_replica_missed(reverse: bool) -> None:
+    shelf = Shelf(cluster := DiskCluster())
+    shelf.fill("n1", 20)
+    *deleted, live = shelf.page("n1", shelf.walk(reverse=reverse)).items
+    cluster.hold("n1", "n3")
+    for key, _, context in deleted:
+        shelf.put("n1", sort_key_of(key), None, context)
+    cluster.stop("n1")
+    assert shelf.page("n3", shelf.walk(reverse=reverse), limit=1).items == (live,)
+
+
 def test_deleted_items_leave_no_gap(shelf: Shelf) -> None:
     names = shelf.fill("n1", 30)
     for key, _, context in shelf.page("n1", shelf.walk()).items[3:25]:

@@ -78,6 +78,12 @@ def test_a_disagreement_without_a_tiebreaker_is_left_to_the_caller(fault: str) -
     assert first_page(cluster, N3, 100) == [*((job, ()) for job in JOBS[:-1]), HEAD]
 
 
+def test_a_stale_replica_does_not_end_a_small_page_at_its_first_item() -> None:
+    cluster = queue(N3)
+    cluster.stop(N2)
+    assert first_page(cluster, N3) == [*((job, ()) for job in JOBS[:-1]), HEAD]
+
+
 def test_protocol_9_replicas_are_asked_for_keys_only() -> None:
     cluster = MembershipCluster(old_release=(N2, N3))
     write(cluster, JOBS, b"job")
