@@ -6,13 +6,13 @@ Programs that make these calls themselves share locks with this class.
 
 Invariant: while `is_held` is true, the item has not expired. A node sets the expiry after the
 request was sent, so the holder counts the TTL from the sending, on its monotonic clock, less an
-allowance for the nodes' clocks (Gray and Cheriton, "Leases", 1989).
+allowance for the nodes' clocks (Gray and Cheriton, "Leases", 1989). A forward step of its wall
+clock may be a pause of a virtual machine, so it counts too, until a renewal succeeds.
 """
 
 import asyncio
 import os
 import socket
-import time
 from collections.abc import Coroutine
 from contextlib import suppress
 from math import inf
@@ -33,6 +33,7 @@ from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.durations import TTL_MS_MIN
 from dynamo_client._cluster.clock import FUTURE_MS
 from dynamo_client._cluster.connections import JITTER
+from dynamo_client._cluster.system_clocks import read_suspended_s, read_wall_offset_ms
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import OutcomeUnknown
@@ -45,8 +46,12 @@ CLOCK_DRIFT = 0.01
 PAUSE_MS_MIN, PAUSE_MS_MAX = 10.0, 250.0
 """Bounds of the jittered backoff of a waiter, and of a failed renewal. Raising them slows the
 handover of a lock; lowering them costs more reads."""
+WAKE_CHECK_MS = 1000.0
+"""How often a holder checks whether its machine was paused. Raising it lets a block run longer
+without its lock after a pause."""
 
 _NOT_ACQUIRED = "it was not acquired; use it in a `with` statement"
+_STEPPED = "the system clock jumped past its lease, so this machine may have been paused"
 _REPLACED = "its item expired, or was replaced or deleted; store no data under a lock's key"
 
 
@@ -118,6 +123,8 @@ class Lock:
         """The operation id of a put that may have taken the lock."""
         self._renewed_ms = -inf
         """When the latest successful put or touch was sent."""
+        self._renewed_unseen_ms = 0.0
+        """The result of `_read_unseen_ms` at that time."""
         self._loss: str | None = _NOT_ACQUIRED
         """Why the lock is not held. Once the block has begun, it is never cleared."""
         self._renewer: asyncio.Task[None] | None = None
@@ -134,8 +141,8 @@ class Lock:
     @property
     def is_held(self) -> bool:
         """Whether the lease is still valid. This makes no request, and never turns true again."""
-        if self._loss is None and self._left_ms() <= 0:
-            self._loss = "it could not be renewed in time; raise ttl to outlast longer outages"
+        if self._may_renew() and self._left_ms() <= self._measure_step_ms():
+            self._loss = _STEPPED
         return self._loss is None
 
     def check(self) -> None:
@@ -203,7 +210,7 @@ class Lock:
         # A waiter reads first, because its failed writes would compete with the holder's renewals.
         if is_contended and (item := await table.get(key, sort_key=sort_key)):
             raise LockHeld(key, self._decode_holder(item.value))
-        sent_ms = self._now_ms()
+        sent = self._now_ms(), _read_unseen_ms()
         try:
             self._token = await table.put(
                 key, self._payload, if_absent=True, sort_key=sort_key, ttl=self._ttl
@@ -213,7 +220,7 @@ class Lock:
         except OutcomeUnknown as error:
             self._unknown_put = error.operation_id
             raise
-        self._renewed_ms = sent_ms
+        self._renewed_ms, self._renewed_unseen_ms = sent
 
     async def _resolve_put(self) -> None:
         """Adopt a put whose response was lost, or make sure that it is never applied."""
@@ -223,7 +230,8 @@ class Lock:
 
     async def _renew(self, timeout_ms: float) -> bool:
         """Return False if the item has another version. Raises DynamoError."""
-        sent_ms, timeout_ms = self._now_ms(), min(timeout_ms, self._table._timeout_ms)
+        sent = self._now_ms(), _read_unseen_ms()
+        timeout_ms = min(timeout_ms, self._table._timeout_ms)
         try:
             await self._table.touch(
                 self._key,
@@ -234,24 +242,25 @@ class Lock:
             )
         except PreconditionFailed:
             return False
-        self._renewed_ms = sent_ms
+        self._renewed_ms, self._renewed_unseen_ms = sent
         return True
 
     async def _keep_renewing(self) -> None:
         backoff = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
-        slack_ms = self._lease_ms * (1 - 1 / RENEWALS_PER_LEASE)
         try:
-            await asyncio.sleep((self._left_ms() - slack_ms) / 1000)
-            while self.is_held:
+            await self._wait_for_renewal()
+            while self._may_renew():
                 try:
                     if not await self._renew(self._left_ms()):
                         self._lose(_REPLACED)
                         return
                 except Unavailable:
+                    if not self.is_held:
+                        return
                     await asyncio.sleep(min(backoff.draw_s(JITTER), self._left_ms() / 1000))
                 else:
                     backoff.reset()
-                    await asyncio.sleep((self._left_ms() - slack_ms) / 1000)
+                    await self._wait_for_renewal()
         except DynamoError as error:
             self._lose(f"renewing it failed: {error}")
         finally:
@@ -259,11 +268,28 @@ class Lock:
             if self._block is not None:
                 self._has_cancelled = self._block.cancel()
 
+    async def _wait_for_renewal(self) -> None:
+        slack_ms = self._lease_ms * (1 - 1 / RENEWALS_PER_LEASE)
+        while (due_ms := self._left_ms() - self._measure_step_ms() - slack_ms) > WAKE_CHECK_MS:
+            await asyncio.sleep(WAKE_CHECK_MS / 1000)
+        await asyncio.sleep(due_ms / 1000)
+
+    def _may_renew(self) -> bool:
+        if self._loss is None and self._left_ms() <= 0:
+            self._loss = "it could not be renewed in time; raise ttl to outlast longer outages"
+        return self._loss is None
+
+    def _measure_step_ms(self) -> float:
+        """Return how far the wall clock was stepped forward since the latest renewal."""
+        step_ms = _read_unseen_ms() - self._renewed_unseen_ms
+        return step_ms if step_ms > FUTURE_MS else 0.0
+
     async def _release(self) -> LeaseLost | None:
         """Stop renewing and delete the item. Return the error if the lease ended before."""
         if self._renewer is None:
             return None
-        lost = None if self.is_held else self._build_loss()
+        lost = None if self._may_renew() else self._build_loss()
+        is_certain = self._left_ms() > self._measure_step_ms()  # otherwise the delete decides
         self._lose("it was released")
         self._renewer.cancel()
         try:
@@ -272,8 +298,10 @@ class Lock:
             if lost is None and self._left_ms() > 0:  # so it did not just expire meanwhile
                 self._loss = _REPLACED
                 lost = self._build_loss()
-        except Unavailable:
-            pass  # the item expires
+        except Unavailable:  # the item expires
+            if lost is None and not is_certain:
+                self._loss = _STEPPED
+                lost = self._build_loss()
         except DynamoError:
             if lost is None:
                 raise
@@ -300,7 +328,7 @@ class Lock:
 
     def _now_ms(self) -> float:
         assert self._loop is not None, "the lock was entered"
-        return (self._loop.time() + _read_suspended_s()) * 1000
+        return (self._loop.time() + read_suspended_s()) * 1000
 
 
 def report_loss(lost: LeaseLost | None, error: BaseException | None) -> None:
@@ -324,6 +352,11 @@ async def _finish_despite_cancellation(attempt: Coroutine[Any, Any, None]) -> No
     task.result()
 
 
+def _read_unseen_ms() -> float:
+    """Return a number that grows with steps of the wall clock, but not with known sleep."""
+    return read_wall_offset_ms() - read_suspended_s() * 1000
+
+
 def _encode_holder(codec: Codec, holder: Any) -> bytes:
     if holder is not None:
         return encode_value(codec, holder)
@@ -334,11 +367,3 @@ def _encode_holder(codec: Codec, holder: Any) -> bytes:
         raise CannotEncode(
             f"{codec.name} cannot write a lock's default holder, which is a str; pass holder="
         ) from None
-
-
-def _read_suspended_s() -> float:
-    """Return how long the machine has slept, which the event loop's clock leaves out."""
-    if not hasattr(time, "CLOCK_MONOTONIC"):
-        return 0.0
-    with_sleep = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-    return round(time.clock_gettime(with_sleep) - time.monotonic(), 1)

@@ -204,7 +204,7 @@ class CoordinatorState:
     def choose_ttl_ms(self, table: TableConfig, requested_ms: int) -> int:
         """Return the TTL of a write, counted from the cluster time; 0 or less for none."""
         ttl_ms = requested_ms or table.ttl_ms
-        return ttl_ms + self.peers.clocks.ttl_margin_ms if ttl_ms > 0 else ttl_ms
+        return ttl_ms + self.peers.clocks.measure_ttl_margin_ms(ttl_ms) if ttl_ms > 0 else ttl_ms
 
     def describe_cluster(
         self, id: int, addresses: dict[NodeId, tuple[str, int]], wall_ms: int

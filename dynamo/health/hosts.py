@@ -22,7 +22,7 @@ _CLOCK_EFFECTS = {
     "majority": "The node works with the cluster time meanwhile, but a second wrong clock could "
     "delete values early.",
     "holdover": "The node ignores the step meanwhile; a cluster on one host does so for an hour. "
-    "If the new time is right, restart the node.",
+    "If the new time is right, as after a pause of a virtual machine, no action is needed.",
     "disputed": "Until a third clock decides, TTLs last longer by the difference.",
 }
 _RENEWALS = {

@@ -39,6 +39,7 @@ from dynamo.membership.reconfiguration.epochs import (
 )
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
+from dynamo.membership.saved_hold import SavedHold
 from dynamo.membership.topology import Topology, has_same_quorums, initial_topology
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.anti_entropy import STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE
@@ -176,6 +177,8 @@ class NodeCore:
         self.clock = ClusterTime(
             timing.skew_ms_max, timing.handshake_timeout_ms, timing.probe_interval_ms
         )
+        self._saved_hold = SavedHold(store)
+        self.clock.hold = self._saved_hold.hold
         self.epoch = self.topology.epoch
         self._applied = self.topology
         """The topology that the kernel works with."""
@@ -225,7 +228,11 @@ class NodeCore:
                 now = self.clock.convert(local)
         elif isinstance(event, PeerDown):
             self.reconfiguration.incarnations.pop(event.node, None)
+        if self.clock.has_changed:
+            self._saved_hold.update(self.clock.hold)  # before any write that depends on it
         effects = self.kernel.handle(event, now)
+        if self.clock.has_changed or (isinstance(event, PeerUp) and self.clock.hold):
+            effects = self._announce_clock(local) + effects
         if not self.reconfiguration.is_epoch_confirmed:
             effects = downgrade_acks(effects)
         while self.reconfiguration.adopted is not None:
@@ -236,6 +243,12 @@ class NodeCore:
         """Stop admitting client operations. Operations in flight continue."""
         self._draining = True
         self.kernel.drain()
+
+    def _announce_clock(self, local: Instant) -> list[Effect]:
+        now = self.clock.convert(local)
+        self.clock.has_changed = False
+        self._saved_hold.update(self.clock.hold)
+        return self.kernel.swim.compare_clocks(now)
 
     def _filter_requests(self, event: Received, now_ms: float) -> tuple[Received, list[Effect]]:
         """Apply the epoch check and the recovery guard. A stale peer is sent the current epoch."""

@@ -3,6 +3,7 @@
 from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.messages.registry import declare
+from dynamo.model.clock_hold import PERIODS_MAX
 from dynamo.model.types import NodeId
 
 INCARNATION_LIMIT = 1 << 62
@@ -117,3 +118,27 @@ class ClockResponse(NamedTuple):
 
 
 CLOCK_RESPONSE = declare(ClockResponse, 351)
+
+
+_TIME_MS_MAX = 1 << 46
+"""Over 2,000 years; a larger time could overflow a timestamp."""
+
+
+def _check_hold(raw: tuple[Any, ...]) -> bool:
+    return len(raw[2]) <= PERIODS_MAX and all(
+        type(period) is tuple
+        and len(period) == 2
+        and all(type(each) is int and abs(each) < _TIME_MS_MAX for each in period)
+        for period in raw[2]
+    )
+
+
+class ClockHold(NamedTuple):
+    """The sender's system time and its `dynamo.model.clock_hold.Hold`. Protocol 13."""
+
+    kind: int
+    clock_ms: int
+    periods: tuple[tuple[int, int], ...]
+
+
+CLOCK_HOLD = declare(ClockHold, 450, check=_check_hold)

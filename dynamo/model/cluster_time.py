@@ -11,7 +11,8 @@ bound of a correct clock. Each host has one vote, however many members it runs.
     two that disagree                the earlier; TTLs from the later   disputed
     only the local clock             the local clock; nothing expires   unchecked
     none since a long gap            the last time; nothing expires     unchecked
-    the cluster has one host         the local clock, see STEP_HOLD_MS  local
+    the cluster has one host         the local clock                    local
+    the same, after a step           see dynamo.model.clock_hold        holdover
 
 All clocks are kept as offsets from the monotonic clock, so a step of one changes no other. A peer's
 offset is bounded by the round trip that measured it (Cristian, 1989). No system clock is adjusted.
@@ -22,6 +23,7 @@ from math import inf
 from statistics import median_low
 from typing import Any, Final, Literal, NamedTuple
 
+from dynamo.model.clock_hold import Hold, add_step, choose_hold, drop_elapsed, find_behind_ms
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import node_of
 from dynamo.util.tuples import new_tuple
@@ -85,10 +87,17 @@ class ClusterTime:
         self.is_corrected = False
         """Whether the local clock is too far from the cluster time to be used."""
         self._behind_ms = self._ahead_ms = 0
-        self._recheck_ms = self._hold_until_ms = inf
+        self._recheck_ms = inf
+        self._decided_own_ms = 0.0
+        """The local clock's offset at the latest decision, plus any sleep since."""
+        self.hold: Hold = ()
+        """The steps that a cluster on one host has yet to follow. A restart sets the saved one."""
+        self.has_changed = False
+        """Set when the local clock or the cluster time jumps ahead, or the hold changes. The
+        caller clears it, saves the hold and compares clocks with its peers."""
         self._suspended_ms = 0.0
         self.source: TimeSource = "local"
-        self.ttl_margin_ms = 0
+        self._ttl_margin_ms = 0
         """Added to each TTL while a later clock may be the correct one."""
         self.read_suspended_ms: Callable[[], float] = float
         """Returns how long the machine has slept, which the monotonic clock leaves out."""
@@ -135,6 +144,11 @@ class ClusterTime:
         clock_ms = int(now.monotonic_ms + self._own_ms) if self.is_corrected else now.wall_ms
         return ClockReading(clock_ms, now.wall_ms if self._is_confirmed else 0, self._is_confirmed)
 
+    def read_confirmed_ms(self, local: Instant) -> int:
+        """Return the cluster time, or 0 while it may still change by any amount."""
+        wall_ms = self.convert(local).wall_ms
+        return wall_ms if self._is_confirmed else 0
+
     def learn(self, node: NodeId, reading: ClockReading, took_ms: float, now_ms: float) -> None:
         """Record a peer's response, which has arrived at the monotonic `now_ms` after `took_ms`."""
         if now_ms - took_ms >= self._resumed_ms:  # a round trip across a jump would fit any time
@@ -149,6 +163,26 @@ class ClusterTime:
             self._add(node, reading, now_ms, inf, 0.0)
         elif now_ms - self._handshake_ms_max >= self._resumed_ms:
             self._add(node, reading, now_ms, self._handshake_ms_max, 0.0)
+
+    def learn_hold(self, hold: Hold, clock_ms: int, now_ms: float) -> None:
+        """Agree on the hold with a peer on this host, which sent it at the system time `clock_ms`.
+
+        It is ignored if the clock was stepped since then.
+        """
+        mine_ms = now_ms + self._own_ms
+        if self._host_count == 1 and abs(mine_ms - clock_ms) <= self._handshake_ms_max:
+            chosen = choose_hold(self.hold, drop_elapsed(hold, mine_ms), self._tolerance_ms)
+            if chosen != self.hold:
+                self.hold, self.has_changed = chosen, True
+                self._reference_ms = self._own_ms - self._held_ms
+                self._decide(now_ms)
+
+    def measure_ttl_margin_ms(self, ttl_ms: int) -> int:
+        """Return how far the cluster time may jump ahead during a TTL that starts now."""
+        if not self.hold:
+            return self._ttl_margin_ms
+        end_ms = self._last_ms + self._own_ms + ttl_ms
+        return max(self.hold[0].behind_ms - find_behind_ms(self.hold, end_ms), 0)
 
     def forget(self, node: NodeId) -> None:
         """Drop the sample of a peer whose link has closed."""
@@ -172,6 +206,11 @@ class ClusterTime:
         """Return the cluster time of the linked node furthest behind, given this node's."""
         return wall_ms + self._behind_ms
 
+    def is_behind(self, node: NodeId) -> bool:
+        """Return whether a peer's cluster time was far behind this node's when last sampled."""
+        time_ms = self._samples[node].time_ms if node in self._samples else None
+        return time_ms is not None and self._offset_ms - time_ms > self._tolerance_ms
+
     def correct_start_ms(self, started_ms: int) -> int:
         """Return the latest cluster time at which the local clock may have read `started_ms`."""
         if self._first_own_ms is None:
@@ -191,6 +230,10 @@ class ClusterTime:
     @property
     def _offset_ms(self) -> float:
         return self._reference_ms if self.is_corrected else self._own_ms
+
+    @property
+    def _held_ms(self) -> int:
+        return self.hold[0].behind_ms if self.hold else 0
 
     def _add(
         self, node: NodeId, reading: ClockReading, now_ms: float, age_ms_max: float, age_ms: float
@@ -218,19 +261,26 @@ class ClusterTime:
         if slept_ms > STEP_MS_MIN:
             self._suspended_ms += slept_ms
             self._reference_ms += slept_ms
+            self._decided_own_ms += slept_ms
             self._samples.clear()
 
     def _decide(self, now_ms: float) -> None:
         if self._own_ms == inf:
             return  # the local clock has not been read
+        hold = self.hold
         if self._first_own_ms is None:
-            self._first_own_ms = self._own_ms
+            self._first_own_ms = self._decided_own_ms = self._own_ms
+            self._check_saved_hold(now_ms + self._own_ms)
+        step_ms, self._decided_own_ms = self._own_ms - self._decided_own_ms, self._own_ms
+        before_ms, was_confirmed = self._reference_ms, self._is_confirmed
         if self._host_count == 1:
-            self._follow_local_clock(now_ms)
+            self._follow_local_clock(now_ms + self._own_ms)
         else:
-            self._hold_until_ms = inf
+            self.hold = ()
             self._follow_hosts()
-        self._recheck_ms = self._hold_until_ms
+        self._recheck_ms = self.hold[0].until_ms - self._own_ms if self.hold else inf
+        jump_ms = max(step_ms, self._reference_ms - before_ms if was_confirmed else 0)
+        self.has_changed |= jump_ms > self._tolerance_ms or self.hold != hold
         # A correct clock is used as it is. The second, lower threshold prevents flapping.
         limit_ms = self._tolerance_ms / (4 if self.is_corrected else 2)
         self.is_corrected = abs(self._own_ms - self._reference_ms) > limit_ms
@@ -239,15 +289,21 @@ class ClusterTime:
         self._behind_ms = int(min([mine_ms, *times_ms]) - mine_ms)
         self._ahead_ms = int(max([mine_ms, *times_ms]) - mine_ms)
 
-    def _follow_local_clock(self, now_ms: float) -> None:
-        step_ms = self._own_ms - self._reference_ms
-        if self._is_confirmed and abs(step_ms) > self._tolerance_ms:
-            self._hold_until_ms = min(self._hold_until_ms, now_ms + STEP_HOLD_MS)
-            if now_ms < self._hold_until_ms:
-                self.source, self.ttl_margin_ms = "holdover", max(int(step_ms), 0)
-                return
-        self._hold_until_ms = inf
-        self._confirm("local", self._own_ms)
+    def _check_saved_hold(self, clock_ms: float) -> None:
+        """Drop the hold if the clock may have been corrected while the node was down."""
+        if self.hold:
+            stepped_ms = self.hold[-1].until_ms - STEP_HOLD_MS
+            if clock_ms < stepped_ms - self._tolerance_ms or self.hold[0].behind_ms < 0:
+                self.hold = ()
+
+    def _follow_local_clock(self, clock_ms: float) -> None:
+        if self._is_confirmed:
+            step_ms = round(self._own_ms - self._reference_ms - self._held_ms)
+            if abs(step_ms) > self._tolerance_ms:
+                until_ms = int(clock_ms) + STEP_HOLD_MS
+                self.hold = add_step(self.hold, step_ms, until_ms, self._tolerance_ms)
+        self.hold = drop_elapsed(self.hold, clock_ms)
+        self._confirm("holdover" if self.hold else "local", self._own_ms - self._held_ms)
 
     def _follow_hosts(self) -> None:
         samples, hosts = self._samples, self._hosts
@@ -256,20 +312,24 @@ class ClusterTime:
         count, spread_ms = len(clocks_ms), clocks_ms[-1] - clocks_ms[0]
         may_decide = not self._is_confirmed or 2 * count > self._host_count
         confirmed_ms = [each.time_ms for each in samples.values() if each.is_confirmed]
+        times_ms = [each for each in confirmed_ms if each is not None]
         if may_decide and count >= 3:
             self._confirm("majority", median_low(clocks_ms))
         elif may_decide and count == 2 and spread_ms <= self._tolerance_ms:
             self._confirm("majority", self._own_ms)
         elif self._is_confirmed:
             self._confirm("holdover", self._reference_ms)
-        elif times_ms := [each for each in confirmed_ms if each is not None]:
+            lead_ms = max(times_ms, default=-inf) - self._reference_ms
+            if lead_ms > self._tolerance_ms:  # this machine may have been paused for that long
+                self._ttl_margin_ms = int(lead_ms)
+        elif times_ms:
             self._confirm("holdover", median_low(times_ms))
         elif count == 2:
             self.source, self._reference_ms = "disputed", clocks_ms[0]
-            self.ttl_margin_ms = int(spread_ms)
+            self._ttl_margin_ms = int(spread_ms)
         elif self.source != "disputed" and self._resumed_ms == -inf:  # a gap keeps the last time
             self.source, self._reference_ms = "unchecked", self._own_ms
 
     def _confirm(self, source: TimeSource, offset_ms: float) -> None:
         self.source, self._reference_ms = source, offset_ms
-        self._is_confirmed, self.ttl_margin_ms = True, 0
+        self._is_confirmed, self._ttl_margin_ms = True, 0

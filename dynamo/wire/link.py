@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, cast
 
 from dynamo.errors import ProtocolViolation, TlsFailed
 from dynamo.metrics import Histogram
+from dynamo.protocol import PROTOCOL_13
 from dynamo.util.addresses import format_address
 from dynamo.wire.frames import (
     KIND_APPLICATION_MIN,
@@ -44,6 +45,11 @@ KIND_PING: Final = 1
 KIND_PONG: Final = 2
 KIND_QUICKEST: Final = 3
 """Sent between nodes at each ping interval, with `TransitTimes.quickest_us`."""
+KIND_TIME: Final = 4
+"""Protocol 13. Without a field it subscribes to the peer's time; with one it reports that in ms."""
+TIME_REPORT_MS: Final = 250
+"""A report precedes the next responses once the time has changed by this much. Raising it: a client
+notices a short pause later; lowering it: more reports."""
 
 OLD_MS: Final = 50
 """If a read's first frame is this old, its frames are delivered separately, each with its own age.
@@ -60,6 +66,10 @@ _PING: Final = pack_message((KIND_PING,))
 _PONG: Final = pack_message((KIND_PONG,))
 
 
+def _ignore_time(link: "Link", time_ms: int) -> None:
+    """Drop a report that this side did not subscribe to."""
+
+
 class Callbacks(NamedTuple):
     """A link's event handlers. They must not raise or block."""
 
@@ -71,6 +81,10 @@ class Callbacks(NamedTuple):
     """Called with one or more application messages, in order."""
     on_lost: Callable[["Link", str | None], None]
     """Called once at the end, with the reason or None if the peer gave none."""
+    read_time_ms: Callable[[], int] = int
+    """Return the time to report to a subscriber, or 0 while it is unknown."""
+    on_time: Callable[["Link", int], None] = _ignore_time
+    """Called with each report after `subscribe_to_time`, before the messages that follow it."""
 
 
 class Link(Sender):
@@ -87,6 +101,7 @@ class Link(Sender):
         "_idle_ms",
         "_my_hello",
         "_registry",
+        "_reported_ms",
         "_requests_at_beat",
         "_sent_at_beat",
         "_silent_ms",
@@ -119,6 +134,8 @@ class Link(Sender):
         self._hello_decoder = HelloDecoder()
         self._decoder = FrameDecoder(limits.frame_bytes_max)
         self._transit_times = TransitTimes()
+        self._reported_ms: int | None = None
+        """The time that the peer was last sent; None unless it has subscribed."""
         self.age_ms = 0
         """The queueing delay of the messages being delivered."""
         self.journeys: Histogram | None = None
@@ -191,6 +208,11 @@ class Link(Sender):
         self._begin_closing()
         self._half_close()
 
+    def subscribe_to_time(self) -> None:
+        """Ask the peer to keep reporting its time, if its protocol version can."""
+        if self.version >= PROTOCOL_13:
+            self.send((KIND_TIME,))
+
     def beat(self, elapsed_ms: float) -> None:
         """Run one keepalive interval: ping a silent peer, or close the link on a timeout."""
         if self._state != OPEN:
@@ -252,6 +274,8 @@ class Link(Sender):
         # Responses to this read leave when it has been handled, which saves a turn of the loop.
         is_scheduled, self._flushing = self._flushing, True
         try:
+            if self._reported_ms is not None:
+                self._report_time(self._reported_ms)
             if self.age_ms >= OLD_MS and self._decoder.cuts:
                 self._receive_per_frame(messages, self._decoder.cuts, now_ms, is_backlog)
             elif self._decoder.has_control:
@@ -396,6 +420,12 @@ class Link(Sender):
             begin = end
             self.age_ms = self._transit_times.age_ms(stamp, now_ms, is_backlog)
 
+    def _report_time(self, reported_ms: int) -> None:
+        time_ms = self._callbacks.read_time_ms()
+        if time_ms and abs(time_ms - reported_ms) >= TIME_REPORT_MS:
+            self._reported_ms = time_ms
+            self.send((KIND_TIME, time_ms))
+
     def _receive_control(self, messages: list[Message]) -> None:
         application: list[Message] = []
         ending: Message | None = None
@@ -407,6 +437,11 @@ class Link(Sender):
                 self.send_packed(_PONG)
             elif kind == KIND_QUICKEST and len(message) == 2 and type(message[1]) is int:
                 self._transit_times.back_us = message[1]
+            elif kind == KIND_TIME and len(message) == 2 and type(message[1]) is int:
+                self._callbacks.on_time(self, message[1])
+            elif kind == KIND_TIME and len(message) == 1 and self._reported_ms is None:
+                self._reported_ms = 0
+                self._report_time(0)
             elif kind != KIND_PONG:
                 ending = message
                 break

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.model.cluster_time import ClockReading, ClusterTime
+from dynamo.model.cluster_time import STEP_HOLD_MS, ClockReading, ClusterTime
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import name_worker, node_of
 
@@ -74,7 +74,7 @@ def test_a_checked_time_is_never_ahead_and_a_confirmed_one_is_right(
             ahead_ms = hosts.read(each).wall_ms - (START_MS + hosts.now_ms)
             if clock.is_checked():
                 assert ahead_ms <= 500, "values expire early"
-                assert ahead_ms + clock.ttl_margin_ms >= -500, "TTLs are too short"
+                assert ahead_ms + clock.measure_ttl_margin_ms(1000) >= -500, "TTLs are too short"
             if clock.source in ("majority", "holdover"):
                 assert abs(ahead_ms) <= 500
 
@@ -102,3 +102,44 @@ def test_a_suspension_is_not_a_step() -> None:
     clock.convert(Instant(0.0, START_MS))
     clock.read_suspended_ms = lambda: night_ms
     assert clock.convert(Instant(1.0, START_MS + night_ms)).wall_ms == START_MS + night_ms
+
+
+@given(
+    st.lists(st.tuples(st.integers(0, STEP_HOLD_MS), st.integers(1000, YEAR_MS)), max_size=12),
+    st.integers(1000, 2 * STEP_HOLD_MS),
+    st.booleans(),
+)
+def test_a_ttl_on_one_host_is_exact_after_any_pauses(
+    pauses: list[tuple[int, int]], ttl_ms: int, restarts: bool
+) -> None:
+    clock, now_ms, wall_ms = ClusterTime(), 0.0, START_MS
+    time_ms = clock.convert(Instant(now_ms, wall_ms)).wall_ms
+    for awake_ms, paused_ms in pauses:
+        now_ms, wall_ms = now_ms + awake_ms, wall_ms + awake_ms + paused_ms
+        time_ms = clock.convert(Instant(now_ms, wall_ms)).wall_ms
+    expiry_ms = time_ms + ttl_ms + clock.measure_ttl_margin_ms(ttl_ms)
+    if restarts:
+        saved, clock, now_ms = clock.hold, ClusterTime(), 7.0
+        clock.hold = saved
+    before, at = (clock.convert(Instant(now_ms + ms, wall_ms + ms)) for ms in (ttl_ms - 1, ttl_ms))
+    assert before.wall_ms < expiry_ms <= at.wall_ms
+
+
+@given(st.lists(errors_ms, max_size=12), st.sampled_from([0, 3000, -3000]))
+def test_one_host_never_applies_a_step_that_was_undone(wrong_ms: list[int], rest_ms: int) -> None:
+    clock = ClusterTime()
+    for minute, error_ms in enumerate([0, *wrong_ms, *[rest_ms] * 62]):
+        true_ms = START_MS + minute * 60_000
+        ahead_ms = clock.convert(Instant(minute * 60_000.0, true_ms + error_ms)).wall_ms - true_ms
+        assert abs(ahead_ms) <= abs(rest_ms)
+    assert (ahead_ms, clock.source) == (rest_ms, "local")
+
+
+def test_a_host_whose_clocks_both_stood_still_sets_no_ttl_that_has_passed() -> None:
+    hosts = Hosts(2, 1, 0)
+    paused, other = hosts.names
+    hosts.send(other, paused, 0, is_handshake=True)
+    later_ms = START_MS + 600_000
+    hosts.clocks[paused].learn_from_handshake(other, ClockReading(later_ms, later_ms, True), 0.0)
+    assert hosts.read(paused).wall_ms == START_MS
+    assert hosts.clocks[paused].measure_ttl_margin_ms(1000) == 600_000

@@ -151,9 +151,30 @@ def test_the_time_that_a_machine_sleeps_counts(monkeypatch: pytest.MonkeyPatch) 
     async def scenario(sim: Simulation, db: Database) -> None:
         holder = Holder(sim)
         lock = await holder.wait_for_lock()
-        asleep_s = locks._read_suspended_s() + TTL_MS / 1000
-        monkeypatch.setattr(locks, "_read_suspended_s", lambda: asleep_s)
+        asleep_s = locks.read_suspended_s() + TTL_MS / 1000
+        monkeypatch.setattr(locks, "read_suspended_s", lambda: asleep_s)
         assert not lock.is_held
+        with pytest.raises(LeaseLost):
+            await holder.task
+
+    Simulation(0, SHAPE).run(scenario)
+
+
+@pytest.mark.parametrize("is_paused", [True, False], ids=["paused machine", "wrong clock"])
+def test_a_clock_step_counts_until_a_renewal_succeeds(
+    monkeypatch: pytest.MonkeyPatch, is_paused: bool
+) -> None:
+    async def scenario(sim: Simulation, db: Database) -> None:
+        holder = Holder(sim)
+        lock = await holder.wait_for_lock()
+        stepped_ms = locks.read_wall_offset_ms() + 8 * 3_600_000
+        monkeypatch.setattr(locks, "read_wall_offset_ms", lambda: stepped_ms)
+        if is_paused:
+            assert not lock.is_held
+        else:
+            await sim.passing(2 * TTL_MS)
+            assert lock.is_held
+            await db.strong("locks").delete("k")
         with pytest.raises(LeaseLost):
             await holder.task
 

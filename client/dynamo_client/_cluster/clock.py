@@ -6,9 +6,13 @@ Nodes reject timestamps from the future and `lww` orders by them, so the client'
 never used. A node reports the cluster time (`dynamo.model.cluster_time`), but one that is cut off
 or of an older release may report a wrong clock, which the other samples outvote. Each timestamp
 exceeds the highest one observed, which orders a client's writes across coordinators.
+
+The monotonic clock stops while the machine sleeps or is paused. Nodes therefore report their time
+ahead of their responses, and a jump of the local wall clock makes the client sample them again.
 """
 
 import os
+from math import inf
 from typing import Final
 
 from dynamo.model.hlc import LOGICAL_BITS, SET_BACK_MS, HybridClock
@@ -16,6 +20,7 @@ from dynamo.model.types import NodeId, OperationId
 from dynamo.model.workers import node_of
 from dynamo.operations.key_locks import ItemId as ItemId
 from dynamo.records.record import operation_id
+from dynamo_client._cluster import system_clocks
 
 AHEAD_MS_MAX: Final = 250
 """Observed timestamps further ahead are ignored. This is half of the nodes' `skew_ms_max`, so that
@@ -28,6 +33,9 @@ ITEMS_AHEAD_MAX: Final = 1024
 """Items whose last timestamp is tracked individually because it is too far ahead. Evicting the
 oldest affects only the order of blind writes to it in an `lww` table."""
 
+CHECK_INTERVAL_MS: Final = 1.0
+"""The system clocks are read at most this often, which keeps them off a busy client's hot path."""
+
 NODES_COMPARED: Final = 5
 """The median covers this many of the most recently sampled nodes."""
 
@@ -37,6 +45,7 @@ class ClusterClock:
 
     __slots__ = (
         "_ahead",
+        "_check_at_ms",
         "_clock",
         "_confirmed",
         "_latest_ms",
@@ -44,7 +53,10 @@ class ClusterClock:
         "_offsets",
         "_sequence",
         "_session",
+        "_suspended_s",
+        "_wall_offset_ms",
         "is_in_doubt",
+        "jumped_ms",
     )
 
     def __init__(self) -> None:
@@ -58,6 +70,28 @@ class ClusterClock:
         self._latest_ms = 0
         self._session = int.from_bytes(os.urandom(8), "big")
         self._sequence = 0
+        self._wall_offset_ms = system_clocks.read_wall_offset_ms()
+        self._suspended_s = system_clocks.read_suspended_s()
+        self._check_at_ms = -inf
+        self.jumped_ms: float | None = None
+        """When a jump of the local wall clock was noticed, until the nodes are sampled again."""
+
+    def may_have_paused(self, now_ms: float) -> bool:
+        """Return whether the local wall clock has jumped since the nodes were last sampled."""
+        if now_ms >= self._check_at_ms:
+            self._check_system_clocks(now_ms)
+        return self.jumped_ms is not None
+
+    def follow_report(self, node: NodeId, time_ms: int, now_ms: float) -> bool:
+        """Catch up with a node's confirmed time; return whether the two were far apart.
+
+        The report may have been delayed, so it never sets the estimate back.
+        """
+        self._check_system_clocks(now_ms)
+        lead_ms = time_ms - now_ms - max(self._offset_ms, self._offsets.get(node_of(node), -inf))
+        if lead_ms > FUTURE_MS:
+            self._advance(lead_ms)
+        return lead_ms > FUTURE_MS or abs(time_ms - now_ms - self._offset_ms) > SET_BACK_MS
 
     def learn(
         self, node: NodeId, wall_ms: int, sent_ms: float, now_ms: float, is_confirmed: bool = False
@@ -66,6 +100,7 @@ class ClusterClock:
 
         `is_confirmed`: the node has compared it with other clocks. The workers of a node share one.
         """
+        self._check_system_clocks(now_ms)  # so that a sleep is not added to this sample
         offsets, node, offset_ms = self._offsets, node_of(node), wall_ms - (sent_ms + now_ms) / 2
         offsets.pop(node, None)
         offsets[node] = offset_ms
@@ -83,6 +118,8 @@ class ClusterClock:
 
         It goes back only after a large correction, so expired values do not reappear.
         """
+        if now_ms >= self._check_at_ms:
+            self._check_system_clocks(now_ms)
         wall_ms = int(now_ms + self._offset_ms)
         if wall_ms > self._latest_ms or self._latest_ms > wall_ms + SET_BACK_MS:
             self._latest_ms = wall_ms
@@ -118,6 +155,8 @@ class ClusterClock:
     ) -> OperationId:
         """Return a new operation id, later than this client's writes of `item` except for a
         `future_stamp`. `ahead_ms` advances it past a record's low watermark."""
+        if now_ms >= self._check_at_ms:
+            self._check_system_clocks(now_ms)
         wall_ms = int(now_ms + self._offset_ms)
         above = (wall_ms + ahead_ms << LOGICAL_BITS) if ahead_ms else 0
         if self._ahead and item is not None and not self.future_stamp(item, now_ms):
@@ -125,3 +164,17 @@ class ClusterClock:
         stamp = self._clock.next(wall_ms, above)
         self._sequence = sequence = (self._sequence + 1) & 0xFFFFFFFF
         return operation_id(stamp, self._session, sequence)
+
+    def _check_system_clocks(self, now_ms: float) -> None:
+        self._check_at_ms = now_ms + CHECK_INTERVAL_MS
+        wall_offset_ms = system_clocks.read_wall_offset_ms()
+        jump_ms = wall_offset_ms - self._wall_offset_ms
+        if abs(jump_ms) > FUTURE_MS:
+            suspended_s = system_clocks.read_suspended_s()
+            self._advance(max(min((suspended_s - self._suspended_s) * 1000, jump_ms), 0.0))
+            self._wall_offset_ms, self._suspended_s = wall_offset_ms, suspended_s
+            self.jumped_ms = now_ms
+
+    def _advance(self, by_ms: float) -> None:
+        self._offset_ms += by_ms
+        self._offsets = {node: offset_ms + by_ms for node, offset_ms in self._offsets.items()}

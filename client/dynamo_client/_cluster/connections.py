@@ -79,6 +79,8 @@ class ConnectionPool:
         """Called for each new link to a member."""
         self.on_linked: Callable[[NodeId, Hello], None] = lambda *_: None
         """Called with the name and handshake of each newly linked node."""
+        self.on_time: Callable[[NodeId, int], None] = lambda *_: None
+        """Called with each confirmed cluster time that a node reports."""
         self._clones = CloneGuard()
         self._slow: set[Peer] = set()
         self._changed = asyncio.Event()
@@ -93,6 +95,7 @@ class ConnectionPool:
             self._on_open,
             self._on_messages,
             self._on_lost,
+            on_time=self._on_time,
         )
         self._set = LinkSet(callbacks, limits, credentials, open_socket)
 
@@ -293,6 +296,8 @@ class ConnectionPool:
         if self.prepare_link is not None:
             self.prepare_link(link)
         self._undecided.discard(node)
+        if hello.clock_ms:
+            link.subscribe_to_time()
         self.send_epoch(link)
         self.on_linked(node, hello)
         self._notify()
@@ -301,6 +306,10 @@ class ConnectionPool:
         peer = link.tag
         assert isinstance(peer, Peer), "an open link has a peer"
         self._listener.on_messages(peer, messages)
+
+    def _on_time(self, link: Link, time_ms: int) -> None:
+        if isinstance(link.tag, Peer):
+            self.on_time(link.tag.node, time_ms)
 
     def _on_lost(self, link: Link, reason: str | None) -> None:
         peer = link.tag

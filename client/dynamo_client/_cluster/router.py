@@ -41,6 +41,8 @@ REFRESH_ATTEMPTS, STALE_VIEW_PAUSE_S = 20, 0.02
 """Retries, and the pause between them, when a node does not have an announced epoch yet."""
 REFRESH_PAUSE_MS = 1000.0
 """The minimum interval between refreshes that rejections trigger."""
+CLOCK_POLL_MS = 5.0
+"""How often a request that follows a pause checks whether the clocks have been sampled."""
 FIT_CANDIDATES, FIT_WAIT_MS = 3, 50.0
 """How many nodes `pick_fit` probes at most, and how long it waits before it tries the next."""
 WAN_ROUND_TRIPS = 3
@@ -67,6 +69,7 @@ class Router:
         self._distinct_sets: dict[frozenset[Peer], frozenset[Peer]] = {}
         self._refreshing: asyncio.Task[None] | None = None
         self._comparing: asyncio.Task[None] | None = None
+        self._resuming: asyncio.Task[None] | None = None
         self._suspected_ms = 0.0
         self._announced_epoch = 0
         self._is_doubtful = False
@@ -78,7 +81,7 @@ class Router:
         self._incarnations: dict[NodeId, str] = {}
         """The disks that the linked nodes had when the view was installed."""
         calls.on_epoch_announced = self._on_epoch_announced
-        links.on_linked = self._on_linked
+        links.on_linked, links.on_time = self._on_linked, self._on_time
         for peer in links.peers.values():
             peer.on_slow = self.slow_nodes.note_latency
         self._install_view(view)
@@ -280,6 +283,25 @@ class Router:
             loop = asyncio.get_running_loop()
             self._comparing = loop.create_task(self._compare_clocks(), name="compare clocks")
 
+    async def wait_for_clock(self, deadline_ms: float) -> None:
+        """Resample the nodes' clocks after a possible pause, within half of the time left."""
+        calls = self.calls
+        until_ms = (calls.now_ms() + deadline_ms) / 2
+        while self.clock.jumped_ms is not None and calls.now_ms() < until_ms:
+            if calls.failure is not None or not self.may_reach_any():
+                return
+            self._resume_clock()
+            await calls.sleep(CLOCK_POLL_MS)
+
+    def _resume_clock(self) -> None:
+        if self._resuming is None or self._resuming.done():
+            loop = asyncio.get_running_loop()
+            self._resuming = loop.create_task(self.sample_clocks(), name="resume clock")
+
+    def _on_time(self, node: NodeId, time_ms: int) -> None:
+        if self.clock.follow_report(node, time_ms, self.calls.now_ms()):
+            self.recheck_clock()
+
     async def keep_fresh(self) -> None:
         """Periodically refresh the view and decay latency estimates, until cancelled."""
         while True:
@@ -287,6 +309,8 @@ class Router:
                 await asyncio.sleep(1.0)
                 for peer in self.links.peers.values():
                     peer.decay_latency()
+                if self.clock.may_have_paused(self.calls.now_ms()):
+                    self._resume_clock()
             await self.refresh()
             if self.clock.is_in_doubt:
                 self.recheck_clock()
@@ -294,7 +318,8 @@ class Router:
     async def close(self) -> None:
         """Stop refreshing and probing."""
         self.slow_nodes.close()
-        for task in (self._rediscovery, self._refreshing, self._comparing):
+        self.links.on_time = lambda *_: None
+        for task in (self._rediscovery, self._refreshing, self._comparing, self._resuming):
             if task is not None:
                 task.cancel()
                 await asyncio.wait([task])
@@ -305,7 +330,7 @@ class Router:
 
     async def sample_clocks(self) -> None:
         """Sample several nodes before updating the clock, because any one of them may be wrong."""
-        calls, sent_ms = self.calls, self.calls.now_ms()
+        calls, sent_ms, jumped_ms = self.calls, self.calls.now_ms(), self.clock.jumped_ms
         samples: list[tuple[NodeId, int, float, float, bool]] = []
 
         async def ask(peer: Peer) -> None:
@@ -321,8 +346,11 @@ class Router:
 
         linked = {node_of(p.node): p for p in self.links.peers.values() if p.link is not None}
         await asyncio.gather(*map(ask, [*linked.values()][:NODES_COMPARED]))
-        for sample in samples:
-            self.clock.learn(*sample)
+        self.clock.may_have_paused(calls.now_ms())
+        if samples and self.clock.jumped_ms == jumped_ms:  # otherwise they may predate a pause
+            self.clock.jumped_ms = None
+            for sample in samples:
+                self.clock.learn(*sample)
 
     async def _refresh(self) -> None:
         """Ask one node after another, because any one of them may be stale or silent."""

@@ -97,16 +97,17 @@ class DocumentExpiry(NamedTuple):
     """The expiry of new entries, and the minimum to which live ones are extended."""
 
 
-def compute_expiry(now_ms: int, skew_ms: int, ttl_ms: int) -> DocumentExpiry:
+def compute_expiry(now_ms: int, skew_ms: int, ttl_ms: int, margin_ms: int = 0) -> DocumentExpiry:
     """Return the expiry bounds for a change made now.
 
     The expiry is rounded up by at most 1/64 of the TTL, so most changes leave the other entries
-    untouched and replicate as small patches.
+    untouched and replicate as small patches. `margin_ms` is the part of `ttl_ms` that allows for a
+    jump of the cluster time.
     """
     if ttl_ms <= 0:
         return DocumentExpiry(now_ms, now_ms + skew_ms, NEVER)
     ttl_ms = max(ttl_ms, SKEWS_MIN * skew_ms)
-    step_ms = max(ttl_ms // 64, 1)
+    step_ms = max((ttl_ms - margin_ms) // 64, 1)
     return DocumentExpiry(now_ms, now_ms + skew_ms, -(-(now_ms + ttl_ms) // step_ms) * step_ms)
 
 

@@ -388,13 +388,13 @@ def _apply_put(
     forgotten_up_to = identity.forgotten_up_to(partition, non_owner=non_owner)
     rule, window = table.conflict_rule, state.window
     if ttl_ms < KEEP_MS:
-        ttl_ms = max(KEEP_MS - ttl_ms - wall_ms, 1)
+        ttl_ms = requested_ms = max(KEEP_MS - ttl_ms - wall_ms, 1)
     else:
-        ttl_ms = state.choose_ttl_ms(table, ttl_ms)
+        ttl_ms, requested_ms = state.choose_ttl_ms(table, ttl_ms), ttl_ms or table.ttl_ms
     after: Record | Failure
     confirmed, shipped, increments = 0, 0, False
     if rule == "crdt" and payload is not None:
-        expiry = compute_expiry(wall_ms, state.timing.skew_ms_max, ttl_ms)
+        expiry = compute_expiry(wall_ms, state.timing.skew_ms_max, ttl_ms, ttl_ms - requested_ms)
         seems_expired = bool(record.expiries) and max(record.expiries.values()) <= expiry.after_ms
         if seems_expired and not state.peers.clocks.is_checked():
             return _EXPIRY_UNCHECKED  # a new generation would discard the entries

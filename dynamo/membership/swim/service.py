@@ -11,8 +11,10 @@ from dynamo.membership.swim.member_state import ALIVE, MemberState, MemberStates
 from dynamo.membership.swim.peer_health import PeerSignals, PeerView
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.gossip import (
+    CLOCK_HOLD,
     CLOCK_REQUEST,
     CLOCK_RESPONSE,
+    ClockHold,
     ClockRequest,
     ClockResponse,
     GossipPull,
@@ -23,9 +25,10 @@ from dynamo.messages.gossip import (
     ProbeResponse,
 )
 from dynamo.metrics import Metrics
+from dynamo.model.clock_hold import HoldPeriod
 from dynamo.model.cluster_time import ClockReading, ClusterTime
 from dynamo.model.types import Instant, NodeId
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import PROTOCOL_12, PROTOCOL_13
 from dynamo.util.rng import SeededRng
 from dynamo.util.round_trips import RoundTrips
 
@@ -76,6 +79,7 @@ class SwimService(Component):
             GossipPull: self._on_gossip,
             ClockRequest: self._on_clock_request,
             ClockResponse: self._on_clock_response,
+            ClockHold: self._on_clock_hold,
         }
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
@@ -107,6 +111,14 @@ class SwimService(Component):
         self._gossip.lost(node)
         self._clocks.forget(node)
         return []
+
+    def compare_clocks(self, now: Instant) -> list[Effect]:
+        """Ask every peer for its clock at once, because all may have been stepped together."""
+        effects: list[Effect] = []
+        for peer in filter(self._reports_clock, sorted(self._up)):
+            request = ClockRequest(CLOCK_REQUEST, int(now.monotonic_ms))
+            effects += [*self._share_hold(peer, now), Send(peer, request)]
+        return effects
 
     def leave(self) -> None:
         """Announce a graceful shutdown at the next tick."""
@@ -158,7 +170,22 @@ class SwimService(Component):
 
     def _on_clock_request(self, source: NodeId, message: ClockRequest, now: Instant) -> list[Send]:
         reading = self._clocks.report(now)
-        return [Send(source, ClockResponse(CLOCK_RESPONSE, message.sent_ms, *reading))]
+        response = ClockResponse(CLOCK_RESPONSE, message.sent_ms, *reading)
+        sends = [*self._share_hold(source, now), Send(source, response)]
+        if self._clocks.is_behind(source):  # it delays expiry, and may just have caught up
+            sends.append(Send(source, ClockRequest(CLOCK_REQUEST, int(now.monotonic_ms))))
+        return sends
+
+    def _share_hold(self, peer: NodeId, now: Instant) -> list[Send]:
+        if not self._clocks.hold or self._link_versions.get(peer, 0) < PROTOCOL_13:
+            return []
+        periods = tuple((each.until_ms, each.behind_ms) for each in self._clocks.hold)
+        return [Send(peer, ClockHold(CLOCK_HOLD, self._clocks.report(now).clock_ms, periods))]
+
+    def _on_clock_hold(self, source: NodeId, message: ClockHold, now: Instant) -> list[Send]:
+        hold = tuple(map(HoldPeriod._make, message.periods))
+        self._clocks.learn_hold(hold, message.clock_ms, now.monotonic_ms)
+        return []
 
     def _on_clock_response(
         self, source: NodeId, message: ClockResponse, now: Instant

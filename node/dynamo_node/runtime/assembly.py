@@ -337,7 +337,7 @@ def _describe_member(member: Member) -> str:
 
 def _build_callbacks(node: Node, shaping: Shaping) -> Callbacks:
     """Route link events to the node, adding artificial delays if `shaping` is configured."""
-    plain = Callbacks(node.hello, node.opened, node.received, node.lost)
+    plain = Callbacks(node.hello, node.opened, node.received, node.lost, node.read_confirmed_ms)
     if shaping == Shaping():
         return plain
     log.warning("traffic shaping is enabled; outgoing frames are delayed", **vars(shaping))

@@ -755,6 +755,7 @@ OTHER_LIMITS: dict[str, str] = {
     **SHIPPING_OTHER_LIMITS,
     "dynamo.merkle.sketch:PENDING_MAX": "size of a batch of work",
     "dynamo.merkle.sketch:_PENDING_KEY_BYTES_MAX": "size of a batch of work",
+    "dynamo.model.clock_hold:PERIODS_MAX": "length of a field",
     "dynamo.coordination.load_meter:_KEY_BYTES_MAX": "length of a field",
     "dynamo.operations.load.summary:ERROR_MAX": "accuracy of a report",
     "dynamo.operations.load.summary:SHARE_ERROR_MAX": "accuracy of a report",

@@ -117,6 +117,8 @@ class BatchOperations(Operations):
         deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
         if not keys:
             return []
+        if self._clock.may_have_paused(self._calls.now_ms()):
+            await self._router.wait_for_clock(deadline_ms)
         places = self._locate_all(handle, keys)
         quorum = as_quorum("R", r, places.table)
         batch = BatchRead(handle, places, r, deadline_ms)
@@ -143,6 +145,8 @@ class BatchOperations(Operations):
         deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
         if not writes:
             return []
+        if self._clock.may_have_paused(self._calls.now_ms()):
+            await self._router.wait_for_clock(deadline_ms)
         puts = self._prepare_puts(handle, writes, w, deadline_ms)
         # Large values take several slots each, so at most BATCH_BYTES_MAX is in flight.
         slots = max(len(writes), sum(puts.sizes) * IN_FLIGHT_ITEMS_MAX // BATCH_BYTES_MAX)

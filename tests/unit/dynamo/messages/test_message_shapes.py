@@ -118,6 +118,7 @@ SAMPLES: list[Any] = [
     d.GossipPull(d.GOSSIP_PULL, 1, 0, (), 5),
     d.ClockRequest(d.CLOCK_REQUEST, 5),
     d.ClockResponse(d.CLOCK_RESPONSE, 5, 7, 7, True),
+    d.ClockHold(d.CLOCK_HOLD, 5, ((7, 3),)),
     p.StrongPut(p.STRONG_PUT, 1, 0, 0, 9, b"k", b"", -1, None, b"o" * 20, True, 0),  # type: ignore[arg-type]
     p.StrongPut(p.STRONG_PUT, 1, 0, 0, 9, b"k", b"", 0, b"v", b"o" * 20, False, 9000),  # type: ignore[arg-type]
     p.StrongReceived(p.STRONG_RECEIVED, 2),

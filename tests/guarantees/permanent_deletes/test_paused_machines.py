@@ -1,0 +1,121 @@
+"""TTLs last as long as they should after a pause, which looks like a step of the wall clock."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from disk_cluster import SESSION, DiskCluster, done, small
+
+from dynamo.coordination.identity import Identity
+from dynamo.crdt.entries import Entry, Kind, encode_changes
+from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
+from dynamo.model import cluster_time
+from dynamo.strong.register import ANY_VERSION
+
+NIGHT_MS, HOLD_MS = 8 * 3_600_000, 20_000
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def short_hold(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster_time, "STEP_HOLD_MS", HOLD_MS)
+
+
+class Laptop(DiskCluster):
+    """Nodes that share a clock. Without `host`, each takes itself for a host of its own."""
+
+    def __init__(self, count: int, host: str = "laptop") -> None:
+        config = small(count)
+        timing = replace(config.timing, probe_interval_ms=2000, exchange_interval_ms=2000)
+        self._host = host
+        super().__init__(config=replace(config, timing=timing))
+        by_rule = {table.conflict_rule: table.id for table in config.tables}
+        self._document, self._strong = by_rule["crdt"], by_rule["strong"]
+        self.count_live(b"any")
+
+    def start_node(self, identity: Identity, *rest: Any, **options: Any) -> None:
+        super().start_node(identity, *rest, **options)
+        hosts = {node: self._host or node for node in self.machines}
+        self.cores[identity.node].clock.set_hosts(identity.node, hosts)
+
+    def step(self, ahead_ms: int) -> None:
+        for machine in self.machines.values():
+            machine.clock_ahead_ms = ahead_ms
+
+    def write(self, key: bytes, ttl_ms: int) -> None:
+        """Write to three kinds of table, as a client that follows the cluster time."""
+        local = self.now("n1")
+        ahead_ms = self.cores["n1"].clock.convert(local).wall_ms - local.wall_ms
+        ahead_ms += self.machines["n1"].clock_ahead_ms
+        change = encode_changes([Entry(("visits",), Kind.COUNTER, 1)])
+        for table, value in (SESSION, b"v"), (self._document, change):
+            operation = self.operation(ahead_ms)
+            done(self.put("n1", key, value, None, operation, table=table, ttl_ms=ttl_ms))
+        fields = self._strong, key, b"", ANY_VERSION, b"v", self.operation(ahead_ms), False
+        put = StrongPut(STRONG_PUT, self.next_id(), 0, 0, *fields, ttl_ms=ttl_ms)
+        assert self.ask("n1", put).version
+
+    def count_live(self, key: bytes) -> int:
+        found = []
+        for node in self.cores:
+            get = StrongGet(STRONG_GET, self.next_id(), 0, 0, self._strong, key, b"")
+            found += [self.values(node, key, table=table) for table in (SESSION, self._document)]
+            found.append(self.ask(node, get).payload)
+        return sum(map(bool, found))
+
+    def check_lifetime(self, key: bytes, left_ms: int) -> None:
+        self.pass_ms(left_ms - 600)
+        assert self.count_live(key) == 3 * len(self.cores)
+        self.pass_ms(1200)
+        assert self.count_live(key) == 0
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("ttl_ms", [5000, HOLD_MS + 5000])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_ttl_after_a_pause_is_exact(nodes: int, ttl_ms: int, restarts: bool) -> None:
+    laptop = Laptop(nodes)
+    laptop.step(NIGHT_MS)
+    laptop.write(b"k", ttl_ms)
+    for action in (laptop.stop, laptop.start) if restarts else ():
+        for node in laptop.machines:
+            action(node)
+    laptop.check_lifetime(b"k", ttl_ms)
+
+
+@pytest.mark.parametrize("is_corrected_while_down", [False, True])
+def test_a_restart_with_a_wrong_clock_destroys_nothing(is_corrected_while_down: bool) -> None:
+    laptop = Laptop(1)
+    laptop.write(b"k", HOLD_MS + 5000)
+    laptop.step(NIGHT_MS)
+    laptop.write(b"other", 5000)
+    laptop.stop("n1")
+    laptop.step(0 if is_corrected_while_down else NIGHT_MS)
+    laptop.start("n1")
+    laptop.check_lifetime(b"other", 5000)
+    laptop.step(0)
+    laptop.check_lifetime(b"k", HOLD_MS - 600)
+
+
+def test_a_node_that_missed_the_step_takes_the_hold_of_its_host() -> None:
+    laptop = Laptop(3)
+    laptop.stop("n3")
+    laptop.step(NIGHT_MS)
+    laptop.write(b"k", 9000)
+    laptop.pass_ms(3000)
+    laptop.start("n3")
+    laptop.settle()
+    assert len({core.clock.hold for core in laptop.cores.values()}) == 1
+    laptop.check_lifetime(b"k", 6000)
+
+
+def test_hosts_that_were_paused_together_follow_without_waiting_for_gossip() -> None:
+    laptop = Laptop(3, host="")
+    laptop.write(b"old", 3_600_000)
+    laptop.step(NIGHT_MS)
+    laptop.values("n1", b"any", table=SESSION)
+    laptop.settle()
+    assert laptop.count_live(b"old") == 0
+    laptop.write(b"k", 5000)
+    laptop.check_lifetime(b"k", 5000)
