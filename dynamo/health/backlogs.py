@@ -116,6 +116,10 @@ def _find_cause(cluster: ClusterReport, name: str, nodes: Sequence[str]) -> tupl
         return "a restore is unfinished", "Finish the restore; the job then catches up."
     if job.needs != "no peer" and cluster.newest_status().change is not None:
         return "the ring is changing", "`dynamo transfers` shows what the change waits for."
+    handoffs = group_lags(cluster).get("former_owner", {}) if name == "tombstone" else {}
+    if holders := [at for at, each in handoffs.items() if each.lag_s > job.limit_s]:
+        cause = f"it waits for the former-owner handoff of {format_names(holders)}"
+        return cause, find_job("former_owner").remedy
     return "no node has a fault, so the likely cause is the amount of work", job.remedy
 
 

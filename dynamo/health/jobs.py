@@ -30,6 +30,14 @@ JOBS: dict[str, Job] = {
     "change_log": Job("Change log publishing", remedy=_SEE_LOG),
     "backfill": Job("Backfill", 3600, remedy=_SEE_LOG),
     "hint": Job("Hinted handoff", 3600, "all owners", _RAISE_SHARE),
+    "former_owner": Job("Former-owner handoff", 6 * 3600, "all owners", _RAISE_SHARE),
+    "dropped_table": Job("Cleanup of dropped tables", 6 * 3600, "no peer", _RAISE_SHARE),
+    "compaction": Job(
+        "Compaction",
+        3600,
+        "no peer",
+        "It pauses during a snapshot or backup. If none runs, use faster disks or add nodes.",
+    ),
 }
 EXPIRY_JOBS = ("expiry", "register", "transactional_expiry")
 

@@ -492,3 +492,18 @@ def test_a_continuous_backup_follows_fewer_and_more_workers(tmp_path: Path) -> N
             assert await restore_cart(db, tmp_path, at) == expected
 
     simulate(scenario, CALM._replace(workers=2))
+
+
+@pytest.mark.long
+def test_the_archiver_keeps_pace_with_writers_that_never_pause(tmp_path: Path) -> None:
+    """The nodes keep a fraction of the log, so falling behind would take a second backup."""
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        async with archiving(db, tmp_path) as archiver:
+            for batch in range(250):
+                await db.table("cart").batch_put([(f"{batch} {n}", bytes(500)) for n in range(100)])
+            assert all(each["lag_ms"] < 2000 for each in await list_archives(db))
+            await archiver.flush()
+        assert len(list_ids(tmp_path)) == 1
+
+    simulate(scenario, CALM._replace(node_limits=NodeLimits(archive_bytes_max=8 << 20)))

@@ -17,6 +17,7 @@ writes do not claim to have seen those dots if it owns the partition again.
 """
 
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from dynamo.component import Component
 from dynamo.messages.events import Effect, Send
@@ -92,6 +93,8 @@ class FormerOwnerHandoff(Component):
         self._page: _Page | None = None
         self._due_ms = 0.0
         self._pause_ms = PAUSE_MS
+        self._found_ms: float | None = None
+        """When this pass first found a record."""
         self._begin_pass()
 
     def pace(self, share: float) -> None:
@@ -122,6 +125,10 @@ class FormerOwnerHandoff(Component):
         if self._idle:
             return None
         return self._due_ms if self._page is None else self._page.sent_ms + RESPONSE_TIMEOUT_MS + 1
+
+    def status(self, now_ms: float) -> dict[str, Any]:
+        lag_ms = 0 if self._found_ms is None else int(now_ms - self._found_ms)
+        return {"former_owner_lag_ms": lag_ms}
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         if self._page is not None and self._page.owner == node:
@@ -173,7 +180,7 @@ class FormerOwnerHandoff(Component):
             return []
         for _ in range(RANGES_AT_ONCE):
             if not self._remaining:
-                self._has_passed = True
+                self._has_passed, self._found_ms = True, None
                 self._begin_pass()
                 self._due_ms = now_ms + self._interval_ms
                 return []
@@ -182,6 +189,7 @@ class FormerOwnerHandoff(Component):
                 self._due_ms = now_ms + PREFETCH_RETRY_MS
                 return []
             if records := self._read_page(self._remaining[-1]):
+                self._found_ms = now_ms if self._found_ms is None else self._found_ms
                 return self._start_page(self._remaining[-1], records, up, now_ms)
             self._drop_corrupt(self._remaining.pop())
             self._after = ItemKey(b"")

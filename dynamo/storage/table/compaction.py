@@ -7,15 +7,20 @@ Its steps run as slices after a checkpoint or in place of one, so they never ove
 
 Under sustained writes a pass is *deferred* while there is room: free pages are about to be reused,
 and segments to lose more of their values (decision 313).
+
+A store that has just been opened may be closed again at once. It starts with repacking, which
+resumes after a restart, and postpones a long rewrite, which does not.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.port import EngineOptions
 from dynamo.storage.table.checkpoint import SHORT_SLICE_BYTES, Slice
+from dynamo.storage.table.heap import RepackProgress
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.pages import UnknownFormat
 from dynamo.storage.table.port import AFTER_ALL_KEYS
@@ -32,6 +37,12 @@ FLUSH_AFTER_CHECKS = 10
 """Disk checks (one per second) until deletes are flushed. Lowering it: more checkpoints."""
 LOW_DISK_FLUSH_AFTER_CHECKS = 2
 """The same while the disk is low; then any write counts, since tombstones free space too."""
+WRITES_FLUSH_AFTER_CHECKS = 300
+"""The same for any write: tombstones that never fill the memtable can replace gigabytes."""
+YOUNG_CHECKS = 10
+"""Disk checks after an opening until a rewrite may begin that takes more than one checkpoint."""
+STEPS_PER_SAVE = 16
+"""Steps of repacking between saves of its cursor. Raising it: a restart repeats more of them."""
 STEPS_PER_CHECKPOINT = 64
 """Raising it: a pass ends sooner on an idle node, and a shutdown waits longer."""
 SPARSE_SHARE = 7 / 8
@@ -67,12 +78,14 @@ class Compactor:
         """Counts of operator requests: received, covered by a checkpoint, and finished."""
         self.rewritten = 0
         """The last request whose pass has replaced the file."""
-        self._unflushed_checks = 0
+        self._checks = self._unflushed_checks = self._written_checks = self._overdue_checks = 0
         self._residue_bytes = 0
         """Unused space that the last pass could not release; it must not trigger another."""
-        self._garbage_residue_bytes = 0
+        progress = table.read_repack_progress()
+        self._garbage_residue_bytes = min(progress.residue_bytes, self._tolerated_garbage_bytes())
         """The same for garbage in segments that were not sparse enough to repack."""
-        self._repack_cursor: bytes | None = None
+        self._repack_cursor: bytes | None = progress.cursor
+        self._is_rewrite_postponed = False
         self._logged_bytes = self._busy_checks = 0
         self._was_deferring = False
         self._is_low = False
@@ -101,6 +114,8 @@ class Compactor:
         self._is_low = is_full or self._spare_bytes() < 0
         if has_deletes or (has_writes and self._is_low):
             self._unflushed_checks += 1
+        self._checks += 1
+        self._written_checks += has_writes
         step = 1 if logged_bytes - self._logged_bytes >= BUSY_BYTES else -1
         self._busy_checks = min(max(self._busy_checks + step, 0), BUSY_CHECKS[-1])
         self._logged_bytes = logged_bytes
@@ -112,6 +127,9 @@ class Compactor:
         self._garbage_residue_bytes = min(self._garbage_residue_bytes, usage.garbage_bytes)
         has_unused_pages = usage.unused_bytes - self._residue_bytes >= self._threshold_bytes()
         self._is_wasteful = (has_unused_pages and self._wants_holes()) or self._has_new_garbage()
+        self._is_wasteful |= self._is_rewrite_postponed and not self._is_young()
+        is_overdue = self._is_urgent() or (self._is_wasteful and self._table.is_pinned())
+        self._overdue_checks = self._overdue_checks + 1 if is_overdue else 0
 
     def reusable_bytes(self) -> int:
         """Return the disk space in free pages that the next checkpoints can overwrite."""
@@ -143,7 +161,7 @@ class Compactor:
     def memtable_frozen(self) -> None:
         """Note that the next checkpoint covers all writes and requests so far."""
         self._flushed = self._requested
-        self._unflushed_checks = 0
+        self._unflushed_checks = self._written_checks = 0
 
     def before_flush(self, frozen: Writes) -> Iterator[Slice]:
         """Yield steps that make room on a low disk, where the flush itself may fail."""
@@ -180,6 +198,7 @@ class Compactor:
             "free_bytes": self._files.free_bytes(),
             "reserve_bytes": self._options.disk_reserve_bytes,
             "compacting": self._pass is not None or self._requested > self._completed,
+            "compaction_lag_ms": self._overdue_checks * 1000,
             "warning": self._warning,
         }
 
@@ -195,7 +214,13 @@ class Compactor:
 
     def _has_waiting_deletes(self) -> bool:
         delay = LOW_DISK_FLUSH_AFTER_CHECKS if self._is_low else FLUSH_AFTER_CHECKS
-        return self._unflushed_checks >= delay
+        return self._unflushed_checks >= delay or self._written_checks >= WRITES_FLUSH_AFTER_CHECKS
+
+    def _is_young(self) -> bool:
+        return self._checks < YOUNG_CHECKS
+
+    def _tolerated_garbage_bytes(self) -> int:
+        return int(self._table.usage().used_bytes * (1 - SPARSE_SHARE))
 
     def _is_deferring(self) -> bool:
         """Return whether writes are sustained, and the table has room to grow by half."""
@@ -234,10 +259,18 @@ class Compactor:
 
     def _run_pass(self, request: int) -> Iterator[Slice]:
         self._warning = ""
+        is_requested = request > self._completed
+        if is_requested:
+            self._repack_cursor = b""
+        elif self._is_young() and not self._is_low and self._has_new_garbage():
+            yield from self._repack_heap()
         yield from self._punch_holes()
         usage = self._table.usage()
-        is_requested = request > self._completed
-        if is_requested or usage.file_bytes >= 2 * usage.used_bytes:
+        is_oversized = usage.file_bytes >= 2 * usage.used_bytes
+        is_long = usage.used_bytes > self._options.slice_bytes * STEPS_PER_CHECKPOINT // 2
+        must_wait = is_long and self._is_young() and not is_requested
+        self._is_rewrite_postponed = is_oversized and must_wait
+        if (is_requested or is_oversized) and not must_wait:
             yield from self._rewrite_file(usage.used_bytes - usage.garbage_bytes, request)
         if self._has_new_garbage() or (is_requested and self._table.usage().garbage_bytes):
             yield from self._repack_heap()
@@ -250,7 +283,7 @@ class Compactor:
         self._pass = None
 
     def _repack_heap(self) -> Iterator[Slice]:
-        self._repack_cursor, has_gained = b"", False
+        has_gained, steps = bool(self._repack_cursor), 0
         while self._repack_cursor is not None:
             before = self._table.usage().garbage_bytes
             size = self._options.slice_bytes
@@ -259,11 +292,21 @@ class Compactor:
             share = DEFERRED_SPARSE_SHARE if self._is_deferring() else SPARSE_SHARE
             yield partial(self._repack_slice, size, share)
             has_gained |= self._table.usage().garbage_bytes != before
+            steps += 1
+            if steps % STEPS_PER_SAVE == 0:
+                yield self._save_progress
         usage = self._table.usage()
         self._garbage_residue_bytes = usage.garbage_bytes
         if has_gained:  # garbage that arose behind the cursor counts towards the next pass
-            tolerated = int(usage.used_bytes * (1 - SPARSE_SHARE))
-            self._garbage_residue_bytes = min(usage.garbage_bytes, tolerated)
+            self._garbage_residue_bytes = min(usage.garbage_bytes, self._tolerated_garbage_bytes())
+        self._repack_cursor = b""
+        yield self._save_progress
+
+    def _save_progress(self) -> int:
+        progress = RepackProgress(self._repack_cursor or b"", self._garbage_residue_bytes)
+        with suppress(DiskFull):
+            self._table.write_repack_progress(progress)
+        return 0
 
     def _repack_slice(self, size: int, share: float) -> int:
         cursor = self._repack_cursor

@@ -40,6 +40,7 @@ _HEAD_AT: Final = 12
 _SEGMENT_BYTES: Final = 5
 _PAGE_NUMBERS: Final = [bytes([page]) for page in range(SEGMENT_PAGES)]
 _GARBAGE: Final = b"heap garbage"
+_PROGRESS: Final = b"repack progress"
 
 ReadPage = Callable[[bytes], bytes | memoryview | None]
 
@@ -47,6 +48,15 @@ ReadPage = Callable[[bytes], bytes | memoryview | None]
 class _Counts(NamedTuple):
     size: int
     live: int
+
+
+class RepackProgress(NamedTuple):
+    """What repacking remembers across restarts. A wrong value only delays it."""
+
+    cursor: bytes = b""
+    """The key after which an unfinished walk continues."""
+    residue_bytes: int = 0
+    """The garbage that the last complete walk left."""
 
 
 def may_be_pointer(value: bytes | memoryview) -> bool:
@@ -184,6 +194,15 @@ class Heap:
     def garbage_bytes(self, reading: "lmdb.Transaction[bytes]") -> int:
         """Return the size of the replaced and deleted values in all segments."""
         return int.from_bytes(reading.get(_GARBAGE, b"", db=self._counters), "big")
+
+    def read_progress(self, reading: "lmdb.Transaction[bytes]") -> RepackProgress:
+        stored = reading.get(_PROGRESS, b"", db=self._counters)
+        return RepackProgress(stored[8:], int.from_bytes(stored[:8], "big"))
+
+    def write_progress(self, writing: "lmdb.Transaction[bytes]", progress: RepackProgress) -> None:
+        """A rewrite does not copy the counters, so the cursor outlives no erasure of its table."""
+        stored = progress.residue_bytes.to_bytes(8, "big") + progress.cursor
+        writing.put(_PROGRESS, stored, db=self._counters)
 
     def select_sparse(
         self, reading: "lmdb.Transaction[bytes]", rows: Iterable[tuple[bytes, bytes]], share: float

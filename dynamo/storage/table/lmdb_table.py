@@ -17,7 +17,7 @@ from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage import system
 from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
 from dynamo.storage.table import long_keys
-from dynamo.storage.table.heap import HEAD_BYTES, HEAP, Heap, is_pointer, read_head
+from dynamo.storage.table.heap import HEAD_BYTES, HEAP, Heap, RepackProgress, is_pointer, read_head
 from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
 from dynamo.storage.table.pages import HEADER_PAGES, PageFile, Roots, parse_tree
 from dynamo.storage.table.port import Items, TableUsage
@@ -189,6 +189,24 @@ class LmdbTable:
         if items:
             self.write(items, {})
         return last
+
+    def read_repack_progress(self) -> RepackProgress:
+        try:
+            with self._environment.begin() as reading:
+                return RepackProgress() if self.heap is None else self.heap.read_progress(reading)
+        except lmdb.Error as error:
+            self._raise(error)
+
+    def write_repack_progress(self, progress: RepackProgress) -> None:
+        """Commit one synced transaction. Raises like `write`."""
+        assert self.heap is not None, "only a heap has garbage"
+        try:
+            with self._environment.begin(write=True) as writing:
+                self.heap.write_progress(writing, progress)
+            self._commits += 1
+            self._after_commit()
+        except (lmdb.Error, OSError) as error:
+            self._raise(error)
 
     def get_meta(self, name: str) -> memoryview | None:
         if self._seen_commits != self._commits:

@@ -188,3 +188,18 @@ def test_gaps_are_closed_only_when_every_region_agrees() -> None:
         await simulation.until(lambda: count_gaps() == 0)
 
     ShippingSimulation().run(scenario)
+
+
+@pytest.mark.long
+def test_shipping_keeps_pace_with_writers_that_never_pause() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        await simulation.settle()
+        began_ms = simulation.clock.wall_ms()
+        for batch in range(200):
+            await eu.table("cart").batch_put([(f"{batch} {n}", bytes(500)) for n in range(100)])
+            assert sum(simulation.get_status(f"eu{n}", "us")["unshipped"] for n in (1, 2, 3)) < 4000
+            assert simulation.get_status("us1", "eu")["lag_ms"] < 1000
+        assert simulation.clock.wall_ms() - began_ms < 5000, "the load is under 4,000 a second"
+        await simulation.wait_for_watermark()
+
+    ShippingSimulation().run(scenario)

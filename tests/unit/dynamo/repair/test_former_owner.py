@@ -233,3 +233,15 @@ def test_no_handoff_unless_a_former_owner(me: NodeId, ring: Ring, target: Ring |
     for _ in range(100):
         assert world.advance(PAUSE_MS) == []
     assert world.holds(A) == [True]
+
+
+def test_the_lag_grows_until_the_owners_have_the_records() -> None:
+    world = World()
+    world.hold(A)
+    for _ in range(61):
+        assert not world.advance(RETRY_MS, up={N1})
+    assert world.handoff.status(world.now_ms) == {"former_owner_lag_ms": 60_000}
+    (barrier,) = world.answer(world.first_requests(), world.same)
+    world.finish(barrier)
+    world.advance(RETRY_MS)
+    assert world.handoff.status(world.now_ms) == {"former_owner_lag_ms": 0}

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from itertools import count
+from random import Random
 
 import pytest
 from hint_holder import N1, N2, N3, N10, NOW, RING, HintHolder, key_of, record_of
@@ -280,3 +281,21 @@ def test_hints_of_an_unknown_table_are_not_readdressed() -> None:
     world.begin(rings((N2, N10)))
     world.readdress_all()
     assert hint_counts(world) == {N1: 40}
+
+
+@pytest.mark.slow
+def test_throttled_delivery_keeps_pace_with_a_steady_stream_of_hints() -> None:
+    """5,000 hints a second arrive for an owner that acknowledges within a millisecond."""
+    world, rng, record = DeliveryHarness(), Random(1), record_of("a1", 1)
+    world.kept.validate = lambda: None  # type: ignore[method-assign]
+    world.handoff.pace(HintDelivery.share_min)
+    world.connect(N1)
+    for _ in range(4000):
+        for _ in range(5):
+            put = HintPut(HINT_PUT, 4, key_of(rng.randbytes(8)), record, b"", N1)
+            assert not world.handoff.keep(N2, put, NOW._replace(monotonic_ms=world.now_ms))
+        for _ in range(len(world.sent)):
+            world.acknowledge(ms=0)
+        world.advance(1)
+        assert world.left < 3500
+        assert world.handoff.status(world.now_ms)["hint_lag_ms"] < 2500
