@@ -42,6 +42,40 @@ async def test_hints_wait_for_a_stopped_owner(tmp_path: Path) -> None:
         await doctor.until_quiet("backlogs", "Hinted handoff")
 
 
+async def test_expiry_and_tombstone_gc_wait_for_a_stopped_owner(tmp_path: Path) -> None:
+    config = builtin(3)
+    timing = replace(
+        config.timing, tombstone_age_ms=1500, retry_window_ms=500, exchange_interval_ms=200
+    )
+    async with (
+        LocalCluster(
+            path=tmp_path, config=replace(config, partitions=16, timing=timing)
+        ) as cluster,
+        connect(cluster.seeds) as db,
+    ):
+        doctor, cart = Doctor(cluster.seeds), db.table("cart")
+        read_metric = cluster.node("n1").status.build_registry().get_sample_value
+        await cluster.stop("n3")
+        async with doctor.turns_red("backlogs", "Expiry is"):
+            for number in range(20):
+                await cart.put(f"expiring {number}", number, ttl="100ms")
+        assert read_metric("dynamo_expiry_lag_seconds") > 0
+        async with doctor.turns_red("backlogs", "Tombstone GC is"):
+            await cart.delete("deleted", await cart.put("deleted", 1))
+        async with doctor.turns_red("backlogs", "strong items is") as report:
+            await db.strong("ledger").put("expiring", 1, ttl="100ms")
+        problems = [each["problem"] for each in report["findings"] if each["check"] == "backlogs"]
+        assert len(problems) == 3
+        assert all("n3 is down" in each and "disk" in each for each in problems)
+        await cluster.start("n3")
+        await doctor.until(
+            lambda report: (
+                report["checks"]["backlogs"] == "ok"
+                and read_metric("dynamo_expiry_lag_seconds") == 0
+            )
+        )
+
+
 async def test_growth_is_measured_and_forgotten(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -87,7 +87,9 @@ def test_a_store_that_is_open_for_a_second_at_a_time_reuses_space(
     sessions.store.engine.close()
 
 
-def test_garbage_that_is_not_worth_repacking_is_not_examined_at_each_opening(tmp_path: Path) -> None:
+def test_garbage_that_is_not_worth_repacking_is_not_examined_at_each_opening(
+    tmp_path: Path,
+) -> None:
     sessions = Sessions(tmp_path, permanent=4000)
     sessions.store.write(dict.fromkeys(sorted(sessions.store.model)[::10]))
     sessions.restart()
