@@ -31,6 +31,12 @@ JOBS: dict[str, Job] = {
     "backfill": Job("Backfill", 3600, remedy=_SEE_LOG),
     "hint": Job("Hinted handoff", 3600, "all owners", _RAISE_SHARE),
     "former_owner": Job("Former-owner handoff", 6 * 3600, "all owners", _RAISE_SHARE),
+    "former_register": Job(
+        "Cleanup of moved strong items",
+        6 * 3600,
+        "no peer",
+        "It ends by itself, at up to 800 items a second. Keep enough space free until then.",
+    ),
     "dropped_table": Job("Cleanup of dropped tables", 6 * 3600, "no peer", _RAISE_SHARE),
     "compaction": Job(
         "Compaction",

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from dynamo.inputs.yaml_files import read_yaml
 from dynamo.process.child import ChildProcess, describe_exit, python_command, tie_to_parent
 from dynamo.process.ports import find_base_port
 from dynamo.wire.tls import Tls
@@ -42,10 +43,12 @@ class Cluster:
         nodes: int = NODES,
         dynamodb_port: int | None = None,
         python: Sequence[str] = PYTHON,
+        node_limits: dict[str, int] | None = None,
     ) -> None:
         """With `authorizes`, the nodes require TLS and authorization. `python` runs them."""
         self._parent, self._authorizes, self._nodes = directory, authorizes, nodes
         self._dynamodb_port, self._python = dynamodb_port, python
+        self._node_limits = node_limits or {}
         self._process: ChildProcess | None = None
         self._details: dict[str, Any] = {}
 
@@ -126,15 +129,17 @@ class Cluster:
 
     def _cluster_options(self) -> list[str]:
         options = ["--nodes", str(self._nodes), "--port", str(self._port)]
-        if not self._authorizes:
+        if not (self._authorizes or self._node_limits):
             return options
-        # `up --secure` would also encrypt the data. `up` fills this directory by itself.
-        security = {"tls": {"directory": str(self.certificates)}, "authorization": "required"}
-        file, config = (
-            self._path / "cluster.yml",
-            run_node_command("up", "--print-config", *options),
-        )
-        file.write_text(f"{config}security: {json.dumps(security)}\n", "utf-8")
+        file = self._path / "cluster.yml"
+        file.write_text(run_node_command("up", "--print-config", *options), "utf-8")
+        config: Any = read_yaml(file)
+        config["defaults"]["node"]["limits"] = self._node_limits
+        if self._authorizes:
+            # `up --secure` would also encrypt the data. `up` fills this directory by itself.
+            tls = {"directory": str(self.certificates)}
+            config["security"] = {"tls": tls, "authorization": "required"}
+        file.write_text(json.dumps(config), "utf-8")
         return ["--config", str(file)]
 
     async def _remove(self) -> None:

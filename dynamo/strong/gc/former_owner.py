@@ -5,6 +5,8 @@ each new owner has durably copied a quorum of the old ones. If this node regains
 copies it again before voting.
 """
 
+from typing import Any
+
 from dynamo.component import Component
 from dynamo.config import TableConfig
 from dynamo.messages.events import Effect
@@ -26,6 +28,7 @@ class RegisterCleanup(Component):
         self, me: NodeId, rings: Rings, tables: tuple[TableConfig, ...], store: RecordStore
     ) -> None:
         self._store, self._due_ms = store, 0.0
+        self._began_ms: float | None = None
         self._remaining = [
             (PartitionId(partition), table.id)
             for partition in range(rings.ring.partitions)
@@ -39,6 +42,7 @@ class RegisterCleanup(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         if not self._remaining or now_ms < self._due_ms:
             return []
+        self._began_ms = now_ms if self._began_ms is None else self._began_ms
         self._due_ms = now_ms + PAUSE_MS
         if self._store.refusal() == MEMORY_FULL:  # deletes need memtable space too
             return []
@@ -50,6 +54,10 @@ class RegisterCleanup(Component):
 
     def deadline(self) -> float | None:
         return self._due_ms if self._remaining else None
+
+    def status(self, now_ms: float) -> dict[str, Any]:
+        began_ms = self._began_ms if self._remaining else None
+        return {"former_register_lag_ms": 0 if began_ms is None else int(now_ms - began_ms)}
 
     def _delete_batch(self) -> bool:
         """Delete registers from the current range, and return whether there were any."""

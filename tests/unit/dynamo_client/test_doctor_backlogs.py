@@ -10,6 +10,7 @@ from served_console import serve_console
 from dynamo.config import builtin
 from dynamo.health import backlogs as backlog_checks
 from dynamo.health.jobs import JOBS
+from dynamo.limits import Limits
 from dynamo_client import connect
 from dynamo_node import LocalCluster
 from dynamo_node.observability import backlogs
@@ -43,9 +44,9 @@ async def test_hints_wait_for_a_stopped_owner(tmp_path: Path) -> None:
 
 
 async def test_expiry_and_tombstone_gc_wait_for_a_stopped_owner(tmp_path: Path) -> None:
-    config = builtin(3)
+    config = replace(builtin(3), limits=Limits(retry_window_ms=500))
     timing = replace(
-        config.timing, tombstone_age_ms=1500, retry_window_ms=500, exchange_interval_ms=200
+        config.timing, tombstone_age_ms=1500, exchange_interval_ms=200
     )
     async with (
         LocalCluster(
@@ -58,12 +59,12 @@ async def test_expiry_and_tombstone_gc_wait_for_a_stopped_owner(tmp_path: Path) 
         await cluster.stop("n3")
         async with doctor.turns_red("backlogs", "Expiry is"):
             for number in range(20):
-                await cart.put(f"expiring {number}", number, ttl="100ms")
+                await cart.put(f"expiring {number}", number, ttl="1s")
         assert read_metric("dynamo_expiry_lag_seconds") > 0
         async with doctor.turns_red("backlogs", "Tombstone GC is"):
             await cart.delete("deleted", await cart.put("deleted", 1))
         async with doctor.turns_red("backlogs", "strong items is") as report:
-            await db.strong("ledger").put("expiring", 1, ttl="100ms")
+            await db.strong("ledger").put("expiring", 1, ttl="1s")
         problems = [each["problem"] for each in report["findings"] if each["check"] == "backlogs"]
         assert len(problems) == 3
         assert all("n3 is down" in each and "disk" in each for each in problems)

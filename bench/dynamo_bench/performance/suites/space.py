@@ -15,10 +15,12 @@ from dynamo_bench.harness.cluster import NODES, Cluster
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.options import Directory, Json, ValueBytes
 from dynamo_bench.harness.progress import create_step_logger
+from dynamo_bench.performance.suites.tombstone_space import measure_tombstones
 from dynamo_client import RAW, connect
 
 TABLE = "space"
 BATCH_ITEMS = 100
+VALUE_BYTES = 1024
 REQUIRED = 1.4
 POLL_S = 1.2
 """Longer than the interval at which nodes decide whether to compact."""
@@ -26,9 +28,12 @@ POLL_S = 1.2
 
 def space(
     keys: Annotated[int, typer.Option(min=1, help="Number of items.")] = 200_000,
-    value_bytes: ValueBytes = 1024,
+    value_bytes: ValueBytes = VALUE_BYTES,
     compress: Annotated[
         bool, typer.Option("--compress", help="Store JSON text in a compressed table.")
+    ] = False,
+    tombstones: Annotated[
+        bool, typer.Option("--tombstones", help="Measure bytes per deleted item instead.")
     ] = False,
     directory: Directory = None,
     as_json: Json = False,
@@ -38,6 +43,11 @@ def space(
     Values are random bytes. The ratio counts the table's disk blocks, without `dynamo compact`.
     The log does not grow with the data and is reported separately.
     """
+    if tombstones:
+        if compress or value_bytes != VALUE_BYTES:
+            raise typer.BadParameter("a tombstone has no value; omit --compress and --value-bytes")
+        _print_tombstones(keys, uvloop.run(measure_tombstones(keys, directory)), as_json)
+        return
     phases = uvloop.run(_measure(keys, value_bytes, compress, directory))
     if as_json:
         output.print_json({"keys": keys, "value_bytes": value_bytes, "phases": phases})
@@ -47,6 +57,17 @@ def space(
             f"{name}: {sizes['ratio']:.2f} bytes per byte and replica (required at 1 KiB: "
             f"{REQUIRED}); table {sizes['table_bytes'] / 1e6:,.1f} MB, "
             f"log {sizes['log_bytes'] / 1e6:,.1f} MB per node"
+        )
+
+
+def _print_tombstones(keys: int, sizes: dict[str, int], as_json: bool) -> None:
+    if as_json:
+        output.print_json({"keys": keys, "tombstone_bytes": sizes})
+        return
+    for kind, size in sizes.items():
+        typer.echo(
+            f"{kind}: {size} bytes per tombstone and replica; "
+            f"{size * 1000 * 86_400 / 1e9:.0f} GB for a day of 1,000 deletes a second"
         )
 
 
