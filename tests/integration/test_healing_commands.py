@@ -94,3 +94,12 @@ def test_nodes_serve_a_strong_table_that_was_filled_offline(tmp_path: Path) -> N
     done = run_bench(tmp_path, "large", "--strong", "--keys", "5000", "--json")
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout.splitlines()[-1])["name"].startswith("peak")
+
+
+def test_tombstones_of_every_kind_are_measured(tmp_path: Path) -> None:
+    done = run_bench(tmp_path, "space", "--tombstones", "--keys", "1000", "--json")
+    assert done.returncode == 0, done.stderr
+    sizes = json.loads(done.stdout)["tombstone_bytes"]
+    assert sizes.keys() == {"siblings", "lww", "crdt", "strong"}
+    assert all(36 < size < 2000 for size in sizes.values())
+    assert run_bench(tmp_path, "space", "--tombstones", "--compress").returncode == 2

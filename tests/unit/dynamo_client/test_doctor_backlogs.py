@@ -45,9 +45,7 @@ async def test_hints_wait_for_a_stopped_owner(tmp_path: Path) -> None:
 
 async def test_expiry_and_tombstone_gc_wait_for_a_stopped_owner(tmp_path: Path) -> None:
     config = replace(builtin(3), limits=Limits(retry_window_ms=500))
-    timing = replace(
-        config.timing, tombstone_age_ms=1500, exchange_interval_ms=200
-    )
+    timing = replace(config.timing, tombstone_age_ms=1500, exchange_interval_ms=200)
     async with (
         LocalCluster(
             path=tmp_path, config=replace(config, partitions=16, timing=timing)

@@ -11,6 +11,7 @@ from dynamo.coordination.request_ids import FORMER_OWNER_HANDOFF, RequestIds
 from dynamo.messages.events import Send
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
 from dynamo.metrics import Metrics
+from dynamo.model.keys import register_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import MEMORY_FULL
 from dynamo.repair.anti_entropy.trees import MerkleStore
@@ -26,6 +27,7 @@ from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
 from dynamo.storage.memory.engine import MemoryEngine
+from dynamo.strong.gc.former_owner import RegisterCleanup
 
 FOUNDED = replace(RING, partitions=64, owners=RING.owners[:64])
 CHANGED = replace(FOUNDED, epoch=3)
@@ -245,3 +247,16 @@ def test_the_lag_grows_until_the_owners_have_the_records() -> None:
     world.finish(barrier)
     world.advance(RETRY_MS)
     assert world.handoff.status(world.now_ms) == {"former_owner_lag_ms": 0}
+
+
+def test_the_cleanup_of_moved_registers_reports_its_lag_until_it_ends() -> None:
+    store, table = MemoryEngine(), TableConfig("ledger", TABLE, 2, conflict_rule="strong")
+    for number in range(1600):
+        store.put(register_key(key_of(b"%d" % number)), b"register", None)
+    cleanup, lags_ms = RegisterCleanup(N3, Rings(CHANGED), (table,), store), []
+    while (now_ms := cleanup.deadline()) is not None:
+        cleanup.advance(UP, now_ms)
+        lags_ms.append(cleanup.status(now_ms)["former_register_lag_ms"])
+    assert 2000 <= max(lags_ms) < 2200
+    assert lags_ms[-1] == 0
+    assert not store.scan(ItemKey(b""), ItemKey(b"\xff" * 8), 1)
