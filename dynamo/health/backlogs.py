@@ -97,8 +97,9 @@ def _find_cause(cluster: ClusterReport, name: str, nodes: Sequence[str]) -> tupl
         faults = {at: fault for at, fault in faults.items() if at in nodes}
     elif down := cluster.of_workers.list_down():
         verb = "is" if len(down) == 1 else "are"
+        reason = "it needs all owners, and " if job.needs == "all owners" else ""
         return (
-            f"it needs {job.needs}, and {format_names(down)} {verb} down",
+            f"{reason}{format_names(down)} {verb} down",
             f"Start {format_names(down)}. Replace or remove a node that will not return.",
         )
     else:
