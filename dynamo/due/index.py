@@ -23,6 +23,9 @@ EXPIRING_REGISTER: Final = 2
 DELETED_REGISTER: Final = 3
 MARKED_REGISTER: Final = 4
 STAGES: Final = 5
+"""The stages that the kernel works on."""
+EXPIRING_ITEM: Final = STAGES
+"""Transactional items, whose time is in their values. Their upkeep adds and takes the entries."""
 
 Due: TypeAlias = tuple[int, int]
 """A stage, and the cluster time of the expiry or the delete. It excludes configurable delays."""
@@ -41,7 +44,7 @@ _FORMAT: Final = 1
 class DueIndex:
     def __init__(self, store: MetadataStore, *, has_snapshots: bool = False) -> None:
         self.pages = DuePages(store, has_snapshots=has_snapshots)
-        self.queues: list[dict[bytes, DueQueue]] = [{} for _ in range(STAGES)]
+        self.queues: list[dict[bytes, DueQueue]] = [{} for _ in range(EXPIRING_ITEM + 1)]
         """By stage and key prefix."""
         self.reached_ms = [0] * STAGES
         """By stage, the time up to which work is due. A late arrival queues behind that work."""
@@ -50,6 +53,8 @@ class DueIndex:
         self.page_bytes = PAGE_BYTES_MAX
         self.scan_cursor: ItemKey | None = None
         """Stored keys above this may lack their entries. None if the index is complete."""
+        self.bookmark = b""
+        """What the entries of EXPIRING_ITEM cover. It is saved and discarded with them."""
 
     def record_write(self, key: ItemKey, before: Due | None, after: Due) -> None:
         """Add an entry for a written item, unless that of its previous state is early enough."""
@@ -81,7 +86,7 @@ class DueIndex:
     def rebuild(self) -> None:
         """Discard all entries, and ask for a scan of the store."""
         self._drop_queues(lambda _: True)
-        self.scan_cursor = ItemKey(b"")
+        self.scan_cursor, self.bookmark = ItemKey(b""), b""
 
     def snapshot(self, number: int) -> Callable[[], bytes]:
         """Copy the state as of log group `number`; return an encoder that any thread may call."""
@@ -89,13 +94,14 @@ class DueIndex:
         pages.begin_snapshot()
         queues = [{prefix: each.dump() for prefix, each in stage.items()} for stage in self.queues]
         numbers = pages.count, pages.free[:], pages.list_unused()
-        return partial(msgpack.packb, (_FORMAT, number, self.scan_cursor, numbers, queues))
+        fields = self.scan_cursor, self.bookmark, numbers, queues
+        return partial(msgpack.packb, (_FORMAT, number, *fields))
 
     def restore(self, data: bytes | None, number: int) -> None:
         """Load the snapshot of a checkpoint. An earlier release leaves none, or an outdated one."""
         form, stamp, *fields = msgpack.unpackb(data) if data else (0, 0)
         if form == _FORMAT:
-            self.scan_cursor, numbers, queues = fields
+            self.scan_cursor, self.bookmark, numbers, queues = fields
             self.pages.count, self.pages.free, self.pages.obsolete = numbers
             for stage, saved in enumerate(queues):
                 for prefix, state in saved.items():

@@ -28,6 +28,7 @@ JOBS: dict[str, Job] = {
     "register": Job("Expiry and GC of strong items", needs="all owners"),
     "transactional_expiry": Job("Expiry of transactional items", remedy=_SEE_LOG),
     "change_log": Job("Change log publishing", remedy=_SEE_LOG),
+    "index_garbage": Job("Removal of dead index rows and commit marks", 3600, remedy=_SEE_LOG),
     "backfill": Job("Backfill", 3600, remedy=_SEE_LOG),
     "hint": Job("Hinted handoff", 3600, "all owners", _RAISE_SHARE),
     "former_owner": Job("Former-owner handoff", 6 * 3600, "all owners", _RAISE_SHARE),

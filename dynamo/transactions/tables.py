@@ -122,6 +122,8 @@ class EngineTables:
         """Does what `Catalog.run` does, in fewer coroutines."""
         items, catalog, (ref, key, sort_key) = self.engine.items, self.engine.catalog, target
         table = catalog.find(ref) or await catalog.open(ref, deadline_ms)
+        if table.has_upkeep:
+            await self.engine.backpressure.admit(table, deadline_ms)
         try:
             try:
                 item = table.locate(key, sort_key)
@@ -144,6 +146,8 @@ class EngineTables:
         need an `update`, as do all if this raises.
         """
         table = await self.engine.catalog.open(ref, deadline_ms)
+        if table.expiry and not (table.indexes or table.log):  # else each item needs an `update`
+            await self.engine.backpressure.admit(table, deadline_ms, len(writes))
         items = [table.locate(key, sort_key) for key, sort_key, _ in writes]
         fns = [hide_expired(ref, table, fn) for _, _, fn in writes]
         return await self.engine.items.write_direct(items, fns, deadline_ms) if items else ({}, {})

@@ -203,7 +203,7 @@ def test_a_stalled_backfill_blocks_no_read_delete_expiry_or_drop(in_nodes: bool)
         await table.delete("a")
         await db.transactions.write([Action(table, key, delete) for key in "bc"])
         maintainer = asyncio.create_task(maintain(world, db))
-        while len([each async for each in table.scan()]) > 5:
+        while len([each async for each in table._show_expired().scan()]) > 5:
             await world.passing(500)
         maintainer.cancel()
         await asyncio.wait([maintainer])

@@ -8,6 +8,7 @@ from zlib import crc32
 
 from memory_registers import MemoryCluster, MemoryStore
 
+from dynamo.due.index import DueIndex
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.storage.port import ABSENT, Slot
 from dynamo.transactions.upkeep.node_upkeep import NodeUpkeep
@@ -17,12 +18,20 @@ from dynamo.transactions.upkeep.replicas import Changes, LocalReplicas
 class MemoryNode(LocalReplicas):
     """One of the three owners of some partitions. Its replicas are always current."""
 
-    placement = 0
+    placement, due_index = 0, None
 
     def __init__(self, nodes: "MemoryNodes", number: int) -> None:
         self._nodes, self._cluster, self._number = nodes, nodes.cluster, number
-        self._position: int | None = None
-        self.store = MemoryStore(nodes.cluster, 0.0)
+        self.pages: dict[str, bytes] = {}
+        self.put_meta, self.get_meta = self.pages.__setitem__, self.pages.get
+        self.store, self.due_index = MemoryStore(nodes.cluster, 0.0), DueIndex(self)
+        self.start()
+
+    def start(self) -> None:
+        """Start with nothing but what a checkpoint saves."""
+        saved, self.due_index = self.due_index.snapshot(1)(), DueIndex(self)
+        self.due_index.restore(saved, 1)
+        self.position = -1
         self.engine = Engine(self.store)
         self.upkeep = NodeUpkeep(self.engine, self)
         self.rows_scanned, self.is_up = 0, True
@@ -55,8 +64,8 @@ class MemoryNode(LocalReplicas):
         return sum(before) if place < 3 else None
 
     def read_changes(self, tables):
-        position, self._position = self._position, len(self._cluster.swapped)
-        if position is None:
+        position, self.position = self.position, len(self._cluster.swapped)
+        if position < 0:
             return None
         slots = dict.fromkeys(self._cluster.swapped[position:])
         own = [s for s in slots if self.find_rank(0, self.find_partition(s)) is not None]
@@ -65,10 +74,10 @@ class MemoryNode(LocalReplicas):
     async def read(self, slot):
         return self._cluster.tables.get(slot.table, {}).get(slot, ABSENT).payload
 
-    async def scan(self, table, partition):
-        for slot in self._list(table, partition):
-            self.rows_scanned += 1
-            yield slot, await self.read(slot)
+    async def read_rows(self, table, partition, after):
+        slots = sorted(s for s in self._list(table, partition) if after is None or s > after)[:64]
+        self.rows_scanned += len(slots)
+        return [(slot, await self.read(slot)) for slot in slots]
 
     async def is_empty(self, table, partition):
         return not self._list(table, partition)

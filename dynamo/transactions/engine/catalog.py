@@ -7,6 +7,7 @@ so either it finds the item, or the operation learns of the generation and updat
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -43,6 +44,16 @@ class TableRef(NamedTuple):
     """Whether an expired item exists until the nodes delete it, as in the DynamoDB API."""
 
 
+@dataclass(slots=True)
+class WritePause:
+    """What a writer knows of the pause that the nodes ask for; see `backpressure`."""
+
+    duration_ms: float = 0.0
+    until_ms: float = 0.0
+    checked_ms: float = float("-inf")
+    writes: int = 0
+
+
 class OpenTable:
     """An active table's definition, and the ids of the store's tables that hold its data."""
 
@@ -57,6 +68,8 @@ class OpenTable:
         self.expiry = self.info.spec.expiry
         self.item_check = find_item_check(self.info)
         self.log = definition.log.created_ms if definition.log else 0
+        self.has_upkeep = bool(self.expiry or self.log or self.indexes)
+        self.pause = WritePause()
         self.valid_until_ms = self.used_ms = 0.0
         self.renewed_until_ms = 0.0
         """The end of a lease that no request has used yet."""

@@ -8,9 +8,13 @@ A shard's *head* is a register with the newest batch of records. A publisher
 Invariant: each change gets one sequence number, in its item's order. Step 1 can be repeated, and a
 publisher that has not done it for the current head fails the swap in step 2.
 
+The last winner of that swap has the least to do, and would keep winning. A publisher that keeps
+losing therefore rewrites the head unchanged, which tells the others to wait for its batch.
+
 A head in the shared tables may be `FORWARDED`, which sends publishers and readers to the log's own.
 """
 
+import asyncio
 from collections.abc import Collection
 from functools import partial
 from itertools import islice
@@ -38,8 +42,14 @@ BATCH_DELAY_MS = 10.0
 """How long changes are collected. Raising it saves writes; lowering it delivers them sooner."""
 BATCH_ITEMS, BATCH_RECORDS, BATCH_BYTES = 64, 512, 128 << 10
 """A batch ends at any of these sizes, but has at least one record."""
+BEHIND_ITEMS = 2 * BATCH_ITEMS
+"""Writers slow down while more items wait for one shard, or their changes would look abandoned."""
 UNPUBLISHED_MAX = 10_000
 """Items that wait for one shard; further ones are left to their next write or to a sweep."""
+STARVED_MS = 250.0
+"""How long a publisher loses a head before it claims its turn. Lowering it wastes more batches."""
+TURN_POLLS, TURN_POLL_MS_MAX = 6, 500.0
+"""The others then poll the head this often, each time after half the duration of a batch."""
 FORWARDED = pack("upgrade this client")
 """Release 0.2.0 cannot decode it, and so leaves its changes for the nodes to publish."""
 
@@ -117,6 +127,9 @@ class ChangePublisher:
         prefix = layout.build_shared_key(table)
         return [each for shard, each in self._unpublished.items() if shard.key.startswith(prefix)]
 
+    def is_behind(self, table: str) -> bool:
+        return any(len(queue) > BEHIND_ITEMS for queue in self.list_queues(table))
+
     async def drain(self, item: ItemLocation, envelope: Envelope, deadline_ms: float) -> bool:
         """Wait until the envelope's entries are published; return False at the deadline.
 
@@ -164,8 +177,10 @@ class ChangePublisher:
         store, waiting, tables = self._store, self._unpublished[shard], shard.tables
         slot = Slot(await self._catalog.find_shared(shard.tables.heads), shard.key)
         stored = await store.read(slot, store.now_ms() + TIMEOUT_MS)
+        won_ms = store.now_ms()
         while True:
-            deadline_ms = store.now_ms() + TIMEOUT_MS
+            started_ms = store.now_ms()
+            deadline_ms = started_ms + TIMEOUT_MS
             if stored.payload == FORWARDED:
                 tables = layout.name_own_log(table.name)
                 slot = Slot(await self._catalog.find_shared(tables.heads), shard.key)
@@ -182,12 +197,27 @@ class ChangePublisher:
                 if not batch and not head.batch:
                     is_applied = True
                     return
-                payload = pack(Head(head.end, batch))
+                before, payload = stored.payload, pack(Head(head.end, batch))
                 is_applied, stored = await store.swap(slot, payload, stored.version, deadline_ms)
             finally:
                 waiting.update(dict.fromkeys(unfinished if is_applied else taken))
             if not waiting and not (is_applied and batch):
                 return
+            if is_applied:
+                won_ms = store.now_ms()
+            elif stored.payload == before:
+                stored = await self._wait_for_turn(slot, stored, store.now_ms() - started_ms)
+            elif started_ms >= won_ms + STARVED_MS and stored.payload not in (None, FORWARDED):
+                _, stored = await store.swap(slot, *stored, store.now_ms() + TIMEOUT_MS)
+
+    async def _wait_for_turn(self, slot: Slot, claimed: Stored, batch_ms: float) -> Stored:
+        """Return the head once the publisher that claimed it has written it, or seems dead."""
+        for _ in range(TURN_POLLS):
+            await asyncio.sleep(min(batch_ms / 2, TURN_POLL_MS_MAX) / 1000)
+            stored = await self._store.read(slot, self._store.now_ms() + TIMEOUT_MS)
+            if stored.payload != claimed.payload:
+                break
+        return stored
 
     async def _collect(
         self, shard: _Shard, slots: list[Slot], deadline_ms: float

@@ -12,6 +12,7 @@ another while it holds intents, so there is no deadlock.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -100,6 +101,8 @@ async def run_transaction(
     items = await locate_all(engine, request.targets, deadline_ms)
     if len({item.slot for item in items}) < len(items):
         raise InvalidRequest("a transaction has two actions on one item; combine them")
+    for table, count in Counter(item.table for item in items if item.table.has_upkeep).items():
+        await engine.backpressure.admit(table, deadline_ms, count)
     async with AsyncExitStack() as locks:
         for slot in sorted(item.slot for item in items):  # spares this client its own conflicts
             left_ms = deadline_ms - engine.store.now_ms()

@@ -5,6 +5,7 @@ name it any more. A crash therefore leaves a row too many, never one too few, an
 row against its item. Row ids are never reused, so a late delete removes nothing that is needed.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 
 from dynamo.transactions.engine.background import TIMEOUT_MS, BackgroundTasks, run_all
@@ -16,6 +17,9 @@ from dynamo.transactions.storage.port import Slot, Store
 DELETE_DELAY_MS = 500.0
 """A query that started before an item's new row was written must still find the old one."""
 DELETES_AT_ONCE = 64
+BEHIND_ROWS = 8000
+"""Writers slow down while more rows of their table wait. As each waits for up to twice the delay,
+lowering it limits the rate of writes."""
 DEAD_ROWS_MAX = 20_000
 """Rows that wait to be deleted; further ones are left to a sweep."""
 
@@ -59,7 +63,11 @@ class IndexWriter:
     def __init__(self, store: Store, background: BackgroundTasks) -> None:
         self._store, self._background = store, background
         self._dead: list[Slot] = []
-        self._waiting = 0
+        self._waiting: Counter[int] = Counter()
+        """By table."""
+
+    def is_behind(self, table: int) -> bool:
+        return self._waiting.get(table, 0) > BEHIND_ROWS
 
     async def add(
         self, item: ItemLocation, rows: dict[Slot, bytes], version: int, deadline_ms: float
@@ -71,11 +79,11 @@ class IndexWriter:
 
     def discard(self, rows: Collection[Slot]) -> None:
         """Delete rows soon."""
-        if rows and self._waiting < DEAD_ROWS_MAX:
+        if rows and self._waiting.total() < DEAD_ROWS_MAX:
             if not self._dead:
                 self._background.start(self._delete_dead())
             self._dead += rows
-            self._waiting += len(rows)
+            self._waiting.update(row.table for row in rows)
 
     async def delete(self, rows: Iterable[Slot]) -> None:
         rows = list(rows)
@@ -89,6 +97,9 @@ class IndexWriter:
         rows, self._dead = self._dead, []
         try:
             await self._background.delay(DELETE_DELAY_MS)
-            await self.delete(rows)
+            while rows:
+                await self.delete(rows[-DELETES_AT_ONCE:])
+                self._waiting -= Counter(row.table for row in rows[-DELETES_AT_ONCE:])
+                del rows[-DELETES_AT_ONCE:]
         finally:
-            self._waiting -= len(rows)
+            self._waiting -= Counter(row.table for row in rows)

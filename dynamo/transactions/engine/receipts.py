@@ -22,7 +22,7 @@ BATCH_DELAY_MS = 10.0
 """How long receipts are collected. Until one is written, another client detects the token's reuse
 only for a transaction with the same primary, which every true repetition has."""
 BATCH_MAX = 1000
-"""Receipts per batch; the marks of further ones stay until another client finishes them."""
+"""Receipts per batch; further ones start the next batch."""
 
 
 class Receipt(NamedTuple):
@@ -61,21 +61,22 @@ class Receipts:
     def add(self, mark: Mark) -> "asyncio.Future[bool]":
         """Write a mark's receipt with the next batch. The result is whether that succeeded."""
         written: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        needs_none = not mark.token or self._left_ms(mark.time_ms) <= 0
-        if needs_none or len(self._batch) >= BATCH_MAX:
-            written.set_result(needs_none)
+        if not mark.token or self._left_ms(mark.time_ms) <= 0:
+            written.set_result(True)
             return written
-        if not self._batch:
-            self._background.start(self._write_batch())
+        if not 0 < len(self._batch) < BATCH_MAX:
+            self._batch = []
+            self._background.start(self._write_batch(self._batch))
         self._batch.append((mark, written))
         self._unwritten[mark.token] = Receipt(mark.time_ms, mark.fingerprint)
         return written
 
-    async def _write_batch(self) -> None:
-        batch, is_written = self._batch, False
+    async def _write_batch(self, batch: list[tuple[Mark, "asyncio.Future[bool]"]]) -> None:
+        is_written = False
         try:
             await self._background.delay(BATCH_DELAY_MS)
-            self._batch = []
+            if self._batch is batch:
+                self._batch = []
             table = await self._catalog.find_shared(layout.TOKENS)
             rows = {
                 Slot(table, mark.token): pack((mark.time_ms, mark.fingerprint)) for mark, _ in batch

@@ -2,6 +2,7 @@
 
 from dynamo.operations.key_locks import KeyLocks
 from dynamo.transactions.engine.background import BackgroundTasks
+from dynamo.transactions.engine.backpressure import Backpressure
 from dynamo.transactions.engine.catalog import Catalog
 from dynamo.transactions.engine.change_log import ChangePublisher, LogReader
 from dynamo.transactions.engine.indexes import IndexWriter
@@ -22,5 +23,6 @@ class Engine:
         self.receipts = Receipts(store, catalog, background)
         self.recovery = IntentRecovery(store, catalog, registers, self.receipts, background)
         self.publisher = ChangePublisher(store, catalog, registers, background)
+        self.backpressure = Backpressure(store, catalog, self.indexes, self.publisher, background)
         self.logs = LogReader(store, catalog)
         self.items = Items(store, catalog, registers, self.recovery, self.publisher)

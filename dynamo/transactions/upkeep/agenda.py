@@ -16,10 +16,14 @@ _ITEM_BYTES, _SECOND_BYTES = 80, 320
 class Agenda:
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max, self._bytes = bytes_max, 0
+        self._count, self._takes_oldest = 0, True
         self._seconds: list[int] = []
         self._items: dict[int, dict[bytes, None]] = {}
         self.horizon_s: float = inf
         """Items from this second on were dropped for lack of room."""
+
+    def __len__(self) -> int:
+        return self._count
 
     def add(self, slot: Slot, due_s: int) -> None:
         """Add an item. At the bound, those that are due last are dropped."""
@@ -31,15 +35,18 @@ class Agenda:
             self._bytes += _SECOND_BYTES
         if (item := pack(slot)) not in self._items[due_s]:
             self._items[due_s][item] = None
+            self._count += 1
             self._bytes += _ITEM_BYTES + len(item)
         while self._bytes > self._bytes_max:
             self.horizon_s = self._seconds[-1]
             self._pop(len(self._seconds) - 1)
 
     def take(self, now_s: int) -> Slot | None:
-        """Remove the item that became due last, so that a backlog delays no others."""
-        at = bisect_right(self._seconds, now_s)
-        return unpack(self._pop(at - 1), Slot) if at else None
+        """Remove a due item: the newest and the oldest in turn, so that neither starves."""
+        if not (at := bisect_right(self._seconds, now_s)):
+            return None
+        self._takes_oldest = not self._takes_oldest
+        return unpack(self._pop(0 if self._takes_oldest else at - 1), Slot)
 
     def reopen(self) -> bool:
         """Return True if dropped items have room again. The caller must then add them."""
@@ -55,6 +62,7 @@ class Agenda:
     def _pop(self, at: int) -> bytes:
         items = self._items[self._seconds[at]]
         item, _ = items.popitem()
+        self._count -= 1
         self._bytes -= _ITEM_BYTES + len(item)
         if not items:
             del self._items[self._seconds.pop(at)]

@@ -1,10 +1,7 @@
-"""Expires items and publishes abandoned changes on time, without reading any other item.
+"""Works on items when they become due, without reading any other item.
 
-    local write or scan ─▶ agenda ─▶ first reachable owner? ─ yes ─▶ still due here? ─▶ work
-                                              └─ no ─▶ standby, for a time by rank ─────▲
-
-Invariant: a majority of an item's owners have its last write, and each of them has the item in an
-agenda, or a scan to do. The later ones normally find it done locally, and send nothing.
+Invariant: a majority of an item's owners have its last write, and each of them has scheduled the
+item, or has a scan to do. The later ones normally find it done locally, and send nothing.
 """
 
 import asyncio
@@ -18,20 +15,20 @@ from dynamo.transactions.engine.catalog import ItemLocation
 from dynamo.transactions.engine.recovery import CommitStatus
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import TransactionConflict
-from dynamo.transactions.expiry import find_expiry_s
-from dynamo.transactions.storage.definition import Definition, load_field
-from dynamo.transactions.storage.envelope import Envelope, decode_envelope, decode_image
+from dynamo.transactions.storage.definition import Definition
+from dynamo.transactions.storage.envelope import Envelope, decode_envelope
 from dynamo.transactions.storage.port import Slot
 from dynamo.transactions.upkeep.agenda import Agenda
 from dynamo.transactions.upkeep.directory import Directory, LocalTable
 from dynamo.transactions.upkeep.failures import FailureLog
-from dynamo.transactions.upkeep.pacing import DUE_ITEMS, Pacer
+from dynamo.transactions.upkeep.pacing import DUE_ITEMS, Pacer, TurnLimit
 from dynamo.transactions.upkeep.replicas import LocalReplicas
-from dynamo.transactions.upkeep.sweep import expire_item
 
-AGENDA_BYTES_MAX = 64 << 20
-"""Memory for the items that expire next, at about 110 bytes each. A node that holds more scans its
-replicas each time half of them have expired. Its three other agendas get an eighth of this each."""
+AGENDA_BYTES_MAX = 8 << 20
+"""Memory for each agenda, at about 110 bytes an item. A node that has more unpublished changes
+scans its replicas each time half of them are done."""
+ITEM_BYTES = 32 << 10
+"""A larger item waits until no more than the usual number of items is in progress."""
 POLL_S = 0.25
 RETRY_S = 2
 ABANDONED_MS = 3000
@@ -41,34 +38,40 @@ ABORT_MS = 15_000
 """The age at which nodes abort a pending transaction that blocks nobody."""
 SKEW_MS = 60_000
 """A change from further in the future counts as abandoned."""
-UNPUBLISHED_ITEMS = 256
-"""Expiry slows down while more items wait for the log, or their changes would look abandoned."""
-TAKE_ITEMS = 16
-"""Items checked locally between two turns of the event loop."""
+STANDBY_S = 1.5
+"""How long each owner leaves an abandoned change to the one before it."""
+FAILURE_S = 25
+"""How long a failed item counts as lag, unless it succeeds. That outlasts its next attempt."""
 
 
 class DueItems(ABC):
     """One kind of work that becomes due at a time that an item's envelope tells."""
-
-    standby_s: float
-    """How long each owner waits for the one before it."""
-    agenda_divisor: int
 
     def __init__(
         self, engine: Engine, replicas: LocalReplicas, directory: Directory, failures: FailureLog
     ) -> None:
         self._engine, self._store, self._replicas = engine, engine.store, replicas
         self._directory, self._failures = directory, failures
-        self._agenda = Agenda(AGENDA_BYTES_MAX // self.agenda_divisor)
-        self._standby = Agenda(AGENDA_BYTES_MAX // 8)
+        self._agenda, self._turns = Agenda(AGENDA_BYTES_MAX), TurnLimit(engine.store)
+        self._visits, self._has_room = 0, asyncio.Event()
         self._pacer = Pacer(engine.store, DUE_ITEMS, replicas.measure_share)
         self._running: dict[Slot, int] = {}
         """When the work on each item in progress began."""
+        self._failed: Slot | None = None
         self._failed_due_s = self._failed_until_s = 0
         self._checked_s = engine.store.wall_ms() // 1000
 
+    @property
+    def _width(self) -> int:
+        """How many items to work on at once."""
+        return DUE_ITEMS.width
+
     @abstractmethod
-    def applies_to(self, definition: Definition) -> bool: ...
+    async def _take(self) -> Slot | None:
+        """Return an item that may be due, and that no other owner should be working on."""
+
+    @abstractmethod
+    def _retry_later(self, slot: Slot) -> None: ...
 
     @abstractmethod
     def _find_due_s(self, definition: Definition, envelope: Envelope) -> int | None: ...
@@ -77,57 +80,54 @@ class DueItems(ABC):
     async def _work(self, item: ItemLocation, deadline_ms: float) -> bool:
         """Return False to be called again. The item may turn out to need nothing."""
 
-    async def schedule(self, table: LocalTable, slot: Slot, envelope: Envelope) -> None:
-        """Take note of a local register."""
-        due_s = await offload.compute(self._find_due_s, table.definition, envelope)
-        if due_s is not None:
-            self._agenda.add(slot, max(due_s, self._now_s()))
-
-    def reopen(self) -> bool:
-        """Return True if items were dropped, and a scan should now find them again."""
-        return self._agenda.reopen() | self._standby.reopen()
-
     def measure_lag_s(self) -> float:
         """Return for how long the oldest unfinished item has been due."""
         now_s = self._now_s()
         failed = [self._failed_due_s] if now_s < self._failed_until_s else []
-        waiting = [each.measure_lag_s(now_s) for each in (self._agenda, self._standby)]
-        return max(waiting + [now_s - due_s for due_s in (*failed, *self._running.values())])
+        started = [now_s - due_s for due_s in (*failed, *self._running.values())]
+        return max([self._agenda.measure_lag_s(now_s), *started])
 
     async def run(self) -> None:
-        room = asyncio.Semaphore(DUE_ITEMS.width)
         async with asyncio.TaskGroup() as tasks:
             while True:
-                for _ in range(TAKE_ITEMS):
-                    now_s = self._now_s()
-                    if slot := self._agenda.take(now_s):
-                        rank = self._find_rank(slot)
-                        if rank:
-                            self._standby.add(slot, now_s + ceil(rank * self.standby_s))
-                        if rank != 0:
-                            continue
-                    elif not (slot := self._standby.take(now_s)):
-                        await asyncio.sleep(POLL_S)
-                        break
-                    await room.acquire()
-                    tasks.create_task(self._visit(slot)).add_done_callback(lambda _: room.release())
-                await asyncio.sleep(0)
+                await self._wait_for_room(self._width)
+                if (slot := await self._take()) is None:
+                    await self._turns.idle(POLL_S)
+                    continue
+                payload = await self._replicas.read(slot)
+                due_s = await self._parse_due_s(slot, payload)
+                if due_s is not None and due_s <= self._now_s():  # else it was scheduled again
+                    if len(payload or b"") > ITEM_BYTES:
+                        await self._wait_for_room(DUE_ITEMS.width)
+                    self._visits += 1
+                    tasks.create_task(self._visit(slot, due_s)).add_done_callback(self._on_visited)
+                await self._turns.count()
 
-    async def _visit(self, slot: Slot) -> None:
+    async def _wait_for_room(self, width: int) -> None:
+        while self._visits >= width:
+            self._has_room.clear()
+            await self._has_room.wait()
+
+    def _on_visited(self, _: object) -> None:
+        self._visits -= 1
+        self._has_room.set()
+
+    async def _parse_due_s(self, slot: Slot, payload: bytes | None) -> int | None:
+        table = self._directory.tables.get(slot.table)
+        if table is not None and payload is not None:
+            with self._failures.catch(table.name):
+                envelope = decode_envelope(payload)
+                return await offload.compute(self._find_due_s, table.definition, envelope)
+        return None
+
+    async def _visit(self, slot: Slot, due_s: int) -> None:
         table, started_ms = self._directory.tables.get(slot.table), self._store.now_ms()
         if table is None or self._replicas.is_restoring(table.name):
             return  # if it comes back, it is scanned
+        if slot in self._running:
+            self._retry_later(slot)
+            return
         with self._failures.catch(table.name):
-            if (payload := await self._replicas.read(slot)) is None:
-                return
-            due_s = await offload.compute(
-                self._find_due_s, table.definition, decode_envelope(payload)
-            )
-            if due_s is None or due_s > self._now_s():
-                return  # the write that changed it has scheduled it again
-            if slot in self._running:
-                self._agenda.add(slot, self._now_s() + RETRY_S)
-                return
             await self._attempt(table, slot, due_s)
         await self._pacer.rest(started_ms)
 
@@ -136,19 +136,21 @@ class DueItems(ABC):
         try:
             opened = await self._engine.catalog.open(table.ref, deadline_ms)
             if not await self._work(ItemLocation(opened, slot.key, slot), deadline_ms):
-                self._retry(slot, due_s)
+                self._record_failure(slot, due_s)
+            elif slot == self._failed:
+                self._failed_until_s = 0
         except (Unavailable, TransactionConflict):
-            self._retry(slot, due_s)
+            self._record_failure(slot, due_s)
             await asyncio.sleep(POLL_S)  # a full disk refuses at once
             raise
         finally:
             del self._running[slot]
 
-    def _retry(self, slot: Slot, due_s: int) -> None:
+    def _record_failure(self, slot: Slot, due_s: int) -> None:
         now_s = self._now_s()
-        self._agenda.add(slot, now_s + RETRY_S)
+        self._retry_later(slot)
         if now_s >= self._failed_until_s or due_s <= self._failed_due_s:
-            self._failed_due_s, self._failed_until_s = due_s, now_s + int(TIMEOUT_MS / 1000)
+            self._failed, self._failed_due_s, self._failed_until_s = slot, due_s, now_s + FAILURE_S
 
     def _find_rank(self, slot: Slot) -> int | None:
         return self._replicas.find_rank(slot.table, self._replicas.find_partition(slot))
@@ -161,35 +163,41 @@ class DueItems(ABC):
         return self._checked_s
 
 
-class Expiries(DueItems):
-    standby_s, agenda_divisor = 8.0, 1
-
-    def applies_to(self, definition: Definition) -> bool:
-        return definition.expiry is not None
-
-    def _find_due_s(self, definition: Definition, envelope: Envelope) -> int | None:
-        if (field := load_field(definition.expiry)) is None:
-            return None
-        # The intent of a writer that died after its commit has the item's real value.
-        images = envelope.image, envelope.intent.image if envelope.intent else None
-        times_s = [find_expiry_s(field, decode_image(image), self._now_s()) for image in images]
-        return min((each for each in times_s if each is not None), default=None)
-
-    async def _work(self, item: ItemLocation, deadline_ms: float) -> bool:
-        if sum(map(len, self._engine.publisher.list_queues(item.table.name))) > UNPUBLISHED_ITEMS:
-            await asyncio.sleep(POLL_S)
-        was_checked = self._store.is_time_checked()
-        await expire_item(self._engine, item, deadline_ms)
-        return was_checked and self._store.is_time_checked()
-
-
 class AbandonedChanges(DueItems):
     """Outbox entries, and intents that become such entries if their transaction has committed."""
 
-    standby_s, agenda_divisor = 1.5, 8
+    def __init__(
+        self, engine: Engine, replicas: LocalReplicas, directory: Directory, failures: FailureLog
+    ) -> None:
+        super().__init__(engine, replicas, directory, failures)
+        self._standby = Agenda(AGENDA_BYTES_MAX)
 
     def applies_to(self, definition: Definition) -> bool:
         return any(log.table_id == definition.id for log in definition.logs)
+
+    def schedule(self, table: LocalTable, slot: Slot, envelope: Envelope) -> None:
+        """Take note of a local register."""
+        if (due_s := self._find_due_s(table.definition, envelope)) is not None:
+            self._agenda.add(slot, due_s)
+
+    def reopen(self) -> bool:
+        """Return True if items were dropped, and a scan should now find them again."""
+        return self._agenda.reopen() | self._standby.reopen()
+
+    def measure_lag_s(self) -> float:
+        return max(super().measure_lag_s(), self._standby.measure_lag_s(self._now_s()))
+
+    async def _take(self) -> Slot | None:
+        while slot := self._agenda.take(now_s := self._now_s()):
+            if (rank := self._find_rank(slot)) == 0:
+                return slot
+            if rank:
+                self._standby.add(slot, now_s + ceil(rank * STANDBY_S))
+            await self._turns.count()
+        return self._standby.take(now_s)
+
+    def _retry_later(self, slot: Slot) -> None:
+        self._agenda.add(slot, self._now_s() + RETRY_S)
 
     def _find_due_s(self, definition: Definition, envelope: Envelope) -> int | None:
         times_ms = [entry.time_ms for entry in envelope.outbox[:1]]

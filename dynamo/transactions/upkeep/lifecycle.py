@@ -18,6 +18,7 @@ from dynamo.model.transactional_regions import Regions
 from dynamo.operations.overload import is_disk_full
 from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.engine.background import TIMEOUT_MS, logger, run_all
+from dynamo.transactions.engine.backpressure import PAUSE_KEY
 from dynamo.transactions.engine.catalog import TableRef, unknown_table
 from dynamo.transactions.engine.change_log import FORWARDED, SHARDS, build_shard_key
 from dynamo.transactions.engine.wiring import Engine
@@ -282,7 +283,7 @@ class TableLifecycle:
             current = await self._catalog.read(name, self._deadline_ms())
             if id and current and (current.id, current.state) == (definition.id, "deleting"):
                 await self._store.drop_table(table, id)
-        for job in JOBS:
+        for job in (*JOBS, PAUSE_KEY):
             await self._delete_head(layout.build_shared_key(name, job))
         await self._advance(name, definition, self._mark_deleted)
         self._catalog.forget(name)

@@ -5,6 +5,7 @@ and to run on several nodes at once, so nodes that disagree about ownership only
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from dynamo.transactions.engine.background import TIMEOUT_MS
@@ -15,11 +16,12 @@ from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.port import Segment, Slot
 from dynamo.transactions.upkeep.backfill import SharedBackfill
 from dynamo.transactions.upkeep.directory import Directory, LocalTable
-from dynamo.transactions.upkeep.due_items import POLL_S, AbandonedChanges, Expiries
+from dynamo.transactions.upkeep.due_items import POLL_S, AbandonedChanges
+from dynamo.transactions.upkeep.expiries import Expiries
 from dynamo.transactions.upkeep.failures import FailureLog
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.observer import ReplicaObserver
-from dynamo.transactions.upkeep.pacing import GARBAGE, LOCAL_SCAN, Pacer
+from dynamo.transactions.upkeep.pacing import LOCAL_SCAN, GarbagePacer, Pacer
 from dynamo.transactions.upkeep.replicas import LocalReplicas
 from dynamo.transactions.upkeep.sweep import sweep_items, sweep_rows
 
@@ -34,6 +36,8 @@ SWEEP_MS = 600_000.0
 """The pause between sweeps of the tables that have changed. Raising it keeps garbage longer."""
 FULL_SWEEP_MS = 86_400_000.0
 """The same for all tables, including the partitions in which this node has nothing."""
+CATCH_UP_MS, CATCH_UP_POLL_S = 500.0, 0.002
+"""Raising the first clears a backlog in fewer runs of an embedded store, which closes later."""
 
 
 class UpkeepLag(NamedTuple):
@@ -43,6 +47,7 @@ class UpkeepLag(NamedTuple):
     change_log_lag_seconds: float = 0.0
     backfill_lag_seconds: float = 0.0
     backfill_partitions_left: int = 0
+    index_garbage_lag_seconds: float = 0.0
 
 
 class NodeUpkeep:
@@ -52,18 +57,38 @@ class NodeUpkeep:
         self._directory = directory = Directory(engine, replicas)
         self._expiries = Expiries(engine, replicas, directory, failures)
         self._changes = AbandonedChanges(engine, replicas, directory, failures)
-        kinds = (self._expiries, self._changes)
-        self._observer = ReplicaObserver(engine.store, replicas, directory, kinds, failures)
+        self._observer = ReplicaObserver(
+            engine.store, replicas, directory, self._expiries, self._changes, failures
+        )
+        self._has_directory = asyncio.Event()
+        self._garbage: GarbagePacer | None = None
         self._backfills: dict[LocalTable, SharedBackfill] = {}
 
     def measure_lag(self) -> UpkeepLag:
         now_ms, backfills = self._store.now_ms(), self._backfills.values()
+        unseen_s = self._observer.measure_lag_s()
         return UpkeepLag(
-            self._expiries.measure_lag_s(),
-            self._changes.measure_lag_s(),
+            max(self._expiries.measure_lag_s(), unseen_s),
+            max(self._changes.measure_lag_s(), unseen_s),
             max([0.0, *((now_ms - each.advanced_ms) / 1000 for each in backfills)]),
             sum(each.partitions_left for each in backfills),
+            self._garbage.measure_lag_s() if self._garbage else 0.0,
         )
+
+    async def catch_up(self) -> None:
+        """Give expiry some time before a short-lived node stops.
+
+        It gets longer if it has yet to delete as many items as were written, and makes progress.
+        """
+        expiries, now_ms = self._expiries, self._store.now_ms
+        started_ms = advanced_ms = now_ms()
+        while now_ms() < min(advanced_ms + CATCH_UP_MS, started_ms + TIMEOUT_MS):
+            before = expiries.unmatched_writes
+            await asyncio.sleep(CATCH_UP_POLL_S)
+            if self._has_directory.is_set() and not expiries.has_work():
+                return
+            if 0 < expiries.unmatched_writes < before:
+                advanced_ms = now_ms()
 
     async def run(self) -> None:
         """Run until a restore has closed or replaced the catalog."""
@@ -72,17 +97,24 @@ class NodeUpkeep:
                 self._observer.follow_writes,
                 self._observer.run_scans,
                 self._expiries.run,
+                self._expiries.run_scans,
+                self._expiries.adjust_pace,
                 self._changes.run,
-                self._follow_catalog,
                 self._finish_table_changes,
                 self._run_backfills,
                 self._collect_garbage,
             )
-            tasks = [group.create_task(job()) for job in jobs]
+            tasks = [group.create_task(self._run_job(job)) for job in jobs]
+            tasks.append(group.create_task(self._follow_catalog()))
             while self._replicas.find_table(layout.CATALOG) and not self._store.is_superseded():
                 await asyncio.sleep(POLL_S)
             for task in tasks:
                 task.cancel()
+
+    async def _run_job(self, job: Callable[[], Awaitable[None]]) -> None:
+        """Without the directory, a job would discard the saved work of every table."""
+        await self._has_directory.wait()
+        await job()
 
     @property
     def _refresh_ms(self) -> float:
@@ -93,6 +125,7 @@ class NodeUpkeep:
             with self._failures.catch("the catalog"):
                 if await self._directory.refresh():
                     self._observer.follow_directory()
+                    self._has_directory.set()
             due_ms = self._store.now_ms() + self._refresh_ms
             await asyncio.sleep(POLL_S)
             while self._store.now_ms() < due_ms and not self._directory.has_news:
@@ -167,10 +200,11 @@ class NodeUpkeep:
                         if rows := self._replicas.find_table(layout.name_rows(table.name)):
                             await self._sweep(table.ref, rows, is_full=is_full, is_rows=True)
                     swept[id] = table
+            self._garbage = None
 
     async def _sweep(self, ref: TableRef, id: int, *, is_full: bool, is_rows: bool = False) -> None:
         replicas = self._replicas
-        pacer = Pacer(self._store, GARBAGE, replicas.measure_share)
+        pacer = self._garbage = GarbagePacer(self._store, replicas.measure_share)
         for partition in range(replicas.partitions):
             if replicas.find_rank(id, partition) != 0:
                 continue

@@ -1,19 +1,21 @@
-"""Shows a node's registers to its agendas: each one that is written, and after a gap all of them.
+"""Shows a node's registers to its jobs: each one that is written, and after a gap all of them.
 
 Invariant: a register of a table with an expiry or a log is shown after its last local vote. A copy
-from anti-entropy is not shown; the majority that voted for the value has seen it.
+from anti-entropy is not shown; the majority that voted for the value has seen it. Expiry runs
+its own scans, which outlast a restart.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Hashable, Sequence
+from collections.abc import AsyncIterator
 
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import decode_envelope
 from dynamo.transactions.storage.port import Slot, Store
 from dynamo.transactions.upkeep.directory import Directory
-from dynamo.transactions.upkeep.due_items import POLL_S, TAKE_ITEMS, DueItems
+from dynamo.transactions.upkeep.due_items import POLL_S, AbandonedChanges
+from dynamo.transactions.upkeep.expiries import Expiries
 from dynamo.transactions.upkeep.failures import FailureLog
-from dynamo.transactions.upkeep.pacing import LOCAL_SCAN, Pacer
+from dynamo.transactions.upkeep.pacing import LOCAL_SCAN, TURN_ITEMS, Pacer, TurnLimit
 from dynamo.transactions.upkeep.replicas import Changes, LocalReplicas
 
 
@@ -23,46 +25,50 @@ class ReplicaObserver:
         store: Store,
         replicas: LocalReplicas,
         directory: Directory,
-        kinds: Sequence[DueItems],
+        expiries: Expiries,
+        changes: AbandonedChanges,
         failures: FailureLog,
     ) -> None:
         self._store, self._replicas, self._directory = store, replicas, directory
-        self._kinds, self._failures = kinds, failures
+        self._expiries, self._changes, self._failures = expiries, changes, failures
+        self._turns = TurnLimit(store)
         self._pacer = Pacer(store, LOCAL_SCAN, replicas.measure_share)
         self._placement = replicas.placement
-        self._settings: dict[int, Hashable] = {}
-        """For each observed table, what its last scan looked for."""
+        self._logged: set[int] = set()
+        self._observed: set[int] = set()
         self._scans: dict[int, AsyncIterator[None]] = {}
         self.written: set[int] = set()
         """The tables that were written here since the caller last cleared this."""
 
+    def measure_lag_s(self) -> float:
+        """Return for how long writes have been waiting to be shown, if any table needs that."""
+        return self._turns.busy_ms // 1000 if self._observed else 0
+
     def follow_directory(self) -> None:
         """Scan the tables that are new here, or have got an expiry or their first log."""
-        before, self._settings = self._settings, {}
-        for id, table in self._directory.tables.items():
-            applies = [kind.applies_to(table.definition) for kind in self._kinds]
-            if any(applies):
-                self._settings[id] = (table.definition.expiry, *applies)
-                if self._settings[id] != before.get(id):
-                    self._scans[id] = self._scan(id)
+        tables, before = self._directory.tables.items(), self._logged
+        self._logged = {id for id, each in tables if self._changes.applies_to(each.definition)}
+        self._observed = self._logged | {id for id, each in tables if each.definition.expiry}
+        self._scan_for_changes(self._logged - before)
+        self._expiries.follow_directory()
 
     async def follow_writes(self) -> None:
         while True:
             catalog, placement = self._replicas.find_table(layout.CATALOG), self._replicas.placement
-            changes = self._replicas.read_changes({catalog or 0, *self._settings})
+            changes = self._replicas.read_changes({catalog or 0, *self._observed})
             if changes is None or placement != self._placement:
-                self._placement, self._settings = placement, {}
-                self.follow_directory()
+                self._placement = placement
+                self._scan_for_changes(self._logged)
             slots, tables, has_more = changes or Changes([], set(), False)
             self.written |= tables
-            for at, slot in enumerate(slots, 1):
+            for slot in slots:
                 if slot.table == catalog:
                     self._directory.record_write(slot)
-                elif slot.table in self._settings:
-                    await self._show(slot, await self._replicas.read(slot))
-                    if at % TAKE_ITEMS == 0:
-                        await asyncio.sleep(0)
-            await asyncio.sleep(0 if has_more else POLL_S)
+                elif slot.table in self._observed:
+                    await self._show(slot, await self._replicas.read(slot), is_write=True)
+                    await self._turns.count()
+            self._expiries.index.record_position(has_gap=changes is None)
+            await (self._turns.count(TURN_ITEMS) if has_more else self._turns.idle(POLL_S))
 
     async def run_scans(self) -> None:
         """Advance all scans in turn, so that a large table delays no other."""
@@ -79,11 +85,11 @@ class ReplicaObserver:
             if self._scans:
                 continue
             await asyncio.sleep(POLL_S)
-            for kind in self._kinds:
-                if kind.reopen():
-                    tables = self._directory.tables.values()
-                    ids = [each.items for each in tables if kind.applies_to(each.definition)]
-                    self._scans |= {id: self._scan(id) for id in ids}
+            if self._changes.reopen():
+                self._scan_for_changes(self._logged)
+
+    def _scan_for_changes(self, tables: set[int]) -> None:
+        self._scans |= {id: self._scan(id) for id in sorted(tables)}
 
     async def _scan(self, id: int) -> AsyncIterator[None]:
         """Yield after each local read."""
@@ -91,15 +97,18 @@ class ReplicaObserver:
             if id not in self._directory.tables:
                 return
             if self._replicas.find_rank(id, partition) is not None:
-                async for slot, payload in self._replicas.scan(id, partition):
-                    await self._show(slot, payload)
-                    yield
+                slot = None
+                while rows := await self._replicas.read_rows(id, partition, slot):
+                    for slot, payload in rows:
+                        await self._show(slot, payload, is_write=False)
+                        yield
                 yield
 
-    async def _show(self, slot: Slot, payload: bytes | None) -> None:
+    async def _show(self, slot: Slot, payload: bytes | None, *, is_write: bool) -> None:
         table = self._directory.tables.get(slot.table)
         if table is not None and payload is not None:
             with self._failures.catch(table.name):
                 envelope = decode_envelope(payload)
-                for kind in self._kinds:
-                    await kind.schedule(table, slot, envelope)
+                self._changes.schedule(table, slot, envelope)
+                if is_write:
+                    await self._expiries.schedule(table, slot, envelope)

@@ -3,9 +3,10 @@
 A local register may be stale or undecided. It tells where to look, and never what to write.
 """
 
-from collections.abc import AsyncIterator, Collection, Hashable
+from collections.abc import Collection, Hashable
 from typing import NamedTuple, Protocol
 
+from dynamo.due.index import DueIndex
 from dynamo.transactions.storage.port import Slot
 
 
@@ -19,6 +20,12 @@ class Changes(NamedTuple):
 
 
 class LocalReplicas(Protocol):
+    position: int
+    """Where `read_changes` continues. It stays valid across restarts."""
+
+    @property
+    def due_index(self) -> DueIndex: ...
+
     @property
     def partitions(self) -> int:
         """The number of partitions. Partition p of a table is `Segment(p, partitions)`."""
@@ -52,8 +59,10 @@ class LocalReplicas(Protocol):
     async def read(self, slot: Slot) -> bytes | None:
         """Return the payload of the local register."""
 
-    def scan(self, table: int, partition: int) -> AsyncIterator[tuple[Slot, bytes | None]]:
-        """Yield the local registers of a partition, with their payloads."""
+    async def read_rows(
+        self, table: int, partition: int, after: Slot | None
+    ) -> list[tuple[Slot, bytes | None]]:
+        """Return the next few local registers of a partition, and none at its end."""
 
     async def is_empty(self, table: int, partition: int) -> bool:
         """Return whether this node has no register or row of the table in a partition."""

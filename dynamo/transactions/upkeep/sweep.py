@@ -94,6 +94,7 @@ async def sweep_items(
         if table.items != items:
             raise unknown_table(ref.name)
         untidy = await offload.compute(_list_untidy, engine, table, page)
+        pacer.record_garbage(sum(each.image is None for _, each in untidy), len(page.entries))
         await pacer.run(partial(_tidy, engine, *each, refusals) for each in untidy)
     if refusals.last is not None:
         raise refusals.last
@@ -110,13 +111,17 @@ async def sweep_rows(
 
     async def delete_if_dead(table: OpenTable, row: Slot, content: Stored) -> None:
         if await _is_dead(engine, table, row, content, _deadline_ms(engine)):
+            dead.append(row)
             await engine.indexes.delete([row])
 
+    dead: list[Slot] = []
     pacer = pacer or Pacer(engine.store, FULL_SPEED)
     await engine.catalog.reload(ref, _deadline_ms(engine))  # so `rows_table` is not a successor's
     async for page in _read_pages(engine, rows_table, segment, pacer):
         table = await engine.catalog.open(ref, _deadline_ms(engine))
         await pacer.run(partial(delete_if_dead, table, *row) for row in page.entries)
+        pacer.record_garbage(len(dead), len(page.entries))
+        dead.clear()
 
 
 async def expire_item(engine: Engine, item: ItemLocation, deadline_ms: float) -> None:
@@ -168,7 +173,8 @@ async def _tidy(
     if envelope.is_reserved and item.table.name:
         await engine.registers.clean(item, edits.unreserve, deadline_ms)
     field = item.table.info.spec.expiry
-    if field is not None and _has_expired(engine, field, await load_image(envelope.image)):
+    images = envelope.image, envelope.intent.image if envelope.intent else None
+    if field and any([_has_expired(engine, field, await load_image(each)) for each in images]):
         with refusals:
             await expire_item(engine, item, deadline_ms)
     if envelope.generation < item.table.generation or envelope.outbox or envelope.intent:

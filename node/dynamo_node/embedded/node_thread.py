@@ -133,6 +133,8 @@ class NodeThread:
                     self.started.set_result(None)
                     stopping = asyncio.wrap_future(self._stopping)
                     await asyncio.wait([stopping, node.failed], return_when="FIRST_COMPLETED")
+                    if (upkeep := node.transactions.upkeep) and not node.failed.done():
+                        await upkeep.catch_up()
                 self._failure = refusal or (node.failed.exception() if node.failed.done() else None)
                 if self._accepting:
                     await asyncio.wait(self._accepting)

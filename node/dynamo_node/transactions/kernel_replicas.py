@@ -1,8 +1,9 @@
 """`LocalReplicas` on a node's kernel, in the daemon and in the simulator."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Hashable
+from collections.abc import Callable, Collection, Hashable
 
+from dynamo.due.index import DueIndex
 from dynamo.errors import CorruptData
 from dynamo.kernel.kernel import Kernel
 from dynamo.model.keys import (
@@ -31,7 +32,11 @@ class KernelReplicas(LocalReplicas):
     def __init__(self, get_kernel: Callable[[], Kernel], has_load: Callable[[], bool]) -> None:
         """`has_load` returns whether clients are using the node."""
         self._get_kernel, self._has_load = get_kernel, has_load
-        self._position = FOREIGN_POSITION
+        self.position = FOREIGN_POSITION
+
+    @property
+    def due_index(self) -> DueIndex:
+        return self._get_kernel().state.store.due_index
 
     @property
     def partitions(self) -> int:
@@ -77,8 +82,8 @@ class KernelReplicas(LocalReplicas):
         return sum(node in peers.up and node not in peers.silent for node in before)
 
     def read_changes(self, tables: Collection[int]) -> Changes | None:
-        page = self._get_kernel().state.store.changed(self._position, CHANGES_AT_ONCE)
-        self._position, (after, until) = page.upto, REGISTERS
+        page = self._get_kernel().state.store.changed(self.position, CHANGES_AT_ONCE)
+        self.position, (after, until) = page.upto, REGISTERS
         if not page.reaches:
             return None
         # Most tables need no upkeep, so their keys are not parsed.
@@ -96,11 +101,13 @@ class KernelReplicas(LocalReplicas):
         except CorruptData:
             return None
 
-    async def scan(self, table: int, partition: int) -> AsyncIterator[tuple[Slot, bytes | None]]:
-        after, until = map(register_key, table_bounds(PartitionId(partition), TableId(table)))
-        while rows := await self._read_rows(after, until, ROWS_AT_ONCE):
-            for after, record in rows:
-                yield _parse_slot(after), _extract_payload(record)
+    async def read_rows(
+        self, table: int, partition: int, after: Slot | None
+    ) -> list[tuple[Slot, bytes | None]]:
+        first, until = table_bounds(PartitionId(partition), TableId(table))
+        start = first if after is None else self._place(after)[1]
+        rows = await self._read_rows(register_key(start), register_key(until), ROWS_AT_ONCE)
+        return [(_parse_slot(key), _extract_payload(record)) for key, record in rows]
 
     async def is_empty(self, table: int, partition: int) -> bool:
         after, until = table_bounds(PartitionId(partition), TableId(table))

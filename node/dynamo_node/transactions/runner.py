@@ -18,7 +18,7 @@ from dynamo_node.transactions.client_load import ClientLoad
 from dynamo_node.transactions.kernel_replicas import KernelReplicas
 from dynamo_node.transactions.store import NodeEngine
 
-IDLE_POLL_S = 0.5
+FIRST_POLL_S, IDLE_POLL_S = 0.002, 0.5
 """How often a node without upkeep to do checks whether it has some."""
 
 
@@ -61,6 +61,7 @@ async def run_engine(node: Node) -> AsyncIterator[NodeEngine]:
 
 async def _maintain(node: Node, engine: NodeEngine) -> None:
     offload.enable()
+    pause_s = FIRST_POLL_S
     while True:
         may_run = node.kernel.state.protocol >= PROTOCOL_11 and node.core.clock.is_checked()
         if may_run and node.table_by_name(CATALOG) and node.is_serving():
@@ -68,4 +69,5 @@ async def _maintain(node: Node, engine: NodeEngine) -> None:
             engine.upkeep = NodeUpkeep(engine.get(), replicas)
             await engine.upkeep.run()
             engine.upkeep = None
-        await asyncio.sleep(IDLE_POLL_S)
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, IDLE_POLL_S)

@@ -37,14 +37,13 @@ TRANSACTIONS: tuple[Bound, ...] = (
         f"{_TEST}::test_full_outbox_throttles_writes",
     ),
     Bound(
-        "a client's background tasks, dead index rows, unpublished items and receipts",
+        "a client's background tasks, dead index rows and unpublished items",
         (
             f"{_PACKAGE}.engine.background:TASKS_MAX",
             f"{_PACKAGE}.engine.indexes:DEAD_ROWS_MAX",
             f"{_PACKAGE}.engine.change_log:UNPUBLISHED_MAX",
-            f"{_PACKAGE}.engine.receipts:BATCH_MAX",
         ),
-        "the work is left to the nodes' upkeep",
+        "writers slow down first; then the work is left to the nodes' upkeep",
         "",
         f"{_TEST}::test_small_bounds_lose_nothing",
     ),
@@ -68,11 +67,11 @@ TRANSACTIONS: tuple[Bound, ...] = (
         "unit/dynamo/membership/test_epoch_confirmation.py::test_the_oldest_confirmation_gives_way",
     ),
     Bound(
-        "a node's agenda of the transactional items that expire next",
+        "a node's agendas of expired items and unpublished changes",
         (f"{_PACKAGE}.upkeep.due_items:AGENDA_BYTES_MAX",),
-        "the latest are dropped, and found by a local scan once half of the others are done",
+        "the latest are dropped, and found again in the due index or by a local scan",
         "dynamo_expiry_lag_seconds",
-        f"{_UPKEEP_TEST}::test_items_beyond_the_agenda_are_found_by_a_later_scan",
+        f"{_UPKEEP_TEST}::test_items_beyond_the_agenda_are_found_later",
     ),
     Bound(
         "notices of catalog changes",
@@ -91,6 +90,7 @@ TRANSACTIONS: tuple[Bound, ...] = (
 )
 
 TRANSACTION_OTHER_LIMITS = {
+    f"{_PACKAGE}.engine.receipts:BATCH_MAX": "batch size; further receipts start another",
     f"{_PACKAGE}.upkeep.pacing:STEPS_MAX": "concurrency of a sweep; further steps wait",
     f"{_PACKAGE}.schema:Field.bytes_max": "an index's declared key length",
     f"{_PACKAGE}.storage.layout:KEY_BYTES_MAX": "key length",

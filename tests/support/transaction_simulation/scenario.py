@@ -28,7 +28,7 @@ from dynamo.testing.cluster.world import START_WALL_MS
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo.transactions.engine import change_log, commit, edits, recovery, registers
 from dynamo.transactions.engine.recovery import IntentRecovery
-from dynamo.transactions.upkeep import backfill, due_items, node_upkeep
+from dynamo.transactions.upkeep import backfill, due_items, expiries, node_upkeep
 from dynamo_bench.chaos.checks.verdicts import Verdict
 from dynamo_bench.chaos.transactions.checks import LOGGED, RESTORED, check_history
 from dynamo_bench.chaos.transactions.history import EARLY, LATE, History
@@ -308,7 +308,7 @@ def _observe_engine(counts: Counter[str]) -> Iterator[None]:
         (IntentRecovery, "read_status", "recovery: met the intent of a transaction that is {}"),
         (IntentRecovery, "abort", "recovery: decided a transaction, which is {}"),
         (IntentRecovery, "finish", "recovery: finished the transactions of others"),
-        (due_items.Expiries, "_work", "upkeep: expired an item"),
+        (expiries.Expiries, "_work", "upkeep: expired an item"),
         (due_items.AbandonedChanges, "_work", "upkeep: took over a change, done={}"),
         (backfill.SharedBackfill, "advance", "upkeep: backfill, swept={}"),
         (ClusterStore, "_was_applied", "recovery: a lost response, applied={}"),

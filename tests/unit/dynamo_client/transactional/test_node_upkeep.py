@@ -119,7 +119,7 @@ async def test_a_backlog_does_not_delay_other_items():
 
 
 @virtually
-async def test_items_beyond_the_agenda_are_found_by_a_later_scan(monkeypatch):
+async def test_items_beyond_the_agenda_are_found_later(monkeypatch):
     monkeypatch.setattr(due_items, "AGENDA_BYTES_MAX", 8000)
     cluster, _, table = await create(200, -5, expiry=UNTIL)
     for step in range(1, 11):
@@ -322,4 +322,4 @@ async def test_failures_are_retried_and_show_as_lag():
         node.store.refuses = lambda kind, id: False
         await passing(15)
         assert count_items(cluster) == 2
-        assert node.upkeep.measure_lag() == (0, 0, 0, 0)
+        assert node.upkeep.measure_lag() == (0, 0, 0, 0, 0)
