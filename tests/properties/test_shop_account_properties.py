@@ -1,4 +1,4 @@
-"""Returns, refunds, disputes and cancellations in any order, with late and repeated webhooks.
+"""Returns, refunds, disputes, cancellations and restores in any order, with unreliable webhooks.
 
 The real services run in virtual time against a model of one Stripe payment. Each refund that the
 shop sends must be due at that moment. In the end the order agrees with Stripe, and the customer
@@ -6,6 +6,7 @@ has everything that was promised.
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -42,6 +43,7 @@ STEPS = (
     *(("refund", 300), ("dashboard", 400), ("dashboard", 1100), ("dashboard", 10**6)),
     *(("dispute", 1000), ("dispute", 10**6), ("win", 0), ("decline", 0), ("webhook", 0)),
     *(("win", -1), ("close", 0), ("settle", 0), ("refund", -1), ("dispute", -1)),
+    *(("items", 0), ("backup", 0), ("restore", 0), ("restore", 0)),
 )
 """A refund or dispute of -1 cents is for the whole payment."""
 
@@ -53,7 +55,7 @@ class StripeModel:
         self.intent: dict[str, Any] = {}
         self.refunds: list[dict[str, Any]] = []
         self.disputes: list[dict[str, Any]] = []
-        self.declines_refunds = False
+        self.declines_refunds = self.is_down = False
         self.sent: list[tuple[str, int]] = []
         """Each refund by the shop: its request id, and what the customer then had got back."""
 
@@ -71,7 +73,17 @@ class StripeModel:
         return self.refunds[-1]
 
     async def get(self, kind: Any, path: str, deadline: Any, **params: Any) -> Any:
-        listed = {"refunds": self.refunds, "disputes": self.disputes}
+        if self.is_down:
+            raise PeerFailed("UNAVAILABLE", "PROVIDER_FAILED", "Stripe cannot be reached", True)
+        for each in self.disputes:
+            signs = (-1, 1) if each["status"] == "won" else (-1,)
+            moves = [{"amount": sign * each["amount"], "currency": "eur"} for sign in signs]
+            each["balance_transactions"] = moves
+        listed = {
+            "refunds": self.refunds,
+            "disputes": self.disputes,
+            "payment_intents": [self.intent],
+        }
         page = {"data": listed[path][::-1], "has_more": False} if path in listed else self.intent
         return msgspec.convert(page, kind)
 
@@ -103,6 +115,8 @@ class Story:
     def __init__(self, stripe: StripeModel) -> None:
         self.stripe, self.shop = stripe, JourneyScenario(1, faults=0.0)
         self.id, self.requests = "", 0
+        self.backed_up = 0
+        """How many of Stripe's refunds precede the backup."""
         self.separate = 0
         """What the customer had from elsewhere when staff chose to refund more."""
         self.by_hand = 0
@@ -115,6 +129,7 @@ class Story:
         await self.shop.open()
         self.id = (await self.shop.buy("ann", 3)).order_id
         await passing(3)
+        self.backup = self.shop.shop.store.back_up(), self.by_hand
 
     async def call(self, method: str, build: Callable[..., Any], **fields: Any) -> Any:
         """Send an order's request twice."""
@@ -139,8 +154,23 @@ class Story:
                 )
                 if any(r.return_id == id for r in (await self.shop.get_order(self.id)).returns):
                     await self.call("CompleteReturn", order_pb2.CompleteReturnRequest, return_id=id)
+            case "items":
+                lines = [Line(product_id="mug", quantity=1)]
+                await self.call(
+                    "RefundOrder", order_pb2.RefundOrderRequest, request_id=id, lines=lines
+                )
+            case "backup":
+                self.backup = self.shop.shop.store.back_up(), self.by_hand
+                self.backed_up = len(stripe.refunds)
+            case "restore" if self.backup[1] == self.by_hand:  # cash leaves no trace at Stripe
+                for each in stripe.refunds[self.backed_up :]:
+                    each["is_lost"] = True
+                await self.shop.restore(self.backup[0])
+                await passing(12)  # the leases of the event consumers expire
             case "refund":
-                outside = sum(each["amount"] for each in stripe.refunds if "metadata" not in each)
+                outside = sum(
+                    r["amount"] for r in stripe.refunds if "metadata" not in r or "is_lost" in r
+                )
                 self.separate = max(self.separate, outside + stripe.charged_back)
                 cents = cents if cents > 0 else stripe.intent["amount"]
                 amount = as_message(Money("EUR", cents * CENT_NANOS))
@@ -297,11 +327,40 @@ def run_story(tell: Callable[[Story], Awaitable[None]]) -> None:
 @example([("decline", 0), ("refund", -1), ("ship", 0)], False)
 @example([("cancel", 0), ("dispute", -1), ("webhook", 0)], False)
 @example([("refund", 300), ("dispute", -1), ("return", 0), ("win", 0), ("return", 0)], True)
+@example([("cancel", 0), ("restore", 0), ("ship", 0), ("cancel", 0)], False)
+@example([("refund", 300), ("restore", 0), ("refund", 300), ("restore", 0), ("items", 0)], False)
+@example([("backup", 0), ("return", 0), ("restore", 0), ("return", 0), ("return", 0)], True)
+@example(
+    [("decline", 0), ("refund", 300), ("backup", 0), ("decline", 0), ("retry", 0), ("restore", 0)],
+    True,
+)
+@example(
+    [("dispute", 1000), ("webhook", 0), ("backup", 0), ("win", 0), ("cancel", 0), ("restore", 0)],
+    False,
+)
 def test_nobody_is_paid_twice_or_left_unpaid(steps: list[tuple[str, int]], ships: bool) -> None:
     async def tell(story: Story) -> None:
         for step in [("ship", 0)] * ships + steps:
             await story.take(*step)
         await story.finish()
+
+    run_story(tell)
+
+
+def test_outage_stops_shipping_only_until_a_restore_is_reconciled() -> None:
+    async def tell(story: Story) -> None:
+        ship = partial(
+            story.call, "ShipOrder", order_pb2.ShipOrderRequest, tracking={"carrier": "DHL"}
+        )
+        story.stripe.is_down = True
+        await story.take("restore", 0)
+        pack = warehouse_pb2.AdvanceJobRequest(job_id=story.id, state="JOB_STATE_PACKED")
+        refusals = await ship(), await story.shop.ask("warehouse", "AdvanceJob", pack)
+        assert {each.reason for each in refusals} == {"NOT_RECONCILED"}
+        story.stripe.is_down = False
+        await passing(35)
+        story.stripe.is_down = True
+        assert is_shipped(await ship())
 
     run_story(tell)
 

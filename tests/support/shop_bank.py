@@ -49,6 +49,8 @@ class Bank:
                 entry=number,
                 payment_id=entry.request.payment_id,
                 kind=entry.request.kind,
+                key=entry.request.key,
+                result=entry.result,
                 amount=as_message(entry.request.amount),
             )
             for number, entry in enumerate(self.entries, 1)

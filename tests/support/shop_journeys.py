@@ -92,6 +92,13 @@ class JourneyScenario(ShopScenario):
         self.front = self.shop.start()
         await passing(15)
 
+    async def restore(self, backup: Any) -> None:
+        """Put the store back. The bank and the mailbox keep what they have."""
+        self.front.kill()
+        await passing(1)
+        self.shop.store.restore(backup)
+        self.front = self.shop.start()
+
     async def journey(self, name: str) -> None:
         rng, id = self.shop.rng, order_id_of(name, "buy")
         cards = rng.choices(("good", "asking", "declined"), (8, 2, 1), k=rng.choice((1, 1, 2, 3)))

@@ -6,6 +6,7 @@ All simulated processes share one store. It models strong, sibling, LWW and CRDT
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from copy import deepcopy
 from datetime import timedelta
 from enum import Enum
 from typing import Any, NamedTuple
@@ -85,6 +86,7 @@ class _Value(NamedTuple):
 class MemoryStore:
     def __init__(self, fault_hook: FaultHook = no_faults) -> None:
         self.fault_hook = fault_hook
+        self.restores = 0
         self.batched_writes = 0
         """Items of batches beyond the first, which the hook does not see."""
         self._strong: dict[str, MemoryStrongTable] = {}
@@ -96,6 +98,19 @@ class MemoryStore:
 
     def strong(self, name: str) -> "MemoryStrongTable":
         return self._strong.setdefault(name, MemoryStrongTable(self, name))
+
+    def get_restore_id(self, name: str) -> str:
+        return f"R{self.restores}" if self.restores else ""
+
+    def back_up(self) -> Any:
+        logs = [each.log for each in self._others.values() if hasattr(each, "log")]
+        replaced = {id(self): self, **{id(log): ChangeLog() for log in logs}}
+        return deepcopy((self._strong, self._others), replaced)
+
+    def restore(self, backup: Any) -> None:
+        """Services must be built again afterwards, as `run_services` does."""
+        self._strong, self._others = deepcopy(backup, {id(self): self})
+        self.restores += 1
 
     def overlapping_r(self, name: str) -> int:
         return 2

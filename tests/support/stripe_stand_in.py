@@ -112,11 +112,20 @@ class StandIn:
     def refund_in_dashboard(self, amount: int) -> Any:
         return resources.Refund(payment_intent=self.intent.id, amount=amount)
 
-    def dispute(self, id: str, status: str) -> bytes:
-        """Open or change a dispute of the whole newest intent, and return its event."""
+    def dispute(self, id: str, status: str, *moves: int, currency: str = "") -> bytes:
+        """Open or change a dispute of the whole newest intent, and return its event.
+
+        `moves` are its balance transactions; by default, those that are usual for the status.
+        """
+        whole = self.intent.amount
+        usual = () if "warning" in status else (-whole, whole) if status == "won" else (-whole,)
         self.disputes[id] = {"object": "dispute", "id": id, "payment_intent": self.intent.id}
         self.disputes[id] |= {"amount": self.intent.amount, "currency": self.intent.currency}
         self.disputes[id]["status"] = status
+        self.disputes[id]["balance_transactions"] = [
+            {"amount": each, "currency": currency or self.intent.currency}
+            for each in moves or usual
+        ]
         return build_event("charge.dispute.updated", self.disputes[id])
 
     @web.middleware

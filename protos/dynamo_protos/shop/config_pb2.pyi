@@ -68,8 +68,11 @@ class Config(_message.Message):
 
     VERSION_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
+    RESTORE_ID_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Grows with every change; 0 until the first."""
+    restore_id: _builtins.str
+    """From GetConfig. Changes when the store is restored from a backup; empty until then."""
     @_builtins.property
     def settings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Setting]: ...
     def __init__(
@@ -77,10 +80,11 @@ class Config(_message.Message):
         *,
         version: _builtins.int = ...,
         settings: _abc.Iterable[Global___Setting] | None = ...,
+        restore_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["restore_id", b"restore_id", "settings", b"settings", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -444,7 +444,7 @@ class Invoice(_message.Message):
     BUYER_LINES_FIELD_NUMBER: _builtins.int
     ORDER_FIELD_NUMBER: _builtins.int
     number: _builtins.str
-    """INV-000001 and so on, without gaps."""
+    """INV-000001 and so on, without gaps. A restore starts a series such as INV-R2F41A07-000001."""
     issued_ms: _builtins.int
     """Unix milliseconds."""
     shop_name: _builtins.str
@@ -521,6 +521,9 @@ class OrderReturn(_message.Message):
     DECLINED_PAYMENT_IDS_FIELD_NUMBER: _builtins.int
     FOLLOWS_DISPUTE_FIELD_NUMBER: _builtins.int
     IS_IN_CREDITS_FIELD_NUMBER: _builtins.int
+    REFUNDED_LINES_FIELD_NUMBER: _builtins.int
+    BEFORE_SHIPPING_FIELD_NUMBER: _builtins.int
+    RESTORE_ID_FIELD_NUMBER: _builtins.int
     return_id: _builtins.str
     """The request id of RequestReturn or RefundOrder."""
     reason: _builtins.str
@@ -537,6 +540,10 @@ class OrderReturn(_message.Message):
     """
     is_in_credits: _builtins.bool
     """The order's `credits` account for this return."""
+    before_shipping: _builtins.bool
+    """Those units were refunded before the order shipped, so they are not packed."""
+    restore_id: _builtins.str
+    """The latest restore of the store when the refund was sent, if any. Its request ids depend on it."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]: ...
     @_builtins.property
@@ -569,6 +576,10 @@ class OrderReturn(_message.Message):
     def declined_payment_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The payments whose parts make up `declined`. Empty if an earlier release recorded the decline."""
 
+    @_builtins.property
+    def refunded_lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]:
+        """From RefundOrder: the units that were refunded without a return."""
+
     def __init__(
         self,
         *,
@@ -588,10 +599,13 @@ class OrderReturn(_message.Message):
         declined_payment_ids: _abc.Iterable[_builtins.str] | None = ...,
         follows_dispute: _builtins.bool = ...,
         is_in_credits: _builtins.bool = ...,
+        refunded_lines: _abc.Iterable[_common_pb2.Line] | None = ...,
+        before_shipping: _builtins.bool = ...,
+        restore_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["credited", b"credited", "declined", b"declined", "refund", b"refund", "repaid_separately", b"repaid_separately"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["credited", b"credited", "damaged", b"damaged", "declined", b"declined", "declined_payment_ids", b"declined_payment_ids", "follows_dispute", b"follows_dispute", "is_in_credits", b"is_in_credits", "lines", b"lines", "payments", b"payments", "reason", b"reason", "refund", b"refund", "refund_retries", b"refund_retries", "rejection_note", b"rejection_note", "repaid_separately", b"repaid_separately", "return_id", b"return_id", "settlement_note", b"settlement_note", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_shipping", b"before_shipping", "credited", b"credited", "damaged", b"damaged", "declined", b"declined", "declined_payment_ids", b"declined_payment_ids", "follows_dispute", b"follows_dispute", "is_in_credits", b"is_in_credits", "lines", b"lines", "payments", b"payments", "reason", b"reason", "refund", b"refund", "refund_retries", b"refund_retries", "refunded_lines", b"refunded_lines", "rejection_note", b"rejection_note", "repaid_separately", b"repaid_separately", "restore_id", b"restore_id", "return_id", b"return_id", "settlement_note", b"settlement_note", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -606,6 +620,7 @@ class OrderEvent(_message.Message):
     AT_MS_FIELD_NUMBER: _builtins.int
     AMOUNT_FIELD_NUMBER: _builtins.int
     RETURN_ID_FIELD_NUMBER: _builtins.int
+    RESTORE_ID_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Counts from 1 without gaps."""
     kind: _builtins.str
@@ -617,6 +632,8 @@ class OrderEvent(_message.Message):
     """Unix milliseconds. Events that were derived from an older record have the order's placed_ms."""
     return_id: _builtins.str
     """For the events of returns, order.refund_failed and order.refund_settled."""
+    restore_id: _builtins.str
+    """The latest restore of the store before the event, if any. A restore repeats sequence numbers."""
     @_builtins.property
     def amount(self) -> _common_pb2.Money:
         """For order.refunded: the increase in the order's refunds, if known. For order.charged_back: the
@@ -631,10 +648,11 @@ class OrderEvent(_message.Message):
         at_ms: _builtins.int = ...,
         amount: _common_pb2.Money | None = ...,
         return_id: _builtins.str = ...,
+        restore_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "at_ms", b"at_ms", "kind", b"kind", "return_id", b"return_id", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "at_ms", b"at_ms", "kind", b"kind", "restore_id", b"restore_id", "return_id", b"return_id", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -896,6 +914,8 @@ class RefundOrderRequest(_message.Message):
     AMOUNT_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     EXPECTED_REFUNDS_FIELD_NUMBER: _builtins.int
+    LINES_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     request_id: _builtins.str
     """Becomes the refund's `return_id`. An order may have 20 such refunds."""
@@ -905,9 +925,17 @@ class RefundOrderRequest(_message.Message):
     """If set, the number of `staff_refunds` that the caller has seen. Stops two people, or two copies
     of a form, from making the same refund.
     """
+    force: _builtins.bool
+    """Only with `lines`. As in CompleteReturnRequest."""
     @_builtins.property
     def amount(self) -> _common_pb2.Money:
         """In the order's currency. At most what refunds, chargebacks and open returns have left."""
+
+    @_builtins.property
+    def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]:
+        """Instead of `amount`: refund these units as a return would, but without restocking them. Before
+        shipping, they leave the pick job.
+        """
 
     def __init__(
         self,
@@ -917,10 +945,12 @@ class RefundOrderRequest(_message.Message):
         amount: _common_pb2.Money | None = ...,
         reason: _builtins.str = ...,
         expected_refunds: _builtins.int | None = ...,
+        lines: _abc.Iterable[_common_pb2.Line] | None = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_refunds", b"_expected_refunds", "amount", b"amount", "expected_refunds", b"expected_refunds"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_refunds", b"_expected_refunds", "amount", b"amount", "expected_refunds", b"expected_refunds", "order_id", b"order_id", "reason", b"reason", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_refunds", b"_expected_refunds", "amount", b"amount", "expected_refunds", b"expected_refunds", "force", b"force", "lines", b"lines", "order_id", b"order_id", "reason", b"reason", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_refunds: _TypeAlias = _typing.Literal["expected_refunds"]  # noqa: Y015
     _WhichOneofArgType__expected_refunds: _TypeAlias = _typing.Literal["_expected_refunds", b"_expected_refunds"]  # noqa: Y015

@@ -217,9 +217,9 @@ class OrderServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RefundOrder(self, request, context):
-        """Refunds an amount without a return. Idempotent. After a failure with an unknown outcome, the
+        """Refunds without a return. Idempotent. After a failure with an unknown outcome, the
         service finishes by itself. A declined refund is stored as REFUND_FAILED. FAILED_PRECONDITION
-        with reason NOT_PAID, ORDER_CANCELLED or ORDER_CHANGED.
+        with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED or QUANTITY_EXCEEDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -65,9 +65,9 @@ class OrderServiceStub:
     ILLEGAL_TRANSITION.
     """
     RefundOrder: _grpc.UnaryUnaryMultiCallable[_order_pb2.RefundOrderRequest, _order_pb2.Order]
-    """Refunds an amount without a return. Idempotent. After a failure with an unknown outcome, the
+    """Refunds without a return. Idempotent. After a failure with an unknown outcome, the
     service finishes by itself. A declined refund is stored as REFUND_FAILED. FAILED_PRECONDITION
-    with reason NOT_PAID, ORDER_CANCELLED or ORDER_CHANGED.
+    with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED or QUANTITY_EXCEEDED.
     """
     RequestReturn: _grpc.UnaryUnaryMultiCallable[_order_pb2.RequestReturnRequest, _order_pb2.Order]
     """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
@@ -142,9 +142,9 @@ class OrderServiceAsyncStub(OrderServiceStub):
     ILLEGAL_TRANSITION.
     """
     RefundOrder: _aio.UnaryUnaryMultiCallable[_order_pb2.RefundOrderRequest, _order_pb2.Order]  # type: ignore[assignment]
-    """Refunds an amount without a return. Idempotent. After a failure with an unknown outcome, the
+    """Refunds without a return. Idempotent. After a failure with an unknown outcome, the
     service finishes by itself. A declined refund is stored as REFUND_FAILED. FAILED_PRECONDITION
-    with reason NOT_PAID, ORDER_CANCELLED or ORDER_CHANGED.
+    with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED or QUANTITY_EXCEEDED.
     """
     RequestReturn: _aio.UnaryUnaryMultiCallable[_order_pb2.RequestReturnRequest, _order_pb2.Order]  # type: ignore[assignment]
     """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
@@ -276,9 +276,9 @@ class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _order_pb2.RefundOrderRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_order_pb2.Order, _abc.Awaitable[_order_pb2.Order]]:
-        """Refunds an amount without a return. Idempotent. After a failure with an unknown outcome, the
+        """Refunds without a return. Idempotent. After a failure with an unknown outcome, the
         service finishes by itself. A declined refund is stored as REFUND_FAILED. FAILED_PRECONDITION
-        with reason NOT_PAID, ORDER_CANCELLED or ORDER_CHANGED.
+        with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED or QUANTITY_EXCEEDED.
         """
 
     @_abc_1.abstractmethod

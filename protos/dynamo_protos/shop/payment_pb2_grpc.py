@@ -121,6 +121,16 @@ class PaymentServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_payment__pb2.FailedRefundRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_payment__pb2.FailedRefund.FromString,
                 _registered_method=True)
+        self.GetReconciliation = channel.unary_unary(
+                '/shop.v1.PaymentService/GetReconciliation',
+                request_serializer=dynamo__protos_dot_shop_dot_payment__pb2.GetReconciliationRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_payment__pb2.Reconciliation.FromString,
+                _registered_method=True)
+        self.CloseDiscrepancy = channel.unary_unary(
+                '/shop.v1.PaymentService/CloseDiscrepancy',
+                request_serializer=dynamo__protos_dot_shop_dot_payment__pb2.CloseDiscrepancyRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_payment__pb2.Discrepancy.FromString,
+                _registered_method=True)
         self.ExportUserData = channel.unary_unary(
                 '/shop.v1.PaymentService/ExportUserData',
                 request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
@@ -261,6 +271,20 @@ class PaymentServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetReconciliation(self, request, context):
+        """Reports the comparison with the provider that follows a restore of the store.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CloseDiscrepancy(self, request, context):
+        """Takes a discrepancy off the list. Idempotent. No money moves.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ExportUserData(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -361,6 +385,16 @@ def add_PaymentServiceServicer_to_server(servicer, server):
                     servicer.SettleFailedRefund,
                     request_deserializer=dynamo__protos_dot_shop_dot_payment__pb2.FailedRefundRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_payment__pb2.FailedRefund.SerializeToString,
+            ),
+            'GetReconciliation': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetReconciliation,
+                    request_deserializer=dynamo__protos_dot_shop_dot_payment__pb2.GetReconciliationRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_payment__pb2.Reconciliation.SerializeToString,
+            ),
+            'CloseDiscrepancy': grpc.unary_unary_rpc_method_handler(
+                    servicer.CloseDiscrepancy,
+                    request_deserializer=dynamo__protos_dot_shop_dot_payment__pb2.CloseDiscrepancyRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_payment__pb2.Discrepancy.SerializeToString,
             ),
             'ExportUserData': grpc.unary_unary_rpc_method_handler(
                     servicer.ExportUserData,
@@ -832,6 +866,60 @@ class PaymentService(object):
             '/shop.v1.PaymentService/SettleFailedRefund',
             dynamo__protos_dot_shop_dot_payment__pb2.FailedRefundRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_payment__pb2.FailedRefund.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetReconciliation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.PaymentService/GetReconciliation',
+            dynamo__protos_dot_shop_dot_payment__pb2.GetReconciliationRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_payment__pb2.Reconciliation.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CloseDiscrepancy(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.PaymentService/CloseDiscrepancy',
+            dynamo__protos_dot_shop_dot_payment__pb2.CloseDiscrepancyRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_payment__pb2.Discrepancy.FromString,
             options,
             channel_credentials,
             insecure,

@@ -90,6 +90,10 @@ class PaymentServiceStub:
     """
     SettleFailedRefund: _grpc.UnaryUnaryMultiCallable[_payment_pb2.FailedRefundRequest, _payment_pb2.FailedRefund]
     """Records that a failed refund was paid in another way. No money moves."""
+    GetReconciliation: _grpc.UnaryUnaryMultiCallable[_payment_pb2.GetReconciliationRequest, _payment_pb2.Reconciliation]
+    """Reports the comparison with the provider that follows a restore of the store."""
+    CloseDiscrepancy: _grpc.UnaryUnaryMultiCallable[_payment_pb2.CloseDiscrepancyRequest, _payment_pb2.Discrepancy]
+    """Takes a discrepancy off the list. Idempotent. No money moves."""
     ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
     EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
     """Deletes the user's Customer and cards at Stripe."""
@@ -144,6 +148,10 @@ class PaymentServiceAsyncStub(PaymentServiceStub):
     """
     SettleFailedRefund: _aio.UnaryUnaryMultiCallable[_payment_pb2.FailedRefundRequest, _payment_pb2.FailedRefund]  # type: ignore[assignment]
     """Records that a failed refund was paid in another way. No money moves."""
+    GetReconciliation: _aio.UnaryUnaryMultiCallable[_payment_pb2.GetReconciliationRequest, _payment_pb2.Reconciliation]  # type: ignore[assignment]
+    """Reports the comparison with the provider that follows a restore of the store."""
+    CloseDiscrepancy: _aio.UnaryUnaryMultiCallable[_payment_pb2.CloseDiscrepancyRequest, _payment_pb2.Discrepancy]  # type: ignore[assignment]
+    """Takes a discrepancy off the list. Idempotent. No money moves."""
     ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
     EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
     """Deletes the user's Customer and cards at Stripe."""
@@ -297,6 +305,22 @@ class PaymentServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_payment_pb2.FailedRefund, _abc.Awaitable[_payment_pb2.FailedRefund]]:
         """Records that a failed refund was paid in another way. No money moves."""
+
+    @_abc_1.abstractmethod
+    def GetReconciliation(
+        self,
+        request: _payment_pb2.GetReconciliationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_payment_pb2.Reconciliation, _abc.Awaitable[_payment_pb2.Reconciliation]]:
+        """Reports the comparison with the provider that follows a restore of the store."""
+
+    @_abc_1.abstractmethod
+    def CloseDiscrepancy(
+        self,
+        request: _payment_pb2.CloseDiscrepancyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_payment_pb2.Discrepancy, _abc.Awaitable[_payment_pb2.Discrepancy]]:
+        """Takes a discrepancy off the list. Idempotent. No money moves."""
 
     @_abc_1.abstractmethod
     def ExportUserData(

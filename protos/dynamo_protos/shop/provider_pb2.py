@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/provider.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\xa4\x01\n\x0fProviderRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x12\n\npayment_id\x18\x02 \x01(\t\x12\x1e\n\x06\x61mount\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x12\n\ncard_token\x18\x04 \x01(\t\x12\x11\n\tlast_four\x18\x05 \x01(\t\x12\x0e\n\x06\x61nswer\x18\x06 \x01(\t\x12\x19\n\x11require_challenge\x18\x07 \x01(\x08\"R\n\x0eProviderAnswer\x12\x0e\n\x06result\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x11\n\tchallenge\x18\x03 \x01(\t\x12\r\n\x05\x65ntry\x18\x04 \x01(\x03\"1\n\x11ListLedgerRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\x03\x12\r\n\x05limit\x18\x02 \x01(\x05\";\n\x12ListLedgerResponse\x12%\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x14.shop.v1.LedgerEntry\"\x8a\x01\n\x0bLedgerEntry\x12\r\n\x05\x65ntry\x18\x01 \x01(\x03\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x12\n\npayment_id\x18\x03 \x01(\t\x12\x0c\n\x04kind\x18\x04 \x01(\t\x12\x0e\n\x06result\x18\x05 \x01(\t\x12\x1e\n\x06\x61mount\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12\r\n\x05\x61t_ms\x18\x07 \x01(\x03\x32\x8c\x03\n\x0fProviderService\x12>\n\tAuthorize\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12<\n\x07\x43onfirm\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12<\n\x07\x43\x61pture\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12\x39\n\x04Void\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12;\n\x06Refund\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12\x45\n\nListLedger\x12\x1a.shop.v1.ListLedgerRequest\x1a\x1b.shop.v1.ListLedgerResponseB%\n\x07shop.v1B\x08ProviderZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/provider.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\xa4\x01\n\x0fProviderRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x12\n\npayment_id\x18\x02 \x01(\t\x12\x1e\n\x06\x61mount\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x12\n\ncard_token\x18\x04 \x01(\t\x12\x11\n\tlast_four\x18\x05 \x01(\t\x12\x0e\n\x06\x61nswer\x18\x06 \x01(\t\x12\x19\n\x11require_challenge\x18\x07 \x01(\x08\"R\n\x0eProviderAnswer\x12\x0e\n\x06result\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x11\n\tchallenge\x18\x03 \x01(\t\x12\r\n\x05\x65ntry\x18\x04 \x01(\x03\"E\n\x11ListLedgerRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\x03\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npayment_id\x18\x03 \x01(\t\";\n\x12ListLedgerResponse\x12%\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x14.shop.v1.LedgerEntry\"\x8a\x01\n\x0bLedgerEntry\x12\r\n\x05\x65ntry\x18\x01 \x01(\x03\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x12\n\npayment_id\x18\x03 \x01(\t\x12\x0c\n\x04kind\x18\x04 \x01(\t\x12\x0e\n\x06result\x18\x05 \x01(\t\x12\x1e\n\x06\x61mount\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12\r\n\x05\x61t_ms\x18\x07 \x01(\x03\x32\x8c\x03\n\x0fProviderService\x12>\n\tAuthorize\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12<\n\x07\x43onfirm\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12<\n\x07\x43\x61pture\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12\x39\n\x04Void\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12;\n\x06Refund\x12\x18.shop.v1.ProviderRequest\x1a\x17.shop.v1.ProviderAnswer\x12\x45\n\nListLedger\x12\x1a.shop.v1.ListLedgerRequest\x1a\x1b.shop.v1.ListLedgerResponseB%\n\x07shop.v1B\x08ProviderZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,11 +38,11 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PROVIDERANSWER']._serialized_start=246
   _globals['_PROVIDERANSWER']._serialized_end=328
   _globals['_LISTLEDGERREQUEST']._serialized_start=330
-  _globals['_LISTLEDGERREQUEST']._serialized_end=379
-  _globals['_LISTLEDGERRESPONSE']._serialized_start=381
-  _globals['_LISTLEDGERRESPONSE']._serialized_end=440
-  _globals['_LEDGERENTRY']._serialized_start=443
-  _globals['_LEDGERENTRY']._serialized_end=581
-  _globals['_PROVIDERSERVICE']._serialized_start=584
-  _globals['_PROVIDERSERVICE']._serialized_end=980
+  _globals['_LISTLEDGERREQUEST']._serialized_end=399
+  _globals['_LISTLEDGERRESPONSE']._serialized_start=401
+  _globals['_LISTLEDGERRESPONSE']._serialized_end=460
+  _globals['_LEDGERENTRY']._serialized_start=463
+  _globals['_LEDGERENTRY']._serialized_end=601
+  _globals['_PROVIDERSERVICE']._serialized_start=604
+  _globals['_PROVIDERSERVICE']._serialized_end=1000
 # @@protoc_insertion_point(module_scope)

@@ -69,6 +69,11 @@ class WarehouseServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_warehouse__pb2.ListJobsRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_warehouse__pb2.ListJobsResponse.FromString,
                 _registered_method=True)
+        self.CountUnpacked = channel.unary_unary(
+                '/shop.v1.WarehouseService/CountUnpacked',
+                request_serializer=dynamo__protos_dot_shop_dot_warehouse__pb2.CountUnpackedRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_warehouse__pb2.CountUnpackedResponse.FromString,
+                _registered_method=True)
         self.ReceiveReturn = channel.unary_unary(
                 '/shop.v1.WarehouseService/ReceiveReturn',
                 request_serializer=dynamo__protos_dot_shop_dot_warehouse__pb2.ReceiveGoodsRequest.SerializeToString,
@@ -129,6 +134,13 @@ class WarehouseServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CountUnpacked(self, request, context):
+        """Counts the sold units that are still on the shelves, which the inventory's on_hand excludes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReceiveReturn(self, request, context):
         """Records returned units and restocks the undamaged ones. Idempotent. FAILED_PRECONDITION with
         reason NOT_PACKED, or QUANTITY_EXCEEDED if more units come back than the job sent.
@@ -174,6 +186,11 @@ def add_WarehouseServiceServicer_to_server(servicer, server):
                     servicer.ListJobs,
                     request_deserializer=dynamo__protos_dot_shop_dot_warehouse__pb2.ListJobsRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_warehouse__pb2.ListJobsResponse.SerializeToString,
+            ),
+            'CountUnpacked': grpc.unary_unary_rpc_method_handler(
+                    servicer.CountUnpacked,
+                    request_deserializer=dynamo__protos_dot_shop_dot_warehouse__pb2.CountUnpackedRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_warehouse__pb2.CountUnpackedResponse.SerializeToString,
             ),
             'ReceiveReturn': grpc.unary_unary_rpc_method_handler(
                     servicer.ReceiveReturn,
@@ -370,6 +387,33 @@ class WarehouseService(object):
             '/shop.v1.WarehouseService/ListJobs',
             dynamo__protos_dot_shop_dot_warehouse__pb2.ListJobsRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_warehouse__pb2.ListJobsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CountUnpacked(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.WarehouseService/CountUnpacked',
+            dynamo__protos_dot_shop_dot_warehouse__pb2.CountUnpackedRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_warehouse__pb2.CountUnpackedResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -48,6 +48,8 @@ class WarehouseServiceStub:
     GetJob: _grpc.UnaryUnaryMultiCallable[_warehouse_pb2.GetJobRequest, _warehouse_pb2.PickJob]
     ListJobs: _grpc.UnaryUnaryMultiCallable[_warehouse_pb2.ListJobsRequest, _warehouse_pb2.ListJobsResponse]
     """Lists the jobs that are neither packed nor cancelled, oldest first."""
+    CountUnpacked: _grpc.UnaryUnaryMultiCallable[_warehouse_pb2.CountUnpackedRequest, _warehouse_pb2.CountUnpackedResponse]
+    """Counts the sold units that are still on the shelves, which the inventory's on_hand excludes."""
     ReceiveReturn: _grpc.UnaryUnaryMultiCallable[_warehouse_pb2.ReceiveGoodsRequest, _warehouse_pb2.ReturnReceipt]
     """Records returned units and restocks the undamaged ones. Idempotent. FAILED_PRECONDITION with
     reason NOT_PACKED, or QUANTITY_EXCEEDED if more units come back than the job sent.
@@ -73,6 +75,8 @@ class WarehouseServiceAsyncStub(WarehouseServiceStub):
     GetJob: _aio.UnaryUnaryMultiCallable[_warehouse_pb2.GetJobRequest, _warehouse_pb2.PickJob]  # type: ignore[assignment]
     ListJobs: _aio.UnaryUnaryMultiCallable[_warehouse_pb2.ListJobsRequest, _warehouse_pb2.ListJobsResponse]  # type: ignore[assignment]
     """Lists the jobs that are neither packed nor cancelled, oldest first."""
+    CountUnpacked: _aio.UnaryUnaryMultiCallable[_warehouse_pb2.CountUnpackedRequest, _warehouse_pb2.CountUnpackedResponse]  # type: ignore[assignment]
+    """Counts the sold units that are still on the shelves, which the inventory's on_hand excludes."""
     ReceiveReturn: _aio.UnaryUnaryMultiCallable[_warehouse_pb2.ReceiveGoodsRequest, _warehouse_pb2.ReturnReceipt]  # type: ignore[assignment]
     """Records returned units and restocks the undamaged ones. Idempotent. FAILED_PRECONDITION with
     reason NOT_PACKED, or QUANTITY_EXCEEDED if more units come back than the job sent.
@@ -137,6 +141,14 @@ class WarehouseServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_warehouse_pb2.ListJobsResponse, _abc.Awaitable[_warehouse_pb2.ListJobsResponse]]:
         """Lists the jobs that are neither packed nor cancelled, oldest first."""
+
+    @_abc_1.abstractmethod
+    def CountUnpacked(
+        self,
+        request: _warehouse_pb2.CountUnpackedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_warehouse_pb2.CountUnpackedResponse, _abc.Awaitable[_warehouse_pb2.CountUnpackedResponse]]:
+        """Counts the sold units that are still on the shelves, which the inventory's on_hand excludes."""
 
     @_abc_1.abstractmethod
     def ReceiveReturn(

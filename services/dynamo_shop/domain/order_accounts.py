@@ -13,6 +13,7 @@ from dynamo_protos.shop.order_pb2 import Order, OrderReturn, PaymentShare
 from dynamo_shop.domain.money import Money, total
 from dynamo_shop.domain.orders import (
     charged_back_total,
+    count_refundable,
     has_refund_in_flight,
     is_cancelled,
     is_paid,
@@ -157,9 +158,11 @@ def find_hold(order: Order) -> str:
         return "the whole payment was refunded"
     if not (order.refunds or order.staff_refunds):
         return ""
+    if not count_refundable(order):
+        return "every item was refunded"
     account = derive_account(order)
     unpaid = account.unpaid.times(int(not has_refund_in_flight(order)))  # it may count twice
-    if account.captured <= max(account.promised, account.refunded + unpaid):
+    if 0 < account.captured.nanos <= max(account.promised, account.refunded + unpaid).nanos:
         return "the whole payment is being refunded"
     is_card_refunded = any(each in order.refunds for each in order.payments)
     if is_card_refunded and account.refunded > account.promised:

@@ -13,11 +13,11 @@ from dynamo_protos.shop.pricing_pb2 import Charge, TaxShare
 from dynamo_shop.domain.money import Money, allocate, as_message
 from dynamo_shop.domain.order_accounts import derive_account
 from dynamo_shop.domain.orders import (
-    count_units,
+    count_goods,
     has_refund_in_flight,
     is_cancelled,
     list_charges,
-    list_received,
+    list_credited_goods,
     read_amount,
 )
 
@@ -31,7 +31,7 @@ def list_tax_shares(order: Order) -> list[TaxShare]:
 def extend_credits(order: Order, now_ms: int) -> None:
     """Add a credit for what has been promised or refunded since the last one.
 
-    A return is credited at the rates of its goods. Any other amount is spread over what is left.
+    Returned or refunded units have their own rates. Any other amount is spread over what is left.
     """
     if not (order.refunds or order.returns or order.staff_refunds or is_cancelled(order)):
         return
@@ -41,7 +41,7 @@ def extend_credits(order: Order, now_ms: int) -> None:
     credited, credited_tax = _sum_by_rate(order, (s for c in order.credits for s in c.tax_shares))
     left, tax_left = left - credited, tax_left - credited_tax
     due_nanos, returned = _count_due_nanos(order) - credited.total(), Counter[str]()
-    for each in list_received(order.returns):
+    for each in list_credited_goods(order):
         if not each.is_in_credits:
             each.is_in_credits = True
             returned += _weigh_return(order, each)
@@ -69,7 +69,7 @@ def _count_due_nanos(order: Order) -> int:
 
 def _weigh_return(order: Order, goods: OrderReturn) -> Counter[str]:
     """Return the price of the returned units by rate."""
-    units, weights = count_units(goods.lines), Counter[str]()
+    units, weights = count_goods([goods]), Counter[str]()
     for charge in list_charges(order)[:-1]:
         paid = read_amount(order, charge.total)
         part = paid._replace(nanos=paid.nanos * units[charge.product_id] // (charge.quantity or 1))

@@ -1,11 +1,12 @@
 """Facts that several services derive from an order."""
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from dynamo_protos.shop import common_pb2, order_pb2
 from dynamo_protos.shop.order_pb2 import Order, PaymentShare
 from dynamo_protos.shop.pricing_pb2 import Charge
+from dynamo_protos.shop.warehouse_pb2 import JOB_STATE_PACKED, Pick
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 
 
@@ -81,6 +82,34 @@ def list_accepted(returns: Iterable[order_pb2.OrderReturn]) -> list[order_pb2.Or
 
 def list_received(returns: Iterable[order_pb2.OrderReturn]) -> list[order_pb2.OrderReturn]:
     return [r for r in list_accepted(returns) if r.state != order_pb2.RETURN_STATE_REQUESTED]
+
+
+def list_credited_goods(order: Order) -> list[order_pb2.OrderReturn]:
+    """Return the received returns, and the refunds by staff that name their units."""
+    return [*list_received(order.returns), *(r for r in order.staff_refunds if r.refunded_lines)]
+
+
+def count_goods(refunds: Iterable[order_pb2.OrderReturn]) -> Counter[str]:
+    """Return the units that these returns and refunds are for."""
+    return count_units(line for each in refunds for line in (*each.lines, *each.refunded_lines))
+
+
+def count_refundable(order: Order) -> Counter[str]:
+    """Return the units that are in no return or refund yet."""
+    return count_units(lines_of(order)) - count_goods(list_accepted(list_refunds(order)))
+
+
+def drop_refunded_units(order: Order, picks: Sequence[Pick]) -> None:
+    """Take the units that were refunded before shipping out of the picks, unpacked ones first."""
+    left = count_goods(each for each in order.staff_refunds if each.before_shipping)
+    for pick in sorted(picks, key=lambda each: each.state == JOB_STATE_PACKED):
+        for at in reversed(range(len(pick.lines))):
+            line = pick.lines[at]
+            units = min(line.quantity, left[line.product_id])
+            left[line.product_id] -= units
+            line.quantity -= units
+            if not line.quantity:
+                del pick.lines[at]
 
 
 def list_open(order: Order) -> list[order_pb2.OrderReturn]:

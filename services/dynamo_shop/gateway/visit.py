@@ -84,6 +84,11 @@ class Gateway:
         self.verifiers = Cache[None, TokenVerifier](1, VERIFIER_TTL_S)
         self.currencies = LastingCopy(partial(list_currencies, peers), MAX_AGE_S)
         self.profile = LastingCopy(partial(load_profile, peers), PROFILE_AGE_S)
+        self.flags.on_restore += (
+            self.verifiers.clear,
+            self.currencies.invalidate,
+            self.profile.invalidate,
+        )
 
     @asynccontextmanager
     async def visit(

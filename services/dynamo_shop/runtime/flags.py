@@ -1,7 +1,7 @@
 """A process's copy of the run-time settings. It keeps the last values if the store is down."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -20,6 +20,9 @@ class Flags:
     def __init__(self, load: LoadMonitor | None = None) -> None:
         self._load = load
         self._values: dict[str, Any] = {}
+        self._restore_id = ""
+        self.on_restore: list[Callable[[], None]] = []
+        """Called after a restore of the store, for a process that has no connection to it."""
 
     def get(self, setting: Setting[Value]) -> Value:
         value: Value = self._values.get(setting.name, setting.default)
@@ -35,6 +38,12 @@ class Flags:
         if not self.is_enabled(feature):
             name = feature.name.lower().replace("_", " ")
             raise Degraded(f"the shop has temporarily turned off {name}; try again later")
+
+    def note_restore(self, restore_id: str) -> None:
+        if restore_id != self._restore_id:
+            self._restore_id = restore_id
+            for forget in self.on_restore:
+                forget()
 
     def apply(self, values: Mapping[str, object]) -> None:
         """Replace all values. Those that only another version understands are skipped."""
@@ -52,6 +61,7 @@ async def refresh_config(flags: Flags, peers: Peers) -> None:
             config.GetConfig, config_pb2.GetConfigRequest(), REFRESH_TIMEOUT_MS
         )
         flags.apply({setting.name: setting.value for setting in current.settings})
+        flags.note_restore(current.restore_id)
 
 
 async def follow_config(flags: Flags, peers: Peers) -> None:

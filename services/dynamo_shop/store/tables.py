@@ -104,6 +104,17 @@ class Tables:
         quorums = self._settings[name]
         return int(quorums["n"]) - int(quorums["w"]) + 1
 
+    def get_restore_id(self, name: str) -> str:
+        """Return a name for the cluster's latest restore, or "" if there has been none.
+
+        It derives from the table's id, which each restore draws at random (decision 194). A stored
+        counter would repeat if one backup were restored twice.
+        """
+        assert self._database is not None, f"no service declares the table {name}"
+        view = self._database.view()
+        table = view.by_name.get(name)
+        return f"R{table.id:X}" if table and view.restored else ""
+
     async def wait_for_restore(self) -> None:
         """Return when the cluster is being restored from a backup; never, without tables."""
         await (self._database.wait_for_restore() if self._database else asyncio.Event().wait())

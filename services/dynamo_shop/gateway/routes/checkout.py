@@ -63,6 +63,8 @@ async def _describe_card(visit: Visit, field: str, token: str) -> vault_pb2.Card
 async def _describe_cards(
     visit: Visit, request: checkout_pb2.PlaceOrderRequest
 ) -> list[vault_pb2.Card]:
+    if not (request.cards or request.card_token):  # checkout accepts that for a free order
+        return []
     field = "cards" if request.cards else "card_token"
     tokens = [card.card_token for card in request.cards[:CARDS_CHECKED]] or [request.card_token]
     return [await _describe_card(visit, field, token) for token in tokens]
@@ -106,7 +108,7 @@ async def _send_order(
     request.address.SetInParent()  # checkout validates only an address that is present
     request.verify_address, request.account_name = True, user.name
     request.shipping_option = request.shipping_option or "standard"  # or no carrier is booked
-    request.card_fingerprint = cards[0].fingerprint
+    request.card_fingerprint = cards[0].fingerprint if cards else ""
     checkout: checkout_pb2.Checkout = await visit.call("checkout.PlaceOrder", request)
     if visit.gateway.stripe and checkout.state == checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION:
         payment_id = checkout.challenge_id or checkout.order_id

@@ -95,8 +95,8 @@ REFUND = Route(
     "POST /api/admin/orders/{order_id}/refunds",
     "order.RefundOrder",
     "administer",
-    "Refund an amount without a return.",
-    accept=("amount", "reason", "expected_refunds"),
+    "Refund an amount, or some lines, without a return.",
+    accept=("amount", "lines", "force", "reason", "expected_refunds"),
     bind={"request_id": IDEMPOTENCY_KEY},
     lane="checkout",
 )

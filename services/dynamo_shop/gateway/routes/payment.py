@@ -1,4 +1,4 @@
-"""Stripe: cards from Stripe.js, its webhook, and refunds that failed after it accepted them."""
+"""Stripe's cards, webhook and failed refunds, and the comparison that follows a restore."""
 
 from starlette.requests import Request
 
@@ -74,7 +74,20 @@ SETTLE_FAILED_REFUND = Route(
     accept=("note",),
     lane="checkout",
 )
+GET_RECONCILIATION = Route(
+    "GET /api/admin/reconciliation",
+    "payment.GetReconciliation",
+    "administer",
+    "List what the payment provider has and a restored store lacked.",
+    accept=("page_token",),
+)
+CLOSE_DISCREPANCY = Route(
+    "POST /api/admin/reconciliation/{reference}/close",
+    "payment.CloseDiscrepancy",
+    "administer",
+    "Take a discrepancy off that list.",
+)
 ROUTES = (
-    *(ADD_STRIPE_CARD, RECEIVE_EVENT),
+    *(ADD_STRIPE_CARD, RECEIVE_EVENT, GET_RECONCILIATION, CLOSE_DISCREPANCY),
     *(LIST_FAILED_REFUNDS, RETRY_FAILED_REFUND, SETTLE_FAILED_REFUND),
 )

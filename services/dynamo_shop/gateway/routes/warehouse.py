@@ -4,7 +4,15 @@ from dynamo_shop.gateway.route import Route
 
 _FIELDS = ("warehouse_id", "name", "latitude", "longitude", "regions")
 
+COUNT_UNPACKED = Route(
+    "GET /api/admin/unpacked-units",
+    "warehouse.CountUnpacked",
+    "administer",
+    "Count the units that are sold and not packed yet.",
+    accept=("product_ids",),
+)
 ROUTES = (
+    COUNT_UNPACKED,
     Route(
         "GET /api/admin/warehouses", "warehouse.ListWarehouses", "administer", "List warehouses."
     ),

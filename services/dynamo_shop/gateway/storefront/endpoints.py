@@ -25,6 +25,10 @@ STATIC_CACHE_S = 365 * 24 * 3600
 class Storefront:
     def __init__(self, gateway: Gateway) -> None:
         self._gateway, self._shared = gateway, SharedData()
+        gateway.flags.on_restore.append(self._forget_shared_data)
+
+    def _forget_shared_data(self) -> None:
+        self._shared = SharedData()
 
     def add_routes(self, app: FastAPI) -> None:
         app.add_api_route("/static/{name}", _serve_static_file, methods=["GET", "HEAD"])

@@ -17,10 +17,11 @@ from dynamo_protos.shop import (
     shipping_pb2_grpc,
 )
 from dynamo_protos.shop.common_pb2 import Line
+from dynamo_protos.shop.warehouse_pb2 import Pick
 from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE
 from dynamo_shop.domain.money import as_message, total
 from dynamo_shop.domain.order_accounts import list_paid_by_hand
-from dynamo_shop.domain.orders import lines_of, payments_of, read_amount
+from dynamo_shop.domain.orders import drop_refunded_units, lines_of, payments_of, read_amount
 from dynamo_shop.runtime.clients.dispatch import Dispatcher
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.services.checkout.paying import PaymentSteps
@@ -56,18 +57,22 @@ class CancellationSteps:
         """Return the sold items to the warehouses that they came from.
 
         A reservation remembers those for a day. A pick job may wait longer, and RECALL has made
-        its picks final, so they decide if the order was routed.
+        its picks final, so they decide if the order was routed. Refunded units are not restocked.
         """
         id = purchase.order.order_id
         picks = await self._dispatcher.find_picks(id, deadline)
-        if any(pick.warehouse_id != DEFAULT_WAREHOUSE for pick in picks):
+        is_routed = any(pick.warehouse_id != DEFAULT_WAREHOUSE for pick in picks)
+        picks = picks if is_routed else [Pick(lines=lines_of(purchase.order))]
+        get = order_pb2.GetOrderRequest(order_id=id)
+        drop_refunded_units(await call_peer(self._orders.GetOrder, get, deadline.left_ms()), picks)
+        if is_routed:
             requests = [
                 _build_receipt(line, f"{id}:restock:{number}", warehouse_id=pick.warehouse_id)
                 for number, pick in enumerate(picks)
                 for line in pick.lines
             ]
         else:
-            lines = lines_of(purchase.order)
+            lines = picks[0].lines
             requests = [_build_receipt(line, f"{id}:restock", reservation_id=id) for line in lines]
         receive = partial(call_peer, self._stock.Receive, timeout_ms=deadline.left_ms())
         await for_each(requests, receive, RESTOCK_CONCURRENCY)

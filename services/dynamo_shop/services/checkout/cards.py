@@ -11,7 +11,9 @@ CARDS_MAX = 5
 
 
 def read_card_tokens(request: checkout_pb2.PlaceOrderRequest) -> tuple[str, ...]:
-    """Raises InvalidArgument."""
+    """Return one empty token if there is no card. Raises InvalidArgument."""
+    if not (request.cards or request.card_token):
+        return ("",)
     if request.cards and request.card_token:
         raise InvalidArgument("cards", "pass either cards or card_token, not both")
     if len(request.cards) > CARDS_MAX:
@@ -27,6 +29,8 @@ def split_total(
 ) -> list[PaymentShare]:
     """Return a share for each card, or none if one card pays. Raises InvalidArgument."""
     due = from_message("total", order_total)
+    if due.nanos and not request.cards:  # only a free order needs no card
+        check_card_token(request.card_token)
     given = [
         from_message("cards.amount", card.amount) if card.HasField("amount") else None
         for card in request.cards

@@ -26,14 +26,16 @@ Versioned = TypeVar("Versioned", CurrencySettings, config_pb2.ShopProfile)
 
 class ConfigService(config_pb2_grpc.ConfigServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
-        self.calls, self._flags = host.calls, host.flags
+        self.calls, self._flags, self._tables = host.calls, host.flags, host.tables
         self._table = host.tables.strong(CONFIG.name)
 
     @read_rpc
     async def GetConfig(
         self, request: config_pb2.GetConfigRequest, timeout_ms: float
     ) -> config_pb2.Config:
-        return _render(await self._table.get(_KEY, timeout_ms=timeout_ms))
+        config = _render(await self._table.get(_KEY, timeout_ms=timeout_ms))
+        config.restore_id = self._tables.get_restore_id(CONFIG.name)
+        return config
 
     @write_rpc
     async def SetSetting(

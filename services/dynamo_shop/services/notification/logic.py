@@ -47,7 +47,8 @@ def kind_of(change: OrderChange) -> str:
 def build_notification(change: OrderChange, channel: str, now_ms: int) -> Notification:
     order, kind = change.order, kind_of(change)
     template = _TEMPLATES.get_template("mail.txt.j2" if channel == MAIL else "summary.txt.j2")
-    digest = hashlib.sha256(f"{order.order_id}/{change.event.sequence}/{kind}".encode())
+    position = f"{change.event.sequence}{change.event.restore_id}"
+    digest = hashlib.sha256(f"{order.order_id}/{position}/{kind}".encode())
     return Notification(
         notification_id=f"{channel}-{digest.hexdigest()[:32]}",
         order_id=order.order_id,

@@ -19,6 +19,7 @@ from dynamo_shop.runtime.events import ORDERS, PEER, PROMPT_PACE_S, consume, rea
 from dynamo_shop.runtime.failures import PERMANENT_CODES, after_first_write
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.order.directory import OrderDirectory
+from dynamo_shop.services.order.invoices import Invoices
 from dynamo_shop.services.order.records import OrderRecords
 from dynamo_shop.services.order.returns import check_is_paid
 from dynamo_shop.util.deadline import Deadline
@@ -34,9 +35,10 @@ class Fulfilment:
         records: OrderRecords,
         dispatcher: Dispatcher,
         directory: OrderDirectory,
+        invoices: Invoices,
     ) -> None:
         self._host, self._records, self._dispatcher = host, records, dispatcher
-        self._directory = directory
+        self._directory, self._invoices = directory, invoices
 
     @property
     def consumes_events(self) -> bool:
@@ -52,9 +54,8 @@ class Fulfilment:
         """Store the tracking before packing, so that the dispatcher books no carrier."""
         id = request.order_id
         track = partial(_set_tracking, _parse_tracking(request.tracking), request.force)
-        await sync_before_packing(
-            self._host.peers, await self._records.load(id, deadline), deadline
-        )
+        order, was_restored = await self._records.load(id, deadline), bool(self._records.restore_id)
+        await sync_before_packing(self._host.peers, order, deadline, was_restored=was_restored)
         order = await self._records.change(id, track, deadline)
         if is_shipped(order):
             return order
@@ -88,7 +89,8 @@ class Fulfilment:
             if error.code not in PERMANENT_CODES:
                 raise
         mark = partial(_mark_paid_and_shipped, tracking_id)
-        await self._records.change(order.order_id, mark, deadline, will_retry=True)
+        order = await self._records.change(order.order_id, mark, deadline, will_retry=True)
+        await self._invoices.follow_shipment(order, deadline)
 
 
 def _parse_tracking(typed: order_pb2.Tracking) -> order_pb2.Tracking:

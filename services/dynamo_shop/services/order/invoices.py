@@ -7,15 +7,20 @@ An invoice is issued by the compare-and-set that takes its number, and then copi
 key. Invariant: the count advances only after the latest invoice is copied, so a crash or a race
 can neither skip a number nor give an order two. A credit note is an order's credit with a number,
 which is taken and copied in the same way.
+
+The numbers that were issued after a backup are unknown once it is restored. Each restore therefore
+starts a series of its own, whose name is the sort key of both counters.
 """
 
+import asyncio
 from contextlib import suppress
 
-from dynamo_client import Conflict
+from dynamo_client import Conflict, DynamoError
 from dynamo_protos.shop.config_pb2 import ShopProfile
 from dynamo_protos.shop.order_pb2 import Invoice, Order
 from dynamo_shop.domain.addresses import format_address
-from dynamo_shop.domain.errors import FailedPrecondition
+from dynamo_shop.domain.errors import FailedPrecondition, ShopError
+from dynamo_shop.domain.orders import is_paid
 from dynamo_shop.domain.profile import describe_business
 from dynamo_shop.runtime.clients.profile import load_profile
 from dynamo_shop.runtime.service import ServiceHost
@@ -28,33 +33,55 @@ from dynamo_shop.util.deadline import Deadline
 INVOICES = TableSpec("shop_invoice", "strong")
 _LAST, _LAST_CREDIT = "last issued", "last credited"
 """Cannot collide with an order: ids contain no spaces."""
+RETRY_PERIOD_MS = 7 * 86_400_000
+"""How long after its shipment an order still gets its invoice without a request."""
 
 
 class Invoices:
     def __init__(self, host: ServiceHost, records: OrderRecords) -> None:
-        self._records = records
+        self._records, self._turn = records, asyncio.Lock()
         self._host, self._table = host, host.tables.strong(INVOICES.name)
 
     async def find(self, order_id: str, deadline: Deadline) -> Invoice | None:
         item = await self._table.get(order_id, timeout_ms=deadline.left_ms())
         return decode_message(Invoice, item.value) if item.found else None
 
+    async def follow_shipment(self, order: Order, deadline: Deadline) -> Order:
+        """Like `issue_if_shipped`, but a failure is left to the order's timer."""
+        try:
+            return await self.issue_if_shipped(order, Deadline(deadline.left_ms() / 2))
+        except (ShopError, DynamoError):
+            await self._records.schedule_recovery(order.order_id, deadline)
+            return order
+
+    async def issue_if_shipped(self, order: Order, deadline: Deadline) -> Order:
+        """Issue the documents of an order that has just shipped, if the shop has an address."""
+        since_ms = self._host.wall_ms() - RETRY_PERIOD_MS
+        is_due = any(e.kind == "order.shipped" and e.at_ms > since_ms for e in order.history)
+        if order.invoice_number or not (is_due and is_paid(order)):
+            return order
+        if not _has_details(await load_profile(self._host.peers, deadline.left_ms())):
+            return order
+        async with self._turn:  # concurrent shipments would only conflict on the counter
+            invoice = await self.issue(order, deadline)
+        return await self.issue_credit_notes(await self.link(invoice, deadline), deadline)
+
     async def issue(self, order: Order, deadline: Deadline) -> Invoice:
         """Return the order's invoice, issuing it if needed. Raises FailedPrecondition."""
         while True:
-            last = await self._table.get(_LAST, timeout_ms=deadline.left_ms())
-            count, latest = last.get([0, None])
-            if latest is not None:
-                await self._copy(decode_message(Invoice, latest), deadline)
+            series, count, version = await self._load_counter(_LAST, deadline)
             if invoice := await self.find(order.order_id, deadline):
                 return invoice
             profile = await load_profile(self._host.peers, deadline.left_ms())
-            invoice = _build_invoice(count + 1, self._host.wall_ms(), profile, order)
+            invoice = _build_invoice(
+                _format_number("INV", series, count + 1), self._host.wall_ms(), profile, order
+            )
             with suppress(Conflict):
                 await self._table.put(
                     _LAST,
                     [count + 1, encode_message(invoice)],
-                    if_version=last.version,
+                    sort_key=series,
+                    if_version=version,
                     timeout_ms=deadline.left_ms(),
                 )
                 await self._copy(invoice, deadline)
@@ -78,10 +105,7 @@ class Invoices:
                 return order
             await self.link(invoice, deadline)
         while True:
-            last = await self._table.get(_LAST_CREDIT, timeout_ms=deadline.left_ms())
-            count, *latest = last.get([0])
-            if latest:
-                await self._copy_credit(deadline, count, *latest)
+            series, count, version = await self._load_counter(_LAST_CREDIT, deadline)
             order = await self._records.load(order.order_id, deadline)
             at = next((at for at, each in enumerate(order.credits) if not each.number), None)
             if at is None:
@@ -90,16 +114,32 @@ class Invoices:
                 await self._table.put(
                     _LAST_CREDIT,
                     [count + 1, order.order_id, at, self._host.wall_ms()],
-                    if_version=last.version,
+                    sort_key=series,
+                    if_version=version,
                     timeout_ms=deadline.left_ms(),
                 )
 
+    async def _load_counter(self, key: str, deadline: Deadline) -> tuple[str, int, int]:
+        """Return the current series, its count and its version, once the latest is copied."""
+        series = self._records.restore_id
+        last = await self._table.get(key, sort_key=series, timeout_ms=deadline.left_ms())
+        counters = {series: last.value} if last.found else {}
+        if series and not last.found:  # the backup may have been taken before a copy
+            earlier = self._table.query(key, timeout_ms=deadline.left_ms())
+            counters = {entry.sort_key.decode(): entry.value async for entry in earlier}
+        for name, (count, *latest) in counters.items():
+            if key == _LAST:
+                await self._copy(decode_message(Invoice, *latest), deadline)
+            else:
+                await self._copy_credit(deadline, _format_number("CN", name, count), *latest)
+        return series, last.get([0])[0], last.version
+
     async def _copy_credit(
-        self, deadline: Deadline, count: int, order_id: str, at: int, issued_ms: int
+        self, deadline: Deadline, number: str, order_id: str, at: int, issued_ms: int
     ) -> None:
         def note_number(order: Order) -> Order:
             for credit in order.credits[at : at + 1]:  # a cached order may not have it yet
-                credit.number, credit.issued_ms = f"CN-{count:06}", issued_ms
+                credit.number, credit.issued_ms = number, issued_ms
             return order
 
         await self._records.change(order_id, note_number, deadline, True)
@@ -110,13 +150,21 @@ class Invoices:
             await self._table.put(id, value, if_absent=True, timeout_ms=deadline.left_ms())
 
 
-def _build_invoice(count: int, now_ms: int, profile: ShopProfile, order: Order) -> Invoice:
+def _format_number(prefix: str, series: str, count: int) -> str:
+    return "-".join(filter(None, (prefix, series, f"{count:06}")))
+
+
+def _has_details(profile: ShopProfile) -> bool:
+    return bool(profile.name and profile.address.strip())
+
+
+def _build_invoice(number: str, now_ms: int, profile: ShopProfile, order: Order) -> Invoice:
     check_is_paid(order)
-    if not (profile.name and profile.address.strip()):
+    if not _has_details(profile):
         message = "invoices need the shop's name and address; staff enter them under Shop details"
         raise FailedPrecondition("NO_BUSINESS_DETAILS", message)
     return Invoice(
-        number=f"INV-{count:06}",
+        number=number,
         issued_ms=now_ms,
         shop_name=profile.name,
         seller_lines=describe_business(profile),

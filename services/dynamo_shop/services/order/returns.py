@@ -25,12 +25,15 @@ from dynamo_shop.domain.money import (
 )
 from dynamo_shop.domain.order_accounts import derive_account, refundable_total, sum_promises
 from dynamo_shop.domain.orders import (
+    count_goods,
+    count_refundable,
     count_units,
     is_cancelled,
     is_paid,
     is_shipped,
     lines_of,
     list_accepted,
+    list_credited_goods,
     list_received,
     list_refunds,
     owed_for,
@@ -61,20 +64,10 @@ def add_return(order: Order, request: order_pb2.RequestReturnRequest) -> Order:
             return order
     if not is_shipped(order):
         raise FailedPrecondition("NOT_SHIPPED", "the order has not shipped; cancel it instead")
-    returned = count_units(line for each in list_accepted(order.returns) for line in each.lines)
-    left = count_units(lines_of(order)) - returned
-    if not left or order.fulfilment_state == order_pb2.FULFILMENT_STATE_RETURNED:
-        raise FailedPrecondition("QUANTITY_EXCEEDED", "every unit is already being returned")
-    wanted = wanted or left
-    for id in wanted - left:
-        message = f"{left[id]} of {id!r} can be returned, not {wanted[id]}"
-        raise FailedPrecondition("QUANTITY_EXCEEDED", message)
+    wanted = wanted or count_refundable(order)
+    refund = _price_refund(order, wanted)
     if len(order.returns) >= RETURNS_MAX:
         raise LimitExceeded(f"the order has {RETURNS_MAX} returns; refund its payment instead")
-    promised = sum_promises(order, list_accepted(list_refunds(order)))
-    refund = from_message("total", order.total) - promised
-    if wanted != left:
-        refund = min(refund, _price_units(order, wanted, returned))
     order.returns.add(
         return_id=request.request_id,
         lines=[common_pb2.Line(product_id=id, quantity=count) for id, count in wanted.items()],
@@ -85,27 +78,46 @@ def add_return(order: Order, request: order_pb2.RequestReturnRequest) -> Order:
     return order
 
 
+def _price_refund(order: Order, wanted: Counter[str]) -> Money:
+    """The order's last units get all that is left. Raises FailedPrecondition."""
+    earlier, left = list_accepted(list_refunds(order)), count_refundable(order)
+    if not left or order.fulfilment_state == order_pb2.FULFILMENT_STATE_RETURNED:
+        raise FailedPrecondition(
+            "QUANTITY_EXCEEDED", "every unit is already being returned or refunded"
+        )
+    for id in wanted - left:
+        message = f"{left[id]} of {id!r} can be returned or refunded, not {wanted[id]}"
+        raise FailedPrecondition("QUANTITY_EXCEEDED", message)
+    rest = from_message("total", order.total) - sum_promises(order, earlier)
+    return rest if wanted == left else min(rest, _price_units(order, wanted, count_goods(earlier)))
+
+
 def receive_return(order: Order, request: order_pb2.CompleteReturnRequest) -> Order:
     """Raises NotFound, FailedPrecondition or RefundInFlight."""
     found = find_return(order, request.return_id)
     if found.state == order_pb2.RETURN_STATE_REJECTED:
         raise FailedPrecondition("RETURN_REJECTED", "the return was rejected; request a new one")
     if found.state == order_pb2.RETURN_STATE_REQUESTED:
-        refund, surplus = read_amount(order, found.refund), find_surplus(order)
-        credit = min(refund, surplus)
-        if request.force and surplus.nanos:
-            account = derive_account(order)
-            excess = refund - (account.kept - account.unpaid)
-            credit = min(credit, max(excess, excess.times(0)))
-            found.repaid_separately.CopyFrom(as_message(surplus - credit))
-        found.payments.extend(choose_payments(order, refund - credit))
-        if credit.nanos:
-            found.credited.CopyFrom(as_message(credit))
-        found.state, found.damaged = order_pb2.RETURN_STATE_RECEIVED, request.damaged
-    back = list_received(order.returns)
-    if count_units(line for each in back for line in each.lines) == count_units(lines_of(order)):
+        _start_refund(order, found, request.force)
+        found.damaged = request.damaged
+    if found.lines and count_goods(list_credited_goods(order)) == count_units(lines_of(order)):
         order.fulfilment_state = order_pb2.FULFILMENT_STATE_RETURNED
     return order
+
+
+def _start_refund(order: Order, goods: OrderReturn, force: bool) -> None:
+    """Assign to the cards what the customer has not got back yet. Raises RefundInFlight."""
+    refund, surplus = read_amount(order, goods.refund), find_surplus(order)
+    credit = min(refund, surplus)
+    if force and surplus.nanos:
+        account = derive_account(order)
+        excess = refund - (account.kept - account.unpaid)
+        credit = min(credit, max(excess, excess.times(0)))
+        goods.repaid_separately.CopyFrom(as_message(surplus - credit))
+    goods.payments.extend(choose_payments(order, refund - credit))
+    if credit.nanos:
+        goods.credited.CopyFrom(as_message(credit))
+    goods.state = order_pb2.RETURN_STATE_RECEIVED
 
 
 def reject_return(order: Order, request: order_pb2.RejectReturnRequest) -> Order:
@@ -121,16 +133,12 @@ def reject_return(order: Order, request: order_pb2.RejectReturnRequest) -> Order
 
 def add_staff_refund(order: Order, request: order_pb2.RefundOrderRequest) -> Order:
     """Raises InvalidArgument, FailedPrecondition or LimitExceeded."""
-    _check_reason(request.reason)
-    amount, currency = from_message("amount", request.amount), order.total.currency_code
-    if amount.currency_code != currency:
-        raise InvalidArgument("amount", f"amount must be in {currency}, as the order is")
-    if amount.nanos <= 0 or amount != amount.rounded():
-        raise InvalidArgument("amount", "amount must be above zero, in whole minor units")
+    wanted, amount = _check_request(request), _parse_amount(order, request)
     for each in list_refunds(order):
         if each.return_id == request.request_id:
-            if each.lines or each.refund != request.amount:
-                message = f"refund {each.return_id!r} has another amount; use a new request_id"
+            is_same = count_goods([each]) == wanted and (wanted or each.refund == request.amount)
+            if each.lines or not is_same:
+                message = f"refund {each.return_id!r} is for something else; use a new request_id"
                 raise FailedPrecondition("IDEMPOTENCY_MISMATCH", message)
             return order
     check_is_paid(order)
@@ -138,11 +146,22 @@ def add_staff_refund(order: Order, request: order_pb2.RefundOrderRequest) -> Ord
     if request.HasField("expected_refunds") and request.expected_refunds != count:
         message = "another refund was made meanwhile; check it before you refund more"
         raise FailedPrecondition("ORDER_CHANGED", message)
+    if count >= RETURNS_MAX:
+        raise LimitExceeded(f"the order has {RETURNS_MAX} refunds; refund its payment instead")
+    if amount is None:
+        goods = OrderReturn(
+            return_id=request.request_id,
+            reason=request.reason,
+            refund=as_message(_price_refund(order, wanted)),
+            refunded_lines=request.lines,
+            before_shipping=not is_shipped(order),
+        )
+        _start_refund(order, goods, request.force)
+        order.staff_refunds.append(goods)
+        return order
     surplus = find_surplus(order)
     if amount.nanos > (left := refundable_total(order)).nanos:
         raise InvalidArgument("amount", f"at most {format_money(as_message(left))} can be refunded")
-    if count >= RETURNS_MAX:
-        raise LimitExceeded(f"the order has {RETURNS_MAX} refunds; refund its payment instead")
     payments = choose_payments(order, amount)
     order.staff_refunds.add(
         return_id=request.request_id,
@@ -153,6 +172,22 @@ def add_staff_refund(order: Order, request: order_pb2.RefundOrderRequest) -> Ord
         repaid_separately=as_message(surplus) if surplus.nanos else None,
     )
     return order
+
+
+def _parse_amount(order: Order, request: order_pb2.RefundOrderRequest) -> Money | None:
+    """Return None for a refund of lines. Raises InvalidArgument."""
+    if request.lines:
+        if request.HasField("amount"):
+            raise InvalidArgument("amount", "give either an amount or lines, not both")
+        return None
+    if request.force:
+        raise InvalidArgument("force", "force needs lines; an amount is always paid in full")
+    amount, currency = from_message("amount", request.amount), order.total.currency_code
+    if amount.currency_code != currency:
+        raise InvalidArgument("amount", f"amount must be in {currency}, as the order is")
+    if amount.nanos <= 0 or amount != amount.rounded():
+        raise InvalidArgument("amount", "amount must be above zero, in whole minor units")
+    return amount
 
 
 def check_is_paid(order: Order) -> None:
@@ -229,7 +264,8 @@ def record_late_failure(order: Order, report: order_pb2.LateFailure, request_id:
 
 def derive_request_id(order: Order, index: int) -> str:
     """Return how the request ids for an entry of `list_refunds` start."""
-    digest, count = hashlib.sha256(order.order_id.encode()).hexdigest()[:32], len(order.returns)
+    name = order.order_id + list_refunds(order)[index].restore_id
+    digest, count = hashlib.sha256(name.encode()).hexdigest()[:32], len(order.returns)
     return f"return:{digest}:{index}" if index < count else f"refund:{digest}:{index - count}"
 
 
@@ -251,7 +287,9 @@ def _check_reason(reason: str) -> None:
         raise InvalidArgument("reason", f"reason must have at most {REASON_CHARS_MAX} characters")
 
 
-def _check_request(request: order_pb2.RequestReturnRequest) -> Counter[str]:
+def _check_request(
+    request: order_pb2.RequestReturnRequest | order_pb2.RefundOrderRequest,
+) -> Counter[str]:
     check_id("request_id", request.request_id)
     _check_reason(request.reason)
     for line in request.lines:

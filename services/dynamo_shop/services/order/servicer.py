@@ -9,17 +9,14 @@ entry against the order itself.
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
 from functools import partial
 
-from dynamo_client import DynamoError
 from dynamo_protos.shop import order_pb2, order_pb2_grpc, privacy_pb2
 from dynamo_shop.domain.errors import (
     FailedPrecondition,
     InvalidArgument,
     LimitExceeded,
     NotFound,
-    ShopError,
 )
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record
@@ -80,7 +77,9 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         self._returns = ReturnSettlement(host.peers, self._orders)
         self._invoices = Invoices(host, self._orders)
         self._directory = OrderDirectory(host, self._orders)
-        self._fulfilment = Fulfilment(host, self._orders, self._dispatcher, self._directory)
+        self._fulfilment = Fulfilment(
+            host, self._orders, self._dispatcher, self._directory, self._invoices
+        )
 
     @write_rpc
     async def ConfirmOrder(
@@ -153,6 +152,8 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         deadline = Deadline(timeout_ms)
         order = await self._orders.change(request.order_id, advance, deadline)
         with after_first_write():
+            if request.fulfilment_state or request.tracking_id:
+                order = await self._invoices.follow_shipment(order, deadline)
             return await self._follow_up(order, deadline)
 
     @write_rpc
@@ -187,12 +188,8 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         check_id("order_id", request.order_id)
         deadline = Deadline(timeout_ms)
         order = await self._fulfilment.ship(request, deadline)
-        if not order.invoice_number:
-            with suppress(ShopError, DynamoError):  # it has shipped; IssueInvoice says what failed
-                invoice = await self._invoices.issue(order, deadline)
-                order = await self._invoices.link(invoice, deadline)
-                order = await self._invoices.issue_credit_notes(order, deadline)
-        return order
+        with after_first_write():
+            return await self._invoices.follow_shipment(order, deadline)
 
     @slow_write_rpc
     async def RefundOrder(
@@ -311,7 +308,8 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
     async def _on_timer(self, id: str, _: int) -> None:
         deadline = Deadline(TIMER_TIMEOUT_MS)
         if order := await self._orders.publish_rest(id, deadline):
-            await self._follow_up(await self._returns.settle(order, deadline), deadline)
+            order = await self._follow_up(await self._returns.settle(order, deadline), deadline)
+            await self._invoices.issue_if_shipped(order, deadline)
 
     async def _pay_refund(
         self,

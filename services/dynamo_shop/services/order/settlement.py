@@ -55,7 +55,7 @@ class ReturnSettlement:
                 outcomes = [
                     _Outcome(payment_id, part, await self._refund(payment_id, part, ids, deadline))
                     for payment_id, part in split_refund(seen, index).items()
-                    if part.nanos
+                    if part.nanos and _is_unpaid(each, payment_id)
                 ]
                 finish = partial(_finish_return, each.return_id, each.refund_retries, outcomes)
                 order = await self._records.change(order.order_id, finish, deadline)
@@ -118,6 +118,11 @@ class ReturnSettlement:
             with ignore_reasons("AMOUNT_EXCEEDED"):
                 return await call_peer(self._payments.Refund, request, deadline.left_ms())
         return None
+
+
+def _is_unpaid(refund: order_pb2.OrderReturn, payment_id: str) -> bool:
+    """A retry after a restore has new request ids, so it must skip the cards that were refunded."""
+    return not refund.declined_payment_ids or payment_id in refund.declined_payment_ids
 
 
 def _finish_return(return_id: str, retries: int, outcomes: list[_Outcome], order: Order) -> Order:

@@ -34,6 +34,8 @@ EVENTS_MAX = 120
 partial captures and refunds; one query page holds 128."""
 ALL = "all"
 """The remark that requests the whole remaining amount."""
+ADOPTED = "adopted"
+"""The remark of a refund that the shop has made, and whose record a restore had lost."""
 AUTHORIZATION_EXPIRED = "AUTHORIZATION_EXPIRED"
 """The provider's decline reason for an expired authorization."""
 
@@ -150,8 +152,10 @@ def _may_follow(payment: Payment, event: PaymentEvent) -> bool:
 
 
 def _may_start(payment: Payment, event: PaymentEvent) -> bool:
-    """A refund made at the provider, whose id no caller can choose, is a fact even in a dispute."""
-    is_external = event.step is PaymentStep.REFUND and event.request_id.startswith("(")
+    """A refund that was found at the provider is a fact even in a dispute."""
+    is_external = event.step is PaymentStep.REFUND and (
+        event.request_id.startswith("(") or event.remark == ADOPTED
+    )
     is_disputed = payment.state is PaymentState.DISPUTED
     return payment.state in ALLOWED[event.step] or (is_external and is_disputed)
 
@@ -257,6 +261,8 @@ def next_recovery_ms(payment: Payment, now_ms: int) -> int | None:
 
 def _check_same(first_event: PaymentEvent, command: PaymentEvent) -> None:
     """Reject a request id that is reused with different arguments."""
+    if first_event.step is PaymentStep.REFUND and first_event.remark == ADOPTED:
+        first_event = first_event._replace(remark=command.remark)  # it may have been ALL
     if _caller_fields(first_event) != _caller_fields(command):
         name = f"request {command.request_id!r}" if command.request_id else "the payment"
         raise FailedPrecondition(

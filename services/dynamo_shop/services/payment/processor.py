@@ -7,6 +7,7 @@ event to append, because the append validates it. Calling the provider, or respo
 write, requires fresh state.
 """
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from dynamo_client import DynamoError, OutcomeUnknown, Unavailable
@@ -34,6 +35,9 @@ PAYMENTS = TableSpec("shop_payment", "strong")
 RESERVE_MS = 100.0
 """Time kept back from the provider call (at most a quarter) to record a missing response."""
 TIMER_TIMEOUT_MS = 10_000
+
+Execute = Callable[[str, PaymentEvent, Deadline], Awaitable[Payment]]
+"""Runs a command on a payment and updates its order."""
 
 
 class PaymentProcessor:

@@ -93,3 +93,10 @@ class GrpcProvider:
         message = provider_pb2.ListLedgerRequest(after=number - 1, limit=1)
         entries = (await call_peer(self._ledger, message, timeout_ms)).entries
         return entries[0] if entries and entries[0].entry == number else None
+
+    async def list_entries(
+        self, after: int, timeout_ms: float, payment_id: str = ""
+    ) -> list[provider_pb2.LedgerEntry]:
+        """Fetch a page of the ledger. Earlier releases ignore `payment_id`. Raises PeerFailed."""
+        message = provider_pb2.ListLedgerRequest(after=after, payment_id=payment_id)
+        return list((await call_peer(self._ledger, message, timeout_ms)).entries)

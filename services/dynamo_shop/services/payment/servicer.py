@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TypeAlias
 
 from dynamo_protos.shop import order_pb2, payment_pb2, payment_pb2_grpc, vault_pb2
-from dynamo_shop.domain.errors import NotFound, ShopError
+from dynamo_shop.domain.errors import FailedPrecondition, NotFound, ShopError
 from dynamo_shop.domain.ids import check_answer, check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.domain.stripe_settings import StripeSettings, read_stripe_settings
@@ -27,10 +27,13 @@ from dynamo_shop.services.payment.logic import ALL, Payment, PaymentState
 from dynamo_shop.services.payment.processor import PAYMENTS, TIMER_TIMEOUT_MS, PaymentProcessor
 from dynamo_shop.services.payment.provider_client import GrpcProvider, ProviderRouter
 from dynamo_shop.services.payment.reconciliation import ORDER_STATES
+from dynamo_shop.services.payment.restores.discrepancies import Discrepancies
+from dynamo_shop.services.payment.restores.ledger import LedgerSync, build_command
+from dynamo_shop.services.payment.restores.sweep import sweep_payments
 from dynamo_shop.services.payment.stripe.failed_refunds import FailedRefunds
 from dynamo_shop.services.payment.stripe.records import STRIPE_RECORDS
 from dynamo_shop.services.payment.stripe.servicer import StripeHandlers
-from dynamo_shop.services.payment.stripe.webhooks import StripeWebhooks
+from dynamo_shop.services.payment.stripe.sync import StripeSync
 from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.concurrency import run_together
@@ -64,6 +67,10 @@ class PaymentService(StripeHandlers):
         self._streams = self._payments.streams
         self._orders, self._capturer = OrderUpdates(host.peers), Capturer(host, self._payments)
         self._failed_refunds = FailedRefunds(self._records, self._payments, self._orders)
+        self._discrepancies = Discrepancies(host.tables, "stripe" if self.stripe else "ledger")
+        self._ledger = LedgerSync(
+            self._provider, self._payments, self._discrepancies, self._execute_and_report
+        )
         self._cards = Cache[tuple[str, ...], vault_pb2.Card](PREPARED_CARDS_MAX, PREPARED_CARD_S)
 
     @write_rpc
@@ -158,7 +165,10 @@ class PaymentService(StripeHandlers):
     async def Refund(
         self, request: payment_pb2.RefundRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
-        return await self._execute(PaymentStep.REFUND, request, *_parse_amount(request), timeout_ms)
+        amount, deadline = _parse_amount(request), Deadline(timeout_ms)
+        if (await self._discrepancies.load_progress(deadline)).is_pending:
+            await self._sync(request.payment_id, deadline)
+        return await self._execute(PaymentStep.REFUND, request, *amount, deadline.left_ms())
 
     @read_rpc
     async def GetPayment(
@@ -205,7 +215,7 @@ class PaymentService(StripeHandlers):
         self, request: payment_pb2.StripeEvent, timeout_ms: float
     ) -> payment_pb2.NotifyResponse:
         deadline = Deadline(min(timeout_ms, TIMEOUT_MS_MAX))
-        await self._build_webhooks().receive(request.body, request.signature, deadline)
+        await self._build_stripe_sync().receive(request.body, request.signature, deadline)
         return payment_pb2.NotifyResponse()
 
     @slow_write_rpc
@@ -213,29 +223,59 @@ class PaymentService(StripeHandlers):
         self, request: payment_pb2.GetPaymentRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
         id, deadline = request.payment_id, Deadline(min(timeout_ms, TIMEOUT_MS_MAX))
+        payment = await self._sync(id, deadline)
+        await self._update_order(id, payment, deadline.left_ms())
+        return _to_proto(id, payment)
+
+    @read_rpc
+    async def GetReconciliation(
+        self, request: payment_pb2.GetReconciliationRequest, timeout_ms: float
+    ) -> payment_pb2.Reconciliation:
+        return await self._discrepancies.describe(request.page_token, Deadline(timeout_ms))
+
+    @write_rpc
+    async def CloseDiscrepancy(
+        self, request: payment_pb2.CloseDiscrepancyRequest, timeout_ms: float
+    ) -> payment_pb2.Discrepancy:
+        check_id("reference", request.reference)
+        return await self._discrepancies.close(request.reference, Deadline(timeout_ms))
+
+    async def _sync(self, id: str, deadline: Deadline) -> Payment:
+        """Return the payment with the refunds and disputes that its provider has."""
         check_id("payment_id", id)
         payment = await self._streams.load(id, deadline.left_ms())
         if payment.state is PaymentState.NONE:
             raise NotFound(f"there is no payment {id!r}")
         if payment.intent.provider and payment.captured.nanos:
             intent = await self._require_stripe().provider.load_intent(id, deadline)
-            await self._build_webhooks().sync(id, intent, deadline)
-            payment = await self._streams.load(id, deadline.left_ms())
-        await self._update_order(id, payment, deadline.left_ms())
-        return _to_proto(id, payment)
+            await self._build_stripe_sync().sync(id, intent, deadline)
+        elif payment.captured.nanos and self._discrepancies.restore_id:
+            await self._ledger.sync(id, deadline)
+        else:
+            return payment
+        return await self._streams.load(id, deadline.left_ms())
 
-    def _build_webhooks(self) -> StripeWebhooks:
+    def _build_stripe_sync(self) -> StripeSync:
         api, provider, _ = self._require_stripe()
         execute = self._execute_and_report
-        return StripeWebhooks(
-            api, provider, self._failed_refunds, self._payments, execute, self._wall_ms
+        return StripeSync(
+            api,
+            provider,
+            self._failed_refunds,
+            self._payments,
+            self._discrepancies,
+            execute,
+            self._wall_ms,
         )
 
     async def work(self) -> None:
         """Capture confirmed orders, resolve abandoned requests and expire idle payments."""
         timers = self._payments.timers.watch(self._on_timer, TIMER_POLL_S)
+        records = self._build_stripe_sync() if self.stripe else self._ledger
         try:
-            await run_together(timers, self._capturer.run())
+            await run_together(
+                timers, self._capturer.run(), sweep_payments(self._discrepancies, records)
+            )
         finally:
             if self.stripe:
                 await self.stripe.api.close()
@@ -247,6 +287,9 @@ class PaymentService(StripeHandlers):
         await self._update_order(id, payment, TIMER_TIMEOUT_MS)
         if payment.intent.provider:
             await self._failed_refunds.update_order(id, Deadline(TIMER_TIMEOUT_MS))
+        if self._discrepancies.restore_id:  # a refund can only be adopted after the capture
+            with suppress(FailedPrecondition, NotFound):
+                await self._sync(id, Deadline(TIMER_TIMEOUT_MS))
         return next_ms
 
     async def _update_order(self, id: str, payment: Payment, timeout_ms: float) -> None:
@@ -266,8 +309,7 @@ class PaymentService(StripeHandlers):
         entry = await self._provider.entry(request.entry, deadline.left_ms())
         if entry is None or (entry.kind, entry.payment_id) != ("dispute", request.payment_id):
             return None
-        amount, id = from_message("amount", entry.amount), f"(entry {entry.entry})"
-        return PaymentEvent(PaymentStep.DISPUTE, Phase.SUCCEEDED, id, self._wall_ms(), amount)
+        return build_command(entry)._replace(at_ms=self._wall_ms())
 
     async def _execute(
         self,

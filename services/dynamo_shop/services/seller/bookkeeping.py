@@ -9,7 +9,6 @@ amounts only grow, so events may be repeated, reordered or skipped. A won disput
 reversed part, so each entry also records the order's reinstated total, to recognize older events.
 """
 
-from collections import Counter
 from collections.abc import Mapping
 from decimal import Decimal
 from typing import NamedTuple
@@ -20,7 +19,8 @@ from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.domain.money import Money, from_message, share_of_units
 from dynamo_shop.domain.orders import (
     charged_back_total,
-    list_received,
+    count_goods,
+    list_credited_goods,
     refunded_total,
     reinstated_total,
 )
@@ -67,10 +67,8 @@ def compute_share(order: Order, seller_id: str) -> Share | None:
         return None
     total = from_message("total", order.total)
     sold = returned = Money(total.currency_code, 0)
-    received = list_received(order.returns)
-    units = Counter[str]()
-    for line in (line for each in received for line in each.lines):
-        units[line.product_id] += line.quantity
+    received = list_credited_goods(order)
+    units = count_goods(received)
     for position, item in enumerate(order.lines):
         if seller_of(item.product_id) == seller_id:
             amount = _net_amount(order, position)

@@ -7,13 +7,15 @@ A job that is not packed at once has a timer from before its creation until its 
 event is published. The timer also runs the worker and repairs the index.
 """
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Set
 
 from dynamo_client import Conflict, Entry
 from dynamo_protos.shop import order_pb2, order_pb2_grpc
 from dynamo_protos.shop.warehouse_pb2 import JOB_STATE_PACKED, JOB_STATE_QUEUED, JobState, PickJob
 from dynamo_shop.domain.errors import NotFound
 from dynamo_shop.domain.order_accounts import find_hold
+from dynamo_shop.domain.orders import count_units, drop_refunded_units
 from dynamo_shop.runtime.clients.dispatch import find_packing_delay_ms
 from dynamo_shop.runtime.clients.order_updates import NO_ORDER
 from dynamo_shop.runtime.clients.payment_sync import sync_before_packing
@@ -27,6 +29,7 @@ from dynamo_shop.store.paging import query_matching
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
+from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
 JOBS = TableSpec("shop_pick_job", "strong")
@@ -40,6 +43,7 @@ CREATION_MS = 120_000
 TIMER_TIMEOUT_MS = 10_000
 LISTED_CACHE_SIZE, LISTED_CACHE_TTL_S = 10_000, 86_400
 """Jobs that this process has indexed. Lowering either repeats those writes."""
+COUNT_CONCURRENCY = 32
 _OPEN = "open"
 
 
@@ -60,6 +64,10 @@ class JobBoard:
     def has_simulated_worker(self) -> bool:
         return find_packing_delay_ms(self._host.flags, True, self._is_demo) is not None
 
+    @property
+    def _was_restored(self) -> bool:
+        return bool(self._host.tables.get_restore_id(JOBS.name))
+
     async def find(self, job_id: str, deadline: Deadline) -> PickJob | None:
         item = await self._jobs.get(job_id, timeout_ms=deadline.left_ms())
         return decode_message(PickJob, item.value) if item.found else None
@@ -70,7 +78,9 @@ class JobBoard:
         with ignore_reasons(*NO_ORDER):
             order = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
             if asks_provider and not order.tracking.carrier:  # ShipOrder has asked already
-                await sync_before_packing(self._host.peers, order, deadline)
+                await sync_before_packing(
+                    self._host.peers, order, deadline, was_restored=self._was_restored
+                )
                 order = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
             return find_hold(order)
         return ""
@@ -129,6 +139,29 @@ class JobBoard:
 
         return await query_matching(self._open, _OPEN, load, limit, page_token, deadline)
 
+    async def count_unpacked(self, product_ids: Set[str], deadline: Deadline) -> dict[str, int]:
+        """Return the units that open jobs have yet to pack, of these products or else of all."""
+        units = Counter[str]()
+
+        def count(job: PickJob) -> Counter[str]:
+            lines = (line for p in job.picks if p.state != JOB_STATE_PACKED for line in p.lines)
+            return count_units(
+                each for each in lines if not product_ids or each.product_id in product_ids
+            )
+
+        async def add(job_id: str) -> None:
+            if (job := await self.find(job_id, deadline)) and is_open(job) and count(job):
+                with ignore_reasons(*NO_ORDER):
+                    request = order_pb2.GetOrderRequest(order_id=job_id)
+                    order = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
+                    drop_refunded_units(order, job.picks)
+                units.update(count(job))
+
+        entries = self._open.query(_OPEN, timeout_ms=deadline.left_ms())
+        ids = [entry.sort_key.decode().partition("/")[2] async for entry in entries]
+        await for_each(ids, add, COUNT_CONCURRENCY)
+        return dict(units)
+
     async def on_timer(self, job_id: str, since_ms: int) -> int | None:
         deadline, now_ms = Deadline(TIMER_TIMEOUT_MS), self._host.wall_ms()
         job = await self.find(job_id, deadline)
@@ -136,7 +169,7 @@ class JobBoard:
             return now_ms + RECHECK_MS if now_ms < since_ms + CREATION_MS else None
         state, due_ms = self._plan(job)
         if is_open(job) and state > min(pick.state for pick in job.picks):
-            if await self.load_hold(job_id, deadline):
+            if await self.load_hold(job_id, deadline, asks_provider=self._was_restored):
                 await self.announce(job, deadline)
                 return now_ms + _choose_pause_ms(job, now_ms)
             job = await self.change(

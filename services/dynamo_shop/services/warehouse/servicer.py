@@ -17,7 +17,7 @@ from dynamo_protos.shop.warehouse_pb2 import Pick, PickJob, ReturnReceipt, Wareh
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, PeerFailed
 from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE, check_id
 from dynamo_shop.domain.order_accounts import find_hold
-from dynamo_shop.domain.orders import count_units
+from dynamo_shop.domain.orders import count_units, drop_refunded_units
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer
@@ -138,6 +138,15 @@ class WarehouseService(warehouse_pb2_grpc.WarehouseServiceServicer):
         await for_each(found, partial(self._add_destination, deadline), PAGE_DEFAULT)
         return warehouse_pb2.ListJobsResponse(jobs=found, next_page_token=token)
 
+    @read_rpc
+    async def CountUnpacked(
+        self, request: warehouse_pb2.CountUnpackedRequest, timeout_ms: float
+    ) -> warehouse_pb2.CountUnpackedResponse:
+        for id in request.product_ids:
+            check_id("product_ids", id)
+        units = await self.board.count_unpacked(set(request.product_ids), Deadline(timeout_ms))
+        return warehouse_pb2.CountUnpackedResponse(units=units)
+
     @write_rpc
     async def ReceiveReturn(
         self, request: warehouse_pb2.ReceiveGoodsRequest, timeout_ms: float
@@ -184,6 +193,8 @@ class WarehouseService(warehouse_pb2_grpc.WarehouseServiceServicer):
             order = await call_peer(self._orders.GetOrder, request, deadline.left_ms() / 2)
             job.address.CopyFrom(order.address)
             job.shipping_option, job.hold = order.shipping_option, find_hold(order)
+            if job.state != warehouse_pb2.JOB_STATE_CANCELLED:
+                drop_refunded_units(order, job.picks)
 
     async def _route(
         self, request: warehouse_pb2.CreateJobRequest, deadline: Deadline

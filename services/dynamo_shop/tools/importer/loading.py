@@ -9,10 +9,17 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
-from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, inventory_pb2, inventory_pb2_grpc
+from dynamo_protos.shop import (
+    catalog_pb2,
+    catalog_pb2_grpc,
+    inventory_pb2,
+    inventory_pb2_grpc,
+    warehouse_pb2,
+    warehouse_pb2_grpc,
+)
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import as_message
-from dynamo_shop.runtime.peers import Peers, call_with_retries
+from dynamo_shop.runtime.peers import Peers, call_with_retries, ignore_reasons
 from dynamo_shop.tools.importer.contents import FileContents, StockedProduct
 from dynamo_shop.util.concurrency import for_each, split_batches
 from dynamo_shop.util.deadline import Deadline
@@ -27,6 +34,7 @@ class ProductLoader:
     def __init__(self, peers: Peers, *, default_stock: int | None, reset_stock: bool) -> None:
         self._catalog = peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._inventory = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
+        self._warehouse = peers.stub("warehouse", warehouse_pb2_grpc.WarehouseServiceStub)
         self._default_stock, self._reset_stock = default_stock, reset_stock
         self.counts: Counter[str] = Counter()
         """Products that were `created`, `updated`, `unchanged`, `removed` and `stocked`, and those
@@ -94,6 +102,12 @@ class ProductLoader:
             for product, stock in batch
             if (units := self._default_stock if stock is None else stock) is not None
         }
+
+        if self._reset_stock and targets:  # a count includes the sold units that are not packed
+            with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
+                count = warehouse_pb2.CountUnpackedRequest(product_ids=list(targets))
+                sold = await call_with_retries(self._warehouse.CountUnpacked, count, deadline)
+                targets = {id: units - sold.units[id] for id, units in targets.items()}
 
         async def read(ids: Sequence[str]) -> Sequence[inventory_pb2.Stock]:
             request = inventory_pb2.GetAvailabilityRequest(product_ids=ids)

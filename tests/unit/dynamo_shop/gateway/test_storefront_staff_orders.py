@@ -7,10 +7,14 @@ from pathlib import Path
 import pytest
 from shop_catalog import background_work, eventually
 from shop_gateway import RECIPIENT, Web
-from shop_pages import Shopper, enter_card, running_storefront
+from shop_pages import PATIENT, Shopper, enter_card, running_storefront, without_services
 
 from dynamo_shop.domain.order_numbers import derive_order_number
 from dynamo_shop.gateway.storefront.pages.staff import order_list
+from dynamo_shop.runtime.flags import refresh_config
+from dynamo_shop.tools.importer.contents import ReadOptions
+from dynamo_shop.tools.importer.files import read_product_file
+from dynamo_shop.tools.importer.loading import ProductLoader
 
 pytestmark = pytest.mark.slow
 
@@ -115,3 +119,87 @@ async def test_list_and_download(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         monkeypatch.setattr(order_list, "DOWNLOAD_PAGE_ORDERS", 1)
         monkeypatch.setattr(order_list, "DOWNLOAD_PAGES_MAX", 1)
         assert "choose fewer days" in (await staff.open("/staff/orders.csv", 422)).text
+
+
+async def open_named_shop(web: Web) -> Shopper:
+    await web.call("config.PutShopProfile", name="Mugs & Co", address="1 Quay")
+    return await Shopper(web).register("sam", "staff")
+
+
+async def count_on_hand(web: Web, id: str = "mug") -> int:
+    return int((await web.call("inventory.GetAvailability", product_ids=[id])).stocks[0].on_hand)
+
+
+async def test_shelf_count_includes_the_units_that_await_packing(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        staff, before = await open_named_shop(web), await count_on_hand(web)
+        await buy_as_guest(web)
+        page = await staff.open("/staff/products/mug/edit")
+        assert page.find_form("/edit")[1]["stock"] == str(before)
+        assert "2 sold units not yet packed" in page.text
+        assert (await staff.submit("/edit", 422, stock="1")).invalid_fields == ["stock"]
+        await staff.submit("/edit", stock="5")
+        assert await count_on_hand(web) == 3
+        (file := tmp_path / "count.csv").write_text("sku,name,price,stock\nmug,Mug,5,9")
+        loader = ProductLoader(web.gateway.peers, default_stock=None, reset_stock=True)
+        await loader.load(read_product_file(file, None, None, ReadOptions()))
+        assert await count_on_hand(web) == 7
+        async with without_services(web, "warehouse") as cut_off:
+            other = await Shopper(cut_off).register("sue", "staff")
+            await other.open("/staff/products/mug/edit")
+            await other.submit("/edit", name="Cup")
+            assert (await other.submit("/edit", 422, stock="5")).invalid_fields == ["stock"]
+
+
+async def test_refunded_item_is_not_picked_returned_or_restocked(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        staff, before = await open_named_shop(web), await count_on_hand(web)
+        for ending in ("cancel", "ship"):
+            url = (await buy_as_guest(web)).url
+            await staff.open(url)
+            await staff.submit("/items", 422)
+            assert "Refunded $7.99" in (await staff.submit("/items", units_0="1")).text
+            await staff.submit("/items", 409, units_0="2")
+            (job,) = (await web.call("warehouse.ListJobs")).jobs
+            assert [line.quantity for line in job.picks[0].lines] == [1]
+            assert (await web.call("warehouse.CountUnpacked")).units == {"mug": 1}
+            await staff.submit(f"/{ending}", carrier="DHL")
+            if ending == "cancel":
+                await staff.reload_until("Refunded $24.97")
+                assert await count_on_hand(web) == before - 1
+        await staff.submit("/returns", 409, units_0="2")
+        assert "Refund: $16.98" in (await staff.submit("/returns", units_0="1")).text
+
+
+async def test_only_a_free_order_needs_no_card(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann = await Shopper(web).register("ann")
+        await ann.add_to_cart("mug")
+        await ann.reach_payment()
+        url = ann.url
+        await ann.submit("/payment", 422, is_free="on")
+        for id, terms in {"PERCENTAGE": {"percent": "100"}, "FREE_SHIPPING": {}}.items():
+            await web.call(
+                "pricing.PutPromotion",
+                promotion_id=id,
+                name=id,
+                kind=f"PROMOTION_KIND_{id}",
+                **terms,
+            )
+        assert "number" not in (await ann.open(url)).find_form("/payment")[1]
+        assert "Order confirmed" in (await ann.submit("/payment")).text
+
+
+async def test_gateway_forgets_the_former_store_and_tells_staff(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        staff, gateway = await Shopper(web).register("sam", "staff"), web.gateway
+        assert "restored" not in (await staff.open("/staff")).text
+        await web.call("config.PutShopProfile", name="Earlier Name")
+        web.shop.tables.restores += 1
+        await refresh_config(gateway.flags, gateway.peers)
+        gateway.flags.apply(PATIENT)
+        assert gateway.verifiers.peek(None) is None
+        page = await staff.open("/staff")
+        assert "Earlier Name" in page.text
+        assert "restored from a backup" in page.text
+        assert "still being compared" in (await staff.open("/staff/stuck")).text

@@ -72,11 +72,15 @@ def test_shipping_is_taxed_at_the_rates_of_the_goods(
     assert sum_taxes(shares) == {rate: Decimal(tax) for rate, tax in taxes.items()}
 
 
-def test_a_return_is_credited_at_the_rate_of_its_goods() -> None:
+@pytest.mark.parametrize("is_returned", [True, False])
+def test_goods_are_credited_at_their_own_rate(is_returned: bool) -> None:
     order = build_order()
     price = order.breakdown.lines[0].total
     lines = [Line(product_id="book", quantity=1)]
-    order.returns.add(lines=lines, refund=price, state="RETURN_STATE_REFUNDED")
+    if is_returned:
+        order.returns.add(lines=lines, refund=price, state="RETURN_STATE_REFUNDED")
+    else:
+        order.staff_refunds.add(refunded_lines=lines, refund=price, state="RETURN_STATE_REFUNDED")
     order.refunds.add(amount=price)
     for _ in range(2):
         extend_credits(order, 1)

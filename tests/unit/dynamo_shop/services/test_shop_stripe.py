@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from shop_backoffice import wait_until
 from shop_payment_stack import card_of, state_of
 from shop_server import FakeTables, running_shop
 from stripe_stand_in import (
@@ -364,11 +365,9 @@ async def test_unsigned_old_and_foreign_events_change_nothing(
 
 async def test_inquiry_is_no_chargeback(shop: Payments, stripe: StandIn) -> None:
     await shop.pay()
-    dispute = {"object": "dispute", "id": "du_1", "payment_intent": stripe.intent.id}
     for status, state in (("warning_needs_response", "CAPTURED"), ("needs_response", "DISPUTED")):
-        stripe.disputes["du_1"] = dispute | {"status": status, "amount": 1000, "currency": "eur"}
         for _ in range(2):
-            await shop.deliver(build_event("charge.dispute.updated", dispute))
+            await shop.deliver(stripe.dispute("du_1", status))
         assert state_of(await shop.get()) == state
 
 
@@ -526,3 +525,76 @@ async def test_payments_stay_with_their_provider(stripe: StandIn, tmp_path: Path
             assert await before.run("Authorize") == "STRIPE_OFF"
             assert await after.run("Authorize") == "AUTHORIZED"
         assert {entry.request.payment_id for _, entry in await ledger.list_entries(0, 9)} == {"old"}
+
+
+@pytest.mark.parametrize(
+    ("status", "moves", "currency", "lost"),
+    [
+        ("lost", (-1000, 300), "eur", "7"),
+        ("prevented", (-1000,), "eur", "10"),
+        ("lost", (-400,), "eur", "4"),
+        ("won", (-1000,), "eur", "10"),
+        ("lost", (-1000, 300, 200, -100), "eur", "6"),
+        ("won", (-1100, 1080), "usd", "0"),
+        ("lost", (-1100, 550), "usd", "5"),
+    ],
+)
+async def test_dispute_is_booked_by_its_balance_transactions(
+    shop: Payments, stripe: StandIn, status: str, moves: tuple[int, ...], currency: str, lost: str
+) -> None:
+    await shop.pay()
+    for count in (*range(1, len(moves) + 1), 1):  # the last reading is outdated
+        event = stripe.dispute("du_1", status, *moves[:count], currency=currency)
+        await asyncio.gather(shop.deliver(event), shop.deliver(event))
+    signs = {"DISPUTED": 1, "REINSTATED": -1}
+    events = (await shop.call("ListEvents", payment_id="p")).events
+    nanos = sum(
+        from_message("amount", e.amount).nanos * signs[e.kind] for e in events if e.kind in signs
+    )
+    assert Money("EUR", nanos) == Money.of("EUR", lost)
+
+
+async def test_refund_without_status_or_metadata_counts(shop: Payments, stripe: StandIn) -> None:
+    await shop.pay()
+    refund = stripe.refund_in_dashboard(300)
+    refund.status = refund.metadata = None
+    await shop.deliver(build_event("refund.created", refund))
+    assert await shop.run("Refund", amount=euros("1")) == "PARTIALLY_REFUNDED"
+    assert (await shop.get()).refunded == euros("4")
+
+
+@pytest.mark.parametrize("known_steps", range(4))
+async def test_restore_adopts_a_refund_that_failed_and_was_sent_again(
+    stripe: StandIn, tmp_path: Path, known_steps: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dynamo_shop.services.payment.stripe.sync.INTENTS_PER_PAGE", 1)
+    tables, backups = FakeTables(), []
+    with Ledger(tmp_path / "ledger") as ledger:
+        async with running_payments(stripe, ledger, tables) as shop:
+            await shop.pay()
+            backups.append(tables.back_up())
+            await shop.run("Refund", amount=euros("3"))
+            backups.append(tables.back_up())
+            for _ in range(2):
+                await shop.fail_refund()
+                backups.append(tables.back_up())
+                await shop.call("RetryFailedRefund", refund_id=stripe.list("refund")[0].id)
+            card = {"card_token": (await shop.add_card()).card_token, "user_id": "ann"}
+            await shop.call(
+                "CreateIntent", payment_id="lost", order_id="o", amount=euros("7"), **card
+            )
+            await shop.run("Authorize", payment_id="lost")
+        tables.restore(backups[known_steps])
+        async with running_payments(stripe, ledger, tables) as shop:
+            working = asyncio.create_task(shop.service.work())
+
+            async def is_compared() -> bool:
+                return not (await shop.call("GetReconciliation")).is_pending
+
+            await wait_until(is_compared)
+            working.cancel()
+            await asyncio.wait([working])
+            assert ((await shop.get()).refunded, await shop.list_owed()) == (euros("3"), [])
+            lost, *refunds = (await shop.call("GetReconciliation")).discrepancies
+    assert (lost.reference, lost.order_id, lost.amount) == (stripe.intent.id, "o", euros("7"))
+    assert (len(refunds), stripe.executed["refunds"]) == (0 if known_steps else 3, 3)

@@ -34,7 +34,7 @@ from dynamo_shop.runtime.traffic import Traffic
 _PURCHASE_FIELDS = (
     *("key", "back", "address", "shipping", "code", "currency_code", "quote_token", "total"),
     *("card", "second_card", "second_amount", "billing_country", "item_id", "quantity"),
-    "quoted_quantity",
+    *("quoted_quantity", "is_free"),
 )
 
 
@@ -151,7 +151,7 @@ async def show_payment_step(view: View) -> Response:
 async def pay(view: View) -> Response:
     form = view.form
     second_amount = _parse_second_amount(form)
-    cards = {"card": await _choose_card(view, "")}
+    cards = {"card": "" if form["is_free"] else await _choose_card(view, "")}
     payment: dict[str, Any] = {"card_token": cards["card"]}
     if second_amount:
         cards["second_card"] = await _choose_card(view, "second_")

@@ -15,11 +15,11 @@ from dynamo_shop.domain.order_accounts import derive_account, owed_failures_tota
 from dynamo_shop.domain.order_credits import list_tax_shares
 from dynamo_shop.domain.orders import (
     charged_back_total,
+    count_refundable,
     delivered_refunds_total,
     is_cancelled,
     is_paid,
     is_shipped,
-    list_accepted,
     list_charges,
     read_amount,
 )
@@ -52,6 +52,8 @@ async def show_order(view: View) -> Response:
     if is_on_its_way and order.tracking_id and not order.tracking.carrier:
         shipment = await view.optional(view.run(TRACK, tracking_id=order.tracking_id))
     await load_pictures(view, order.lines)
+    is_over = is_cancelled(order) or order.fulfilment_state == order_pb2.FULFILMENT_STATE_RETURNED
+    units = Counter[str]() if is_over else count_refundable(order)
     is_open = not is_shipped(order) and not is_cancelled(order)
     return await view.render(
         "account/order.html",
@@ -65,12 +67,20 @@ async def show_order(view: View) -> Response:
         can_cancel=is_open,
         cancel_by_ms=await _estimate_packing_ms(view, order) if is_open else None,
         repaid=as_message(derive_account(order).surplus),
-        returnable=_count_returnable(order),
+        returnable=units if is_shipped(order) else {},
+        refundable_units=units,
     )
 
 
 async def request_return(view: View) -> Response:
     order = await view.run(GET_ORDER, **view.params)
+    lines = parse_units(view, order, "return")
+    await view.run(REQUEST_RETURN, **view.params, lines=lines, reason=view.form["reason"])
+    return view.redirect(f"/orders/{order.order_id}", "return")
+
+
+def parse_units(view: View, order: Any, verb: str) -> list[dict[str, Any]]:
+    """Return the lines that the form has chosen. Raises HttpError."""
     lines = []
     for index, line in enumerate(order.lines):
         name = f"units_{index}"
@@ -78,10 +88,9 @@ async def request_return(view: View) -> Response:
             raise invalid({name: f"enter 0 to {line.quantity}"})
         if units:
             lines.append({"product_id": line.product_id, "quantity": units})
-    if not lines:  # the service would return everything
-        raise invalid({"lines": "choose at least one item to return"})
-    await view.run(REQUEST_RETURN, **view.params, lines=lines, reason=view.form["reason"])
-    return view.redirect(f"/orders/{order.order_id}", "return")
+    if not lines:  # a return would take everything
+        raise invalid({"lines": f"choose at least one item to {verb}"})
+    return lines
 
 
 async def issue_invoice(view: View) -> Response:
@@ -138,16 +147,6 @@ async def _estimate_packing_ms(view: View, order: Any) -> int | None:
     if (is_simulated := cache.peek(None)) is None:
         is_simulated = await view.optional(cache.get(None, partial(has_simulated_worker, view)))
     return order.placed_ms + delay_ms if is_simulated else None
-
-
-def _count_returnable(order: Any) -> Counter[str]:
-    left: Counter[str] = Counter()
-    if is_shipped(order) and order.fulfilment_state != order_pb2.FULFILMENT_STATE_RETURNED:
-        for line in order.lines:
-            left[line.product_id] += line.quantity
-        for each in list_accepted(order.returns):
-            left.subtract({line.product_id: line.quantity for line in each.lines})
-    return +left
 
 
 _Action = partial(Page, form_page=show_order, traffic=Traffic.CHECKOUT)

@@ -6,7 +6,6 @@ The payment keeps counting the amount as refunded, so nothing else pays it again
 copy of each state; the payment's timer, which is set before a change, covers a crash in between.
 """
 
-import re
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -39,7 +38,6 @@ NOTE_CHARS_MAX = 200
 
 _PROGRESS = (RETRYING, REPAID, OWED, SETTLED)
 """The order of the states between two retries."""
-_RETRY_ID = re.compile(r"\(retry (\d+) of (\w+)\)")
 
 
 class FailedRefund(NamedTuple):
@@ -68,8 +66,7 @@ class FailedRefunds:
 
     async def record(self, id: str, payment: Payment, refund: Refund, deadline: Deadline) -> None:
         """List a failed refund once, unless its caller has already been told of the failure."""
-        if retry := _RETRY_ID.fullmatch(refund.request_id):
-            await self._end_retry(retry[2], int(retry[1]), OWED, deadline)
+        if await self.record_retry(refund, deadline):
             return
         async for failed_id, failed in self._scan(deadline):
             if refund.id in failed.replacements:
@@ -83,6 +80,23 @@ class FailedRefunds:
                 await self._put(
                     refund.id, failed._replace(request_id=refund.request_id), 0, deadline
                 )
+
+    async def record_retry(self, refund: Refund, deadline: Deadline) -> bool:
+        """Record the outcome of a listed refund's retry. Return False for any other refund."""
+        if not refund.is_retry:
+            return False
+        _, count, _, id = refund.request_id.strip("()").split()
+        retry, state = int(count), OWED if refund.has_failed else REPAID
+
+        def catch_up(old: FailedRefund) -> FailedRefund:
+            is_lost = old.retries < retry and old.state != SETTLED  # by a restore
+            return old._replace(state=RETRYING, retries=retry) if is_lost else old
+
+        with suppress(NotFound):  # a restore has also lost the refund that failed first
+            await self._change(id, catch_up, deadline)
+            await self._end_retry(id, retry, state, deadline)
+            return True
+        return False
 
     async def adopt(self, payment_id: str, refund: Refund, deadline: Deadline) -> bool:
         """Count a Dashboard refund as the retry of an owed one of its amount, if there is one."""

@@ -26,16 +26,32 @@ class PaymentIntent(Resource):
     client_secret: str | None = None
     amount_received: int | None = None
     last_payment_error: Problem | None = None
-    metadata: dict[str, str] = {}
+    metadata: dict[str, str] | None = None
+    amount: int = 0
+    currency: str = ""
+
+    @property
+    def payment_id(self) -> str:
+        """Empty for another application's intent."""
+        return (self.metadata or {}).get("shop_payment_id", "")
+
+    @property
+    def order_id(self) -> str:
+        return (self.metadata or {}).get("shop_order_id", "")
+
+
+class IntentPage(Struct):
+    data: list[PaymentIntent]
+    has_more: bool
 
 
 class Refund(Resource):
-    status: str
     amount: int
+    status: str | None = None
     created: int = 0
     """Unix seconds."""
     failure_reason: str | None = None
-    metadata: dict[str, str] = {}
+    metadata: dict[str, str] | None = None
 
     @property
     def has_failed(self) -> bool:
@@ -44,12 +60,17 @@ class Refund(Resource):
     @property
     def is_external(self) -> bool:
         """Whether it was made outside the shop, as in the Dashboard."""
-        return "shop_request_id" not in self.metadata
+        return "shop_request_id" not in (self.metadata or {})
+
+    @property
+    def is_retry(self) -> bool:
+        """Whether it repeats a refund that failed late. Its request is `(retry N of REFUND)`."""
+        return self.request_id.startswith("(retry ")
 
     @property
     def request_id(self) -> str:
         """The shop's request, or a name that no caller can choose for a refund made elsewhere."""
-        return self.metadata.get("shop_request_id", f"({self.id})")
+        return (self.metadata or {}).get("shop_request_id", f"({self.id})")
 
 
 class RefundPage(Struct):
@@ -57,10 +78,18 @@ class RefundPage(Struct):
     has_more: bool
 
 
+class BalanceTransaction(Struct):
+    amount: int
+    """Negative for a withdrawal. It excludes Stripe's fee."""
+    currency: str
+    """The currency in which the account is settled."""
+
+
 class Dispute(Resource):
     status: str
     amount: int
     currency: str
+    balance_transactions: list[BalanceTransaction]
 
     @property
     def is_won(self) -> bool:

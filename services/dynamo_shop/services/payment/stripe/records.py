@@ -3,6 +3,8 @@
 shop_stripe    payment/PAYMENT_ID -> PaymentIntent id
                user/USER_ID -> Customer id
                failed refunds, refund id -> FailedRefund
+
+The table also holds the records of restores/discrepancies.py.
 """
 
 from dynamo_shop.store.tables import TableSpec

@@ -90,11 +90,14 @@ class Ledger:
         return await self._submit(partial(self._record, request, now_ms, require_challenge))
 
     async def list_entries(
-        self, after: int, limit: int, until_ms: int = 1 << 62
+        self, after: int, limit: int, until_ms: int = 1 << 62, payment_id: str = ""
     ) -> list[NumberedEntry]:
         """Return the entries after a number and written by `until_ms`, oldest first."""
         parameters = (after, until_ms, min(limit, ENTRIES_MAX))
         where = "entry > ? AND at_ms <= ? ORDER BY entry LIMIT ?"
+        if payment_id:
+            where = f"payment_id = ? AND {where}"
+            return await self._submit(partial(self._select, where, (payment_id, *parameters)))
         return await self._submit(partial(self._select, where, parameters))
 
     async def read_callback_cursor(self) -> int:

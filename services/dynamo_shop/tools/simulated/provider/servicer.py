@@ -85,7 +85,9 @@ class ProviderService(provider_pb2_grpc.ProviderServiceServicer):
             raise InvalidArgument(
                 "limit", f"limit {request.limit} is not within 0 to {ENTRIES_MAX:,}"
             )
-        entries = await self._ledger.list_entries(request.after, request.limit or ENTRIES_MAX)
+        entries = await self._ledger.list_entries(
+            request.after, request.limit or ENTRIES_MAX, payment_id=request.payment_id
+        )
         return provider_pb2.ListLedgerResponse(entries=map(_to_proto, entries))
 
     async def run_callbacks(self) -> None:

@@ -2,11 +2,14 @@
 
 import asyncio
 import base64
+from collections.abc import Mapping
 
 from starlette.responses import Response
 
 from dynamo_shop.domain.order_numbers import derive_order_number
+from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.routes.search import SEARCH
+from dynamo_shop.gateway.routes.warehouse import COUNT_UNPACKED
 from dynamo_shop.gateway.storefront.page import build_action, declare_staff_page, find_route
 from dynamo_shop.gateway.storefront.tiles import fetch_products
 from dynamo_shop.gateway.storefront.view import View
@@ -17,6 +20,14 @@ ADJUST = find_route("POST /api/admin/stock/{product_id}/adjustments")
 LIST_WAREHOUSES = find_route("GET /api/admin/warehouses")
 LIST_JOBS = find_route("GET /api/admin/pick-jobs")
 ADVANCE_JOB = find_route("POST /api/admin/pick-jobs/{job_id}/advance")
+
+
+async def count_unpacked(view: View, ids: list[str]) -> Mapping[str, int] | None:
+    """Return the sold units that are still on the shelves, or None if that is unknown."""
+    try:
+        return dict((await view.run(COUNT_UNPACKED, product_ids=ids)).units) if ids else {}
+    except HttpError as error:
+        return {} if error.reason in ("PEER_MISSING", "UNIMPLEMENTED") else None
 
 
 async def show_stock(view: View) -> Response:
@@ -35,13 +46,16 @@ async def show_stock(view: View) -> Response:
         )
         stocks = listed.stocks
         next_token = base64.urlsafe_b64encode(listed.next_page_token).decode()
-    products, locations = await asyncio.gather(
-        view.attempt(fetch_products(view, [stock.product_id for stock in stocks])),
+    ids = [stock.product_id for stock in stocks]
+    products, locations, unpacked = await asyncio.gather(
+        view.attempt(fetch_products(view, ids)),
         view.attempt(view.run(LIST_WAREHOUSES)),
+        count_unpacked(view, ids),
     )
     return await view.render(
         "staff/stock.html",
         stocks=stocks,
+        unpacked=unpacked,
         names={product.product_id: product.name for product in products or ()},
         warehouses={each.warehouse_id: each.name for each in locations.warehouses}
         if locations

@@ -10,6 +10,8 @@ from dynamo_shop.gateway.routes.analytics import GET_KPIS
 from dynamo_shop.gateway.routes.config import GET_CONFIG, SET_SETTING
 from dynamo_shop.gateway.routes.events import LIST_DEAD_LETTERS, REDRIVE
 from dynamo_shop.gateway.routes.payment import (
+    CLOSE_DISCREPANCY,
+    GET_RECONCILIATION,
     LIST_FAILED_REFUNDS,
     RETRY_FAILED_REFUND,
     SETTLE_FAILED_REFUND,
@@ -24,12 +26,22 @@ WINDOWS = {"15": "15 minutes", "60": "1 hour", "180": "3 hours"}
 
 async def show_kpis(view: View) -> Response:
     minutes = view.query["minutes"] if view.query.get("minutes") in WINDOWS else "60"
-    kpis = await view.attempt(view.run(GET_KPIS, minutes=int(minutes)))
-    return await view.render("staff/kpis.html", kpis=kpis, minutes=minutes, windows=WINDOWS)
+    kpis, restore = await asyncio.gather(
+        view.attempt(view.run(GET_KPIS, minutes=int(minutes))),
+        view.attempt(view.run(GET_RECONCILIATION)),
+    )
+    return await view.render(
+        "staff/kpis.html", kpis=kpis, restore=restore, minutes=minutes, windows=WINDOWS
+    )
 
 
 async def show_stuck(view: View) -> Response:
-    routes = {"sagas": LIST_STUCK, "letters": LIST_DEAD_LETTERS, "refunds": LIST_FAILED_REFUNDS}
+    routes = {
+        "sagas": LIST_STUCK,
+        "letters": LIST_DEAD_LETTERS,
+        "refunds": LIST_FAILED_REFUNDS,
+        "restore": GET_RECONCILIATION,
+    }
     calls = (view.run(route, page_token=view.query.get(name, "")) for name, route in routes.items())
     pages = await asyncio.gather(*map(view.attempt, calls))
     return await view.render("staff/stuck.html", **dict(zip(routes, pages, strict=True)))
@@ -67,6 +79,7 @@ PAGES = (
         "POST /staff/failed-refunds/{refund_id}/settle",
         build_action(SETTLE_FAILED_REFUND, "done", "note"),
     ),
+    _Stuck("POST /staff/reconciliation/{reference}/close", build_action(CLOSE_DISCREPANCY, "done")),
     _Stuck("POST /staff/dead-letters", build_action(REDRIVE, "done", "queue", "message_id")),
     declare_staff_page("GET /staff/settings", show_settings),
     declare_staff_page("POST /staff/settings/{name}", save_setting, show_settings),

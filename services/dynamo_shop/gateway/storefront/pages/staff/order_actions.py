@@ -17,7 +17,7 @@ from dynamo_shop.gateway.routes.order import (
     SHIP,
 )
 from dynamo_shop.gateway.storefront.page import build_action, declare_staff_page, find_route
-from dynamo_shop.gateway.storefront.pages.orders import show_order
+from dynamo_shop.gateway.storefront.pages.orders import parse_units, show_order
 from dynamo_shop.gateway.storefront.view import View
 
 REPORT = find_route("POST /api/admin/shipments/{tracking_id}/reports")
@@ -48,10 +48,17 @@ async def refund(view: View) -> Response:
     amount = form.parse_money("whole" if form["whole"] else "amount", order.total.currency_code)
     if amount is None:
         raise invalid({"amount": "enter the amount to refund"})
-    seen = form.parse_integer("seen", default=0)
-    order = await view.run(
-        REFUND, **view.params, amount=amount, reason=form["reason"], expected_refunds=seen
-    )
+    return await _send_refund(view, amount=amount)
+
+
+async def refund_items(view: View) -> Response:
+    lines = parse_units(view, await view.run(GET_ORDER, **view.params), "refund")
+    return await _send_refund(view, lines=lines, force=bool(view.form["force"]))
+
+
+async def _send_refund(view: View, **fields: Any) -> Response:
+    reason, seen = view.form["reason"], view.form.parse_integer("seen", default=0)
+    order = await view.run(REFUND, **view.params, **fields, reason=reason, expected_refunds=seen)
     is_declined = _is_owed(order, view.visit.derive_request_id(required=True))
     return view.redirect(view.here, "" if is_declined else "refunded")
 
@@ -78,6 +85,7 @@ _HANDLERS = {
     "deliver": mark_delivered,
     "complete": build_action(COMPLETE, "done"),
     "refund": refund,
+    "items": refund_items,
     "returns/{return_id}": complete_return,
     "returns/{return_id}/reject": build_action(REJECT_RETURN, "rejected", "note"),
     "returns/{return_id}/retry": retry_refund,

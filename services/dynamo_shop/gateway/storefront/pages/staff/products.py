@@ -28,6 +28,7 @@ from dynamo_shop.gateway.storefront.editing import (
     upload_image,
 )
 from dynamo_shop.gateway.storefront.page import Handler, declare_staff_page, find_route
+from dynamo_shop.gateway.storefront.pages.staff.fulfilment import count_unpacked
 from dynamo_shop.gateway.storefront.product_forms import (
     DETAILS,
     PRICE_FIELDS,
@@ -110,8 +111,9 @@ async def _create(view: View) -> Response:
 
 
 async def show_product(view: View) -> Response:
-    stored, stock = await _read_edited(view)
-    return await _render_editor(view, stored.product, read_values(stored, stock.on_hand))
+    stored, stock, unpacked = await _read_edited(view)
+    values = read_values(stored, stock.on_hand + (unpacked or 0))
+    return await _render_editor(view, stored.product, values, unpacked=unpacked)
 
 
 async def save_product(view: View) -> Response:
@@ -133,15 +135,16 @@ async def _repeat_after_races(save: Handler, view: View) -> Response:
 async def _save(view: View) -> Response:
     """Write only the fields that the form changes, so that others' edits to the rest survive."""
     form = view.form
-    stored, stock = await _read_edited(view)
+    stored, stock, unpacked = await _read_edited(view)
     product, typed_in = stored.product, form["currency_code"]
-    changed = merge_edits(form, read_values(stored, stock.on_hand))
+    changed = merge_edits(form, read_values(stored, stock.on_hand + (unpacked or 0)))
     if product.removed and not form["restore"]:
         raise HttpError(409, "EDIT_CONFLICT", "somebody else has removed this product")
     if typed_in != form["currency_code"] and changed.intersection(PRICE_FIELDS):
         raise invalid({"price": "somebody else has changed the currency; check the amounts"})
     fields, schedule = _parse(view, changed, product)
     if (units := fields.pop("stock", None)) is not None:
+        units = _subtract_unpacked(units, unpacked)
         await _set_stock(view, stock, units, validate_only=True)
     if product.group_id and "attributes" in fields:
         others = [each for each in await _list_variants(view, product) if each is not product]
@@ -155,6 +158,16 @@ async def _save(view: View) -> Response:
     if units is not None:
         await _set_stock(view, stock, units)
     return view.redirect(view.path, "saved")
+
+
+def _subtract_unpacked(counted: int, unpacked: int | None) -> int:
+    """Return how many of the units on the shelf are not sold yet. Raises HttpError."""
+    if unpacked is None:
+        raise invalid({"stock": "the units that await packing cannot be counted now; try again"})
+    if counted < unpacked:
+        remedy = f"enter {unpacked:,} to stop sales, and refund the missing items"
+        raise invalid({"stock": f"open orders need {unpacked:,}; {remedy}"})
+    return counted - unpacked
 
 
 async def remove_product(view: View) -> Response:
@@ -174,7 +187,7 @@ async def _scan_products(view: View) -> tuple[list[Product], str]:
 
 
 async def _render_editor(
-    view: View, product: Product, values: Values, is_new: bool = False
+    view: View, product: Product, values: Values, is_new: bool = False, unpacked: int | None = 0
 ) -> Response:
     codes = (values["currency_code"], view.shared.currencies.shop_currency_code)
     return await view.render(
@@ -182,6 +195,7 @@ async def _render_editor(
         product=product,
         values=values,
         is_new=is_new,
+        unpacked=unpacked,
         currency_codes=list(dict.fromkeys(codes)),
         variants=[] if is_new else await _list_variants(view, product),
     )
@@ -209,9 +223,12 @@ async def _read_base(view: View) -> StoredProduct:
     return await _read_own(view, id) if id else StoredProduct()
 
 
-async def _read_edited(view: View) -> tuple[StoredProduct, Stock]:
+async def _read_edited(view: View) -> tuple[StoredProduct, Stock, int | None]:
+    """Also return the sold units that await packing, which a count of the shelf includes."""
     id = view.params["product_id"]
-    return await _read_own(view, id), await _read_stock(view, id)
+    stored, stock = await _read_own(view, id), await _read_stock(view, id)
+    unpacked = await count_unpacked(view, [id]) if stock.sold else {}
+    return stored, stock, None if unpacked is None else unpacked.get(id, 0)
 
 
 async def _read_stock(view: View, id: str) -> Stock:
@@ -273,6 +290,7 @@ async def _set_stock(view: View, stock: Stock, units: int, validate_only: bool =
             if error.reason != "STOCK_CHANGED":
                 raise
             if (on_hand := (await _read_stock(view, id)).on_hand) != units:
+                on_hand += (await count_unpacked(view, [id]) or {}).get(id, 0)
                 view.form[SEEN] = read_values(await _read_own(view, id), on_hand).seen
                 problem = f"it has just changed to {on_hand:,}. Save again to replace that"
                 raise HttpError(409, "EDIT_CONFLICT", problem, {"stock": problem}) from None

@@ -1,0 +1,1 @@
+"""The comparison with the payment provider that follows a restore of the store (249)."""

@@ -1,0 +1,97 @@
+"""Adopt refunds and disputes from the ledger of the peer named `provider`."""
+
+from contextlib import suppress
+from functools import partial
+
+from dynamo_protos.shop.provider_pb2 import LedgerEntry
+from dynamo_shop.domain.errors import FailedPrecondition, LimitExceeded
+from dynamo_shop.domain.money import from_message
+from dynamo_shop.services.payment.events import PaymentEvent, PaymentStep, Phase
+from dynamo_shop.services.payment.logic import ADOPTED, PaymentState
+from dynamo_shop.services.payment.processor import Execute, PaymentProcessor
+from dynamo_shop.services.payment.provider_client import GrpcProvider
+from dynamo_shop.services.payment.reconciliation import LedgerIndex
+from dynamo_shop.services.payment.restores.discrepancies import (
+    ADOPTED_REFUND,
+    DIFFERENT_PAYMENT,
+    UNKNOWN_PAYMENT,
+    Discrepancies,
+)
+from dynamo_shop.util.deadline import Deadline
+
+
+class LedgerSync:
+    """Every method may raise ShopError or DynamoError."""
+
+    def __init__(
+        self,
+        provider: GrpcProvider,
+        payments: PaymentProcessor,
+        discrepancies: Discrepancies,
+        execute: Execute,
+    ) -> None:
+        self._provider, self._payments = provider, payments
+        self._discrepancies, self._execute = discrepancies, execute
+
+    async def compare_page(self, after: str, timeout_ms: float) -> str:
+        entries = await self._provider.list_entries(int(after or 0), timeout_ms)
+        for id in dict.fromkeys(each.payment_id for each in entries):
+            await self.sync(id, Deadline(timeout_ms))
+        return str(entries[-1].entry) if entries else ""
+
+    async def sync(self, id: str, deadline: Deadline) -> None:
+        """A request is stored before the provider sees it, so the ledger must be read first."""
+        entries = await self._list_successes(id, deadline)
+        payment = await self._payments.streams.load(id, deadline.left_ms())
+        report = partial(
+            self._discrepancies.add,
+            deadline=deadline,
+            payment_id=id,
+            order_id=payment.intent.order_id,
+        )
+        if payment.state is PaymentState.NONE:
+            if nanos := _count_kept_nanos(id, entries):
+                amount = from_message("amount", entries[0].amount)._replace(nanos=nanos)
+                await report(UNKNOWN_PAYMENT, id, amount)
+            return
+        for entry in entries:
+            command = build_command(entry)
+            if command.request_id in payment.requests and command.request_id != payment.open_id:
+                continue
+            with suppress(FailedPrecondition, LimitExceeded):
+                if payment.open and command.request_id == payment.open_id:
+                    await self._execute(id, payment.open.first_event, deadline)
+                    continue
+                if command.step is PaymentStep.REFUND:
+                    await report(ADOPTED_REFUND, f"entry-{entry.entry}", command.amount)
+                if command.step in (PaymentStep.REFUND, PaymentStep.DISPUTE):
+                    await self._payments.schedule_recovery(id, deadline)
+                    await self._execute(id, command, deadline)
+                    continue
+            await report(DIFFERENT_PAYMENT, id, payment.amount)
+
+    async def _list_successes(self, id: str, deadline: Deadline) -> list[LedgerEntry]:
+        found, after = list[LedgerEntry](), 0
+        while page := await self._provider.list_entries(after, deadline.left_ms(), id):
+            found += (each for each in page if (each.payment_id, each.result) == (id, "succeeded"))
+            after = page[-1].entry
+        return found
+
+
+def build_command(entry: LedgerEntry) -> PaymentEvent:
+    """Return the command that records an entry. The provider replays a request that it knows."""
+    step, amount = PaymentStep(entry.kind.upper()), from_message("amount", entry.amount)
+    if step is PaymentStep.DISPUTE:
+        return PaymentEvent(step, Phase.SUCCEEDED, f"(entry {entry.entry})", entry.at_ms, amount)
+    request_id = entry.key.removeprefix(f"{entry.payment_id}/")
+    return PaymentEvent(step, Phase.REQUESTED, request_id, entry.at_ms, amount, ADOPTED)
+
+
+def _count_kept_nanos(id: str, entries: list[LedgerEntry]) -> int:
+    """Return what is held or captured, less refunds."""
+    ledger = LedgerIndex()
+    for entry in entries:
+        ledger.add(entry)
+    totals = ledger.totals(id, without="")
+    taken = totals["capture"] if totals["voids"] else totals["authorize"] + totals["confirm"]
+    return taken - totals["refund"]
