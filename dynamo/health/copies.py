@@ -30,6 +30,17 @@ class TableCopies(NamedTuple):
     """Of the oldest comparison between two owners; None if one has not happened yet."""
     swept_age_ms: int | None
     """Of the oldest sweep of a partition; None if an owner has not finished its first."""
+    unequal: int = 0
+    """The partitions whose hashes differed when last compared, as beside a hot item."""
+    diverged: Mapping[str, int] = {}
+    """By pair of nodes, the partitions with a difference that repair does not remove."""
+
+    @property
+    def level(self) -> str:
+        """`ok` if the copies are complete, otherwise `note` or `warning`."""
+        if self.unconfirmed or self.diverged:
+            return "warning"
+        return "note" if self.unequal or self.not_checked or not self.has_co_owners else "ok"
 
     def describe_copies(self) -> str:
         """Return text such as `n2 may lack writes in 3 partitions`."""
@@ -37,6 +48,12 @@ class TableCopies(NamedTuple):
             f"{node} may lack writes in {format_count(count, 'partition')}"
             for node, count in self.unconfirmed.items()
         ]
+        parts += [
+            f"{pair} differ in {format_count(count, 'partition')}"
+            for pair, count in self.diverged.items()
+        ]
+        if self.unequal and not parts:
+            parts.append(f"caught up; {format_count(self.unequal, 'partition')} not yet equal")
         parts += [f"{format_names(self.not_checked)} not checked"] if self.not_checked else []
         return "; ".join(parts) or ("complete" if self.has_co_owners else "one copy")
 
@@ -64,10 +81,13 @@ def report_copies(cluster: ClusterReport) -> list[TableCopies]:
         masks: dict[str, int] = {}
         groups: list[CopyGroup] = []
         unchecked: set[str] = set()
+        diverged: dict[str, set[int]] = {}
         for part in tables[0].parts:
             own = dict(reported[index] for index in indexes.get(part.name, ()))
             groups += own.values()
             unchecked |= _list_owners(members, part) - own.keys()
+            for pair, partitions in _list_diverged(own):
+                diverged.setdefault(pair, set()).update(partitions)
             for member, mask in unconfirmed.get(part.name, {}).items():
                 masks[node_of(member)] = masks.get(node_of(member), 0) | mask
         entry = TableCopies(
@@ -77,17 +97,26 @@ def report_copies(cluster: ClusterReport) -> list[TableCopies]:
             count_owners(tables[0].items.placement) > 1,
             _find_oldest([each.compared_age_ms for each in groups if each.has_comparisons]),
             _find_oldest([each.swept_age_ms for each in groups]),
+            len({at for each in groups for found in each.unequal.values() for at in found}),
+            {pair: len(partitions) for pair, partitions in sorted(diverged.items())},
         )
         entries.append(entry)
-    return sorted(entries, key=lambda each: (not each.unconfirmed, each.tables))
+    return sorted(entries, key=lambda each: (each.level != "warning", each.tables))
 
 
 def check_copies(cluster: ClusterReport) -> Iterator[Finding]:
-    """Find running nodes that may lack writes, and sweeps that do not finish."""
+    """Find running nodes that may lack writes or stay different, and sweeps that do not finish."""
     lacking: dict[str, list[str]] = {}
     for entry in report_copies(cluster):
         for node in entry.unconfirmed:
             lacking.setdefault(node, []).extend(entry.tables)
+        for pair in entry.diverged:
+            yield Finding(
+                "warning",
+                f"{pair} keep different copies of {name_tables(entry.tables)}",
+                "Run `dynamo repair`. If that does not help and one's disk was reverted, start it "
+                "on an empty directory, and keep the old one.",
+            )
     for node, names in sorted(lacking.items()):
         yield Finding(
             "warning",
@@ -108,6 +137,12 @@ def check_copies(cluster: ClusterReport) -> Iterator[Finding]:
                 "Client load throttles the sweep: raise `background_share_min`, or add nodes.",
                 node,
             )
+
+
+def _list_diverged(groups: Mapping[str, CopyGroup]) -> Iterator[tuple[str, tuple[int, ...]]]:
+    for member, group in groups.items():
+        for peer, partitions in group.diverged.items():
+            yield " and ".join(sorted({node_of(member), node_of(peer)})), partitions
 
 
 def _list_owners(members: ClusterReport, table: TableConfig) -> set[str]:

@@ -93,6 +93,10 @@ class CopyGroup(Struct, frozen=True):
     """The co-owners whose release cannot compare these tables."""
     compared_age_ms: int | None = None
     swept_age_ms: int | None = None
+    unequal: dict[str, tuple[int, ...]] = {}
+    """By co-owner, the confirmed partitions whose hashes differed in their last comparison."""
+    diverged: dict[str, tuple[int, ...]] = {}
+    """The same where repair has failed to remove a difference."""
 
     @property
     def has_comparisons(self) -> bool:

@@ -98,6 +98,7 @@ class Kernel:
         self.hints = components.hints
         self.swim = components.swim
         self._reconfiguration = epoch.reconfiguration
+        self._witness_wait = epoch.witness_wait
         # The hot path uses native attributes, because `Components` is not compiled.
         self._me = identity.node
         self._puts = components.puts
@@ -286,7 +287,7 @@ class Kernel:
             handlers = self._handlers
             self.state.peers.record_message(source, now.monotonic_ms)
             if self._readable.unconfirmed and self.state.can_vouch(source):
-                self._readable.confirm()
+                self._witness_wait.record_acceptance(source)
         elif self._fence.is_active():
             accepted, refusals = self._fence.filter(source, event.messages)
             event = Received(source, accepted)

@@ -58,7 +58,10 @@ from dynamo.model.workers import node_of
 from dynamo.ports import BEHIND, RecordStore
 from dynamo.repair.backup.archive import ArchiveService
 from dynamo.repair.handoff.transfers import COPIED, Transfers, decode_copied
+from dynamo.repair.recovery.boot import Boot
+from dynamo.repair.recovery.progress_marks import ProgressMarks
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
+from dynamo.repair.recovery.witness_wait import WitnessWait
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
 from dynamo.security.audit.service import AuditService
@@ -179,6 +182,9 @@ class NodeCore:
         )
         self._saved_hold = SavedHold(store)
         self.clock.hold = self._saved_hold.hold
+        self.marks = ProgressMarks(store, upgrades.versions.links, timing.exchange_interval_ms)
+        self.witness_wait = WitnessWait(timing.handshake_timeout_ms)
+        self.reconfiguration.awaited_witnesses = self.witness_wait.awaited
         self.epoch = self.topology.epoch
         self._applied = self.topology
         """The topology that the kernel works with."""
@@ -191,6 +197,13 @@ class NodeCore:
     def topology(self) -> Topology:
         """The current members and rings."""
         return self.reconfiguration.topology
+
+    def guard_against_rollback(self, boot: Boot) -> None:
+        """Start sending marks and waiting for witnesses. Call it before the first event."""
+        if self.config.node(self._identity.node).durability == "fsync":
+            self.marks.begin(boot)
+        if self.kernel.components.readable.unconfirmed:
+            self.witness_wait.awaited.update(self._list_witnesses(self.kernel))
 
     def members(self) -> dict[NodeId, tuple[str, int]]:
         """Return the known addresses of the members."""
@@ -343,6 +356,11 @@ class NodeCore:
         """Return the current tables as this node's region uses them."""
         return self.topology.schema.effective_tables(self.topology.region_of(self._identity.node))
 
+    def _list_witnesses(self, kernel: Kernel) -> list[NodeId]:
+        """Return the co-owners, except the workers that share this node's disk."""
+        peers = kernel.components.repair.in_sync.co_owners()
+        return [peer for peer in peers if node_of(peer) != node_of(self._identity.node)]
+
     def _note_membership(self) -> None:
         """Must be called before anything is written as a member."""
         if not self._store.get_meta(WAS_MEMBER):
@@ -409,8 +427,11 @@ class NodeCore:
             (self.policies, self.audit),
             self.archive,
             self.clock,
+            self.marks,
+            self.witness_wait,
         )
         kernel = Kernel(self.config, self._identity, self._store, self._metrics, epoch, before)
+        self.marks.follow_ring(topology.members, self._list_witnesses(kernel))
         hints, former_owner = kernel.hints, kernel.components.former_owner
         self.reconfiguration.hints = lambda: hints.owed() + former_owner.owed()
         self.reconfiguration.in_sync_since = kernel.components.anti_entropy.in_sync_since

@@ -62,11 +62,13 @@ class PageRouter:
         copying: Rebuild = self._scheduler.wake(self._rebuild)
         if self._transfers is not None and self._transfers.waits_for(source, message.id):
             copying = self._transfers
-        message, vectors = detach_vectors(message)
         if copying.waits_for(source, message.id):
             self._vectors.learn(message.floors)
             store, (partition, after) = self._state.store, copying.requested(message.id)
             try:
+                message, vectors = detach_vectors(message)
+                for table, (seen, _) in vectors.items():
+                    self._vectors.want(partition, table, seen)
                 self._merge_records(list_corrections(store, partition, after, message, vectors))
                 self._state.metrics.rebuilt_records += self._merge_records(message.items)
                 self._state.metrics.rebuilt_records += self._registers[copying].merge_page(

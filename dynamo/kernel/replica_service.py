@@ -48,7 +48,7 @@ from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.hints import HintStore
 from dynamo.repair.recovery.stale_records import attach_vectors
 from dynamo.replica.replica import Replica
-from dynamo.strong.gc.floors import FLOORS_ROW, Floors
+from dynamo.strong.gc.floors import FLOORS_ROW, VERIFIED_FLOORS_ROW, Floors
 
 
 class ReplicaService(Component):
@@ -129,6 +129,8 @@ class ReplicaService(Component):
         assert isinstance(page, ReplicaPage), "a scan is answered with a page"
         if floors:
             page = page._replace(items=((FLOORS_ROW, floors), *page.items))
+        if protocol >= PROTOCOL_13 and (verified := self._floors.verified):
+            page = page._replace(items=((VERIFIED_FLOORS_ROW, verified), *page.items))
         omits_nothing = page.whole and page.kind == REPLICA_PAGE
         if protocol >= PROTOCOL_13 and omits_nothing and not isinstance(message, RegisterScan):
             listed = self._state.tables if tables is None else tables

@@ -37,11 +37,11 @@ class ReadablePartitions:
     def __init__(self, complete: frozenset[PartitionId], may_be_rolled_back: bool) -> None:
         """`may_be_rolled_back`: the disk may be an old image, which only a peer can detect."""
         self.unconfirmed = complete if may_be_rolled_back else NO_PARTITION
-        """Partitions that count as soon as a peer accepts this boot."""
+        """Partitions that count as soon as the reachable peers have accepted this boot."""
         self.ready: set[PartitionId] = set() if may_be_rolled_back else set(complete)
 
     def confirm(self) -> None:
-        """Record that a peer accepted this boot, and so knows of no later one."""
+        """Record that the peers accepted this boot, and so know of no later state of the disk."""
         self.ready |= self.unconfirmed
         self.unconfirmed = NO_PARTITION
 

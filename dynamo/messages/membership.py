@@ -233,3 +233,17 @@ class ProtocolState(NamedTuple):
 
 
 PROTOCOL_STATE = declare(ProtocolState, 111)
+
+
+class ProgressMark(NamedTuple):
+    """The sender's disk durably has this mark (dynamo.repair.recovery.progress_marks).
+
+    Protocol 13.
+    """
+
+    kind: int
+    boot: int
+    number: int
+
+
+PROGRESS_MARK = declare(ProgressMark, 440)

@@ -4,8 +4,9 @@ Invariant: a partition is *confirmed* against a co-owner if a comparison has mer
 the co-owner had, and began after the last event through which this node could have missed a write:
 the epoch began, their link opened, a record was found corrupt, or a write was refused.
 
-Equal hashes are not required, so constant writes leave a partition confirmed. This module only
-observes: it sends nothing and schedules nothing.
+Constant writes thus leave a partition confirmed. It is *unequal* if its hashes differed in the last
+comparison, and *diverged* if repair has failed to change that. This module only observes: it sends
+nothing and schedules nothing.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -14,6 +15,7 @@ from typing import Any
 
 from dynamo.component import Component, Decision
 from dynamo.config import TableConfig
+from dynamo.limits import Timing
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.repair.anti_entropy.trees import TreeName
@@ -21,6 +23,9 @@ from dynamo.repair.state import PassState
 
 AWAITED_MAX = 4096
 """Rejected writes whose replacement is awaited. Beyond this, the oldest counts as missed."""
+DIVERGED_INTERVALS = 6
+"""Exchange intervals after which an unchanged difference is reported: two passes between regions.
+Raising it reports a fault later; lowering it reports a slow repair as one."""
 
 
 class CopyLedger:
@@ -30,12 +35,14 @@ class CopyLedger:
         self,
         state: PassState,
         now: Callable[[], Instant],
-        patience_ms: float,
+        timing: Timing,
         previous: "CopyLedger | None",
     ) -> None:
-        """`patience_ms` is how long the replacement of a rejected write may take."""
         self._trees, self._in_sync = state.trees, state.in_sync
-        self._now, self._patience_ms = now, patience_ms
+        self._now = now
+        self._patience_ms = timing.request_timeout_ms
+        """How long the replacement of a rejected write may take."""
+        self._diverged_ms = DIVERGED_INTERVALS * timing.exchange_interval_ms
         self.is_comparable: Callable[[NodeId], bool] = lambda peer: True
         self.list_behind: Callable[[NodeId], Collection[TreeName]] = lambda peer: ()
         """Returns the trees that are known to need a catch-up from another region."""
@@ -82,6 +89,8 @@ class CopyLedger:
     ) -> dict[str, Any]:
         owned = [partition for partition, n in self._trees.names() if n == placement]
         unconfirmed: dict[NodeId, list[PartitionId]] = {}
+        unequal: dict[NodeId, list[PartitionId]] = {}
+        diverged: dict[NodeId, list[PartitionId]] = {}
         compared_ms: list[float] = []
         not_compared: list[NodeId] = []
         for peer in self._in_sync.co_owners():
@@ -95,9 +104,14 @@ class CopyLedger:
                 compared_ms.append(merged_ms)
                 if merged_ms <= max(since_ms, self._missed_ms.get(name[0], 0.0)) or name in behind:
                     unconfirmed.setdefault(peer, []).append(name[0])
+                elif (age_ms := self._in_sync.differences.measure_ms(peer, name)) is not None:
+                    found = diverged if age_ms >= self._diverged_ms else unequal
+                    found.setdefault(peer, []).append(name[0])
         return {
             "partitions": len(owned),
             "unconfirmed": unconfirmed,
+            "unequal": unequal,
+            "diverged": diverged,
             "not_compared": not_compared,
             "compared_age_ms": _measure_age_ms(compared_ms, now_ms),
             "swept_age_ms": _measure_age_ms([self._swept_ms.get(at, 0.0) for at in owned], now_ms),

@@ -18,7 +18,6 @@ from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, hash_ballot
 from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.formats import UNPACK_ERRORS, unpack_acceptor
-from dynamo.strong.register import may_be_collected
 
 
 def hash_register(key: ItemKey, record: bytes | None) -> int:
@@ -55,6 +54,9 @@ class RegisterCatchUp:
         """Return whether a register that was not copied waits only for a sync or a round."""
         return not self._acceptors.is_durable(key) or self._may_be_collected(key, record)
 
+    def record_catch_up(self, matched_ms: float, now_ms: float) -> None:
+        self._acceptors.floors.record_catch_up(matched_ms, now_ms)
+
     def count_removals(self, partition: PartitionId) -> int:
         return self._acceptors.removals.get(partition, 0)
 
@@ -76,8 +78,4 @@ class RegisterCatchUp:
 
     def _may_be_collected(self, key: ItemKey, record: bytes) -> bool:
         floor, theirs = self._acceptors.floors.of(table_of_key(key)), Acceptor.decoded(record)
-        return (
-            theirs.accepted <= floor.promised
-            and self._acceptors.held(key).accepted == NO_BALLOT
-            and may_be_collected(theirs.value, floor.as_value())
-        )
+        return floor.covers_value(theirs) and self._acceptors.held(key).accepted == NO_BALLOT

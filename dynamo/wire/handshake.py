@@ -103,6 +103,8 @@ class Hello(NamedTuple):
     """These two tell a node's cluster from a copy (dynamo.repair.recovery.lineage)."""
     up_since_ms: int = 0
     """From a node: since when, as far as it knows, some node of the cluster has always run."""
+    mark: tuple[int, int] | None = None
+    """Between nodes: the receiver's last progress mark (dynamo.repair.recovery.progress_marks)."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"
@@ -250,6 +252,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         clock_ms=_read_number(fields, "clock_ms") if "clock_ms" in fields else 0,
         time_ms=_read_number(fields, "time_ms") if "time_ms" in fields else 0,
         up_since_ms=_read_number(fields, "up_since_ms") if "up_since_ms" in fields else 0,
+        mark=_read_optional(fields, "mark", tuple[int, int]),
         ancestors=_read_optional(fields, "ancestors", tuple[_Incarnation, ...]),
         witnessed=_read_optional(fields, "witnessed", tuple[tuple[_Text, _Text, int], ...]),
     )

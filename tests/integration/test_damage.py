@@ -86,9 +86,11 @@ class DamagedCluster:
         return [event for event in events if event["event"] == "store opened"][-1]
 
     async def actor(self, name: str) -> str:
+        return str((await self.status(name))["actor"])
+
+    async def status(self, name: str) -> dict[str, Any]:
         async with FramesClient(self.port(name)) as client:
-            actor: str = (await client.ask(StatusRequest(STATUS_REQUEST, 0))).status["actor"]
-        return actor
+            return dict((await client.ask(StatusRequest(STATUS_REQUEST, 0))).status)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -232,6 +234,28 @@ async def test_rolled_back_disk_is_detected(nodes: DamagedCluster, name: str) ->
     assert opened["partitions_missing"] == 256
     assert await nodes.actor(name) != before
     await nodes.assert_complete(name)
+
+
+async def test_snapshot_of_a_running_node_is_detected(nodes: DamagedCluster) -> None:
+    directory, image = nodes.cluster.data / "n2", nodes.cluster.data / "image"
+    before = await nodes.actor("n2")
+    nodes.cluster._signal(signal.SIGSTOP, ("n2",))
+    shutil.copytree(directory, image)
+    nodes.cluster._signal(signal.SIGCONT, ("n2",))
+    await wait_until_all_serve(nodes.cluster.seeds, 3)
+    async with asyncio.timeout(60), connect(nodes.cluster.seeds) as db:
+        imaged = (await nodes.status("n2"))["progress_mark"] + 1  # one may have been unsynced
+        while (await nodes.status("n2"))["progress_mark"] <= imaged:
+            await db.table("session").put("key", "value", w=3)
+    await nodes.write(5)
+    shutil.rmtree(await nodes.stop("n2", signal.SIGKILL))
+    image.rename(directory)
+    config = str(nodes.cluster.data / "cluster.yml")
+    ended = await run(*SMALL_NODE, "run", "--config", config, "--name", "n2")
+    assert (ended.status, "n2's disk was rolled back" in ended.err[-1]) == (1, True)
+    await nodes.start("n2")
+    assert await nodes.actor("n2") != before
+    await nodes.assert_complete("n2")
 
 
 async def test_two_daemons_on_one_directory(nodes: DamagedCluster) -> None:

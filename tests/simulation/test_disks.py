@@ -1,8 +1,11 @@
 """Runs that concentrate on corrupt records and rolled-back disks, which are rare in the swarm."""
 
+from dataclasses import replace
+
 import pytest
 
-from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
+from dynamo.testing.runner.scenario import TABLES, TIMING, Scenario, ScenarioConfig
+from dynamo.testing.runner.strong_scenario import StrongScenario, draw_collection_config
 from dynamo.testing.workloads.replays import REPLAYED
 
 KINDS = ("damaged value", "damaged value", "full disk", "partition", "one-way", "loss", "slow disk")
@@ -54,3 +57,32 @@ def test_guarantees_hold_with_silent_data_loss_and_late_writes(
         if exercised == runs:
             return
     pytest.fail(f"only {exercised} runs had both the disk fault and a replayed write")
+
+
+SNAPSHOT_KINDS = ("reverted snapshot", "reverted snapshot", "partition", "delay", "crash")
+
+
+def build_eventual_run(seed: int) -> Scenario:
+    timing = replace(TIMING, exchange_interval_ms=100)
+    return Scenario(
+        seed, ROLLBACKS._replace(kinds=SNAPSHOT_KINDS, timing=timing, tables=TABLES[:2])
+    )
+
+
+def build_collecting_run(seed: int) -> StrongScenario:
+    config = draw_collection_config(seed)
+    return StrongScenario(seed, config._replace(kinds=SNAPSHOT_KINDS, nodes=3, gap_ms=300.0))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runs", [1, pytest.param(10, marks=pytest.mark.long)])
+@pytest.mark.parametrize("build", [build_eventual_run, build_collecting_run])
+def test_guarantees_hold_with_reverted_snapshots(build, runs: int) -> None:
+    exercised = 0
+    for seed in range(50):
+        result = build(seed).run()
+        assert not result.violation, f"seed {seed}: {result.violation}"
+        exercised += "reverted snapshot" in result.faults
+        if exercised == runs:
+            return
+    pytest.fail(f"only {exercised} runs reverted a disk")

@@ -13,7 +13,7 @@ checked (`dynamo.kernel.recovery_guard`).
 The manager outlives the per-epoch kernels.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from itertools import count
 from typing import Any
@@ -35,7 +35,7 @@ from dynamo.membership.reconfiguration.epochs import (
     ProposalResult,
     SendPaxos,
 )
-from dynamo.membership.reconfiguration.paxos import Holds, PaxosMessage, Voter
+from dynamo.membership.reconfiguration.paxos import Decided, Holds, PaxosMessage, Voter
 from dynamo.membership.reconfiguration.quorum_transition import QuorumTransition
 from dynamo.membership.reconfiguration.system_replication import (
     SystemReplication,
@@ -127,6 +127,8 @@ class ReconfigurationManager(Component):
         """Returns whether anti-entropy has matched all co-owners since the given time."""
         self.draw_id_gap: Callable[[], int] = int
         """Returns how many table ids a new or restored cluster skips. The runtime sets it."""
+        self.awaited_witnesses: Collection[NodeId] = ()
+        """Peers that may yet report this disk as rolled back. NodeCore updates it in place."""
         self._hints_ended_ms: float | None = None
         self._in_sync = False
         self.adopted: PersistState | None = None
@@ -252,6 +254,8 @@ class ReconfigurationManager(Component):
     ) -> list[Effect]:
         try:
             decoded = decode_message(message.step, message.fields)
+            if self.awaited_witnesses and not isinstance(decoded, Decided | Holds):
+                return []  # The proposer tries again.
             effects = self._epochs.handle(source, decoded, now.monotonic_ms)
         except InvalidRequest as error:
             return [Disconnect(source, str(error))]

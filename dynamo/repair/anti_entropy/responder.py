@@ -77,7 +77,7 @@ class AntiEntropyResponder:
             elif node == ROOT and name in floors_differ:
                 unequal.append((partition, n, ROOT, b""))
             elif node == ROOT:
-                self._in_sync.equal(peer, name, now_ms)
+                self._in_sync.record_equal_roots(peer, name, now_ms)
         return NodesDiffer(NODES_DIFFER, request.id, False, tuple(unequal), floors)
 
     def read_sketch(self, peer: NodeId, request: ReadSketch, now_ms: float) -> TreeSketch:

@@ -14,12 +14,15 @@ Three rules keep a seen vector correct:
   2. It adopts a co-owner's vector only when their trees are equal, or after a repair pass.
   3. A corrupt record resets the partition's vector.
 
+A vector that was reset, or that a new owner lacks, is established again even if no tombstone waits
+for it. Otherwise no owner might recognize the values of a rolled-back disk.
+
 Removing a tombstone raises the *floor*, a low watermark up to which write outcomes are unknown. The
 floor is never reset and spreads with partition copies and anti-entropy. Otherwise a later owner
 could report an applied write as not applied (decision 034).
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TypeAlias
 
 import msgpack
@@ -42,18 +45,27 @@ SeenVector: TypeAlias = Mapping[Actor, int]
 EMPTY_VECTOR: dict[Actor, int] = {}
 ALL_DOTS = 1 << 62
 """A counter that covers all dots of a retired writer."""
+RENEWAL_ROUNDS = 30
+"""GC rounds per epoch and start that try to establish a lost vector. Raising it costs messages if
+a writer cannot be covered; lowering it may leave the vector to the next tombstone."""
 
 
 class _TreeState:
     """The local seen vector and floor of one (partition, N), and the co-owners' vectors."""
 
-    __slots__ = ("durable", "floor", "reports", "seen")
+    __slots__ = ("durable", "floor", "renewals", "reports", "seen", "wanted")
 
     def __init__(self) -> None:
         self.seen: SeenVector = EMPTY_VECTOR
         self.durable: SeenVector = EMPTY_VECTOR
         self.floor = 0
         self.reports: dict[NodeId, SeenVector] = {}
+        self.wanted: SeenVector = EMPTY_VECTOR
+        """A zero vector over the writers that a lost vector covered."""
+        self.renewals = 0
+
+    def want(self, writers: Iterable[Actor]) -> None:
+        self.wanted, self.renewals = {**self.wanted, **dict.fromkeys(writers, 0)}, 0
 
 
 class StableVectors:
@@ -129,7 +141,7 @@ class StableVectors:
         """
         self.known.clear()
         for name, state in self._partitions.items():
-            state.seen = state.durable = EMPTY_VECTOR
+            state.seen = state.durable = state.wanted = EMPTY_VECTOR
             state.reports.clear()
             state.floor = max(state.floor, stamp)
             self._persist(name, state)
@@ -141,6 +153,25 @@ class StableVectors:
         if seen != state.seen:
             state.seen = seen
             self._persist(name, state)
+
+    def want(self, partition: PartitionId, table: TableId, writers: Collection[Actor]) -> None:
+        """Record the writers that the vector of a copied table's source covers."""
+        name = partition, self._copies.get(table, 0)
+        if (state := self._partitions.get(name)) and not state.wanted.keys() >= set(writers):
+            state.want(writers)
+            self._persist(name, state)
+
+    def take_renewals(
+        self, can_prove: Callable[[TreeName], bool]
+    ) -> dict[TreeName, dict[Actor, int]]:
+        """Return the trees whose lost vectors a GC round should establish, with their writers."""
+        found: dict[TreeName, dict[Actor, int]] = {}
+        for name, state in self._partitions.items():
+            is_lost = state.floor and not state.seen.keys() >= state.wanted.keys()
+            if is_lost and state.renewals < RENEWAL_ROUNDS and can_prove(name):
+                state.renewals += 1
+                found[name] = dict(state.wanted)
+        return found
 
     def report(self, name: TreeName, owner: NodeId, durable: SeenVector) -> None:
         """Record a co-owner's durable seen vector."""
@@ -166,6 +197,7 @@ class StableVectors:
         self._losses_by_partition[partition] = self.losses
         for name, state in self._partitions.items():
             if name[0] == partition and state.seen:
+                state.want(state.seen)
                 state.seen = state.durable = EMPTY_VECTOR
                 self._persist(name, state)
         self.known.discard(partition.to_bytes(2, "big"))
@@ -186,6 +218,7 @@ class StableVectors:
         state = self._partitions.get(new, _TreeState())
         previous = self._partitions.get(old, state)
         state.floor = max(state.floor, previous.floor)
+        state.want([*state.seen, *previous.seen, *previous.wanted])
         state.seen = state.durable = EMPTY_VECTOR
         if state.floor or self._read_meta(new):
             self._persist(new, state)
@@ -251,7 +284,7 @@ class StableVectors:
                     self.known.add(name[0].to_bytes(2, "big"))
             return []
 
-        value = msgpack.packb((self._actor, dict(seen), state.floor))
+        value = msgpack.packb((self._actor, {**state.wanted, **seen}, state.floor))
         self._store.put_meta(_meta_name(name), value, OnDurable(durable))
 
     def _read_meta(self, name: TreeName) -> bytes:
@@ -266,8 +299,10 @@ class StableVectors:
         value = self._read_meta(name)
         if not value:
             return
-        actor, seen, floor = msgpack.unpackb(value)
+        actor, stored, floor = msgpack.unpackb(value)
+        seen = {writer: counter for writer, counter in stored.items() if counter}
         state = self._partitions[name]
+        state.want(writer for writer in stored if writer not in seen)
         state.floor = floor
         if not trusted or actor != self._actor:
             if seen:

@@ -15,6 +15,7 @@ keeps outcomes available for client retries; safety does not depend on it.
 
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
+from functools import partial
 from typing import Any
 
 from dynamo.component import Component, Decision, Handler
@@ -190,6 +191,8 @@ class TombstoneGc(Component, DueJob):
         """Request proofs for the trees in which a tombstone was not covered."""
         self._round, self._losses = self._round + 1, self._stable.losses
         self._cleared, self._equal = self._safety_check.cleared(), {}
+        for name, lost in self._stable.take_renewals(partial(self._can_prove, up)).items():
+            self._uncovered.setdefault(name, {}).update(lost)
         self._candidates = {
             name: self._candidate_writers(name) | writers
             for name, writers in self._uncovered.items()
@@ -197,6 +200,11 @@ class TombstoneGc(Component, DueJob):
         self._uncovered = {}
         effects = self._send_vectors(self._candidates.keys(), up)
         return effects + self._safety_check.start_round(self._candidates, up, self._round)
+
+    def _can_prove(self, up: set[NodeId], name: TreeName) -> bool:
+        co_owners = self._in_sync.co_owners_of(name)
+        is_linked = bool(co_owners) and up.issuperset([*co_owners, *self._safety_check.of(name)])
+        return is_linked and name[0] in self._ready and self._is_enabled()
 
     def _send_vectors(self, names: AbstractSet[TreeName], up: set[NodeId]) -> list[Decision]:
         """Send each linked co-owner the roots and vectors of the shared trees among `names`."""

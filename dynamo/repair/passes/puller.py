@@ -143,6 +143,8 @@ class Puller:
         """The local and the peer's count at the first comparison."""
         self.failed: set[TreeName] = set()
         """Trees that this pass cannot complete."""
+        self.unequal: dict[TreeName, bytes] = {}
+        """The leaves that were never found equal, and were therefore pulled."""
 
     def survey(self, names: list[TreeName], with_vectors: AbstractSet[TreeName]) -> Steps[None]:
         """Compare the roots, and queue tasks for the trees that differ."""
@@ -270,6 +272,7 @@ class Puller:
         while not self._host.may_pull(name):
             yield Pause(WAIT_MS)
         self._host.pulling.add(name)
+        self.unequal[name] = leaves
         try:
             has_few_misses = is_sparse(self._trees.tree(name), count_leaves(leaves))
             if has_few_misses:
@@ -285,6 +288,8 @@ class Puller:
         finally:
             self._host.pulling.remove(name)
         self._complete([name])
+        if not (yield from self._compare([(name, ROOT)], HASHES)) and name not in self.failed:
+            self._state.in_sync.differences.record_equal(self.peer, name)
 
     def _pull_recent(self, name: TreeName, leaves: bytes) -> Steps[bytes]:
         """Merge the items that either side wrote lately; return the leaves that need a scan."""

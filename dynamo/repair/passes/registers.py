@@ -64,6 +64,8 @@ class Registers(Protocol):
 
     def is_pending(self, key: ItemKey, record: bytes) -> bool: ...
 
+    def record_catch_up(self, matched_ms: float, now_ms: float) -> None: ...
+
     def count_removals(self, partition: PartitionId) -> int: ...
 
     def copy(self, key: ItemKey, record: bytes, removals: int) -> bool: ...
@@ -152,6 +154,12 @@ class RegisterPasses(Passes):
     def _end(self, running: RunningPass, now_ms: float) -> None:
         if running.is_over() and not running.puller.failed:
             self._waiting_since_ms.pop(running.puller.peer, None)
+            matches = (
+                self.state.in_sync.matched_ms(peer, name)
+                for peer, agenda in self._agendas.items()
+                for name in agenda.names
+            )
+            self.registers.record_catch_up(min(matches, default=0.0), now_ms)
         super()._end(running, now_ms)
 
     def _match_when_durable(self, puller: Puller, names: Sequence[TreeName]) -> None:

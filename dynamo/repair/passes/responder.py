@@ -67,6 +67,8 @@ class PassResponder:
                 unequal.append(
                     (partition, n, node, pack_children(tree, node) if has_children else b"")
                 )
+            elif tree is not None and node == ROOT:
+                self._in_sync.differences.record_equal(peer, (partition, n))
         floors = self._stable.floors([each[:2] for each in unequal if each[2] == ROOT])
         asked = trees if request.wanted == VECTORS else {}
         vectors = tuple((*name, dict(self._stable.taken(name))) for name in asked)

@@ -24,6 +24,7 @@ ROWS_AT_ONCE = 32
 
 _Row = list[tuple[list[TableId], dict[Actor, int], int]]
 """For each tree its tables, its seen vector and its floor."""
+Vectors = dict[TableId, tuple[dict[Actor, int], int]]
 
 
 def attach_vectors(
@@ -40,27 +41,24 @@ def attach_vectors(
     return page._replace(items=((VECTORS_ROW, msgspec.msgpack.encode(row)), *page.items))
 
 
-def detach_vectors(page: ReplicaPage) -> tuple[ReplicaPage, bytes]:
-    """Return a page without its row of vectors, and that row or empty bytes."""
-    if page.items and page.items[0][0] == VECTORS_ROW:
-        return page._replace(items=page.items[1:]), page.items[0][1]
-    return page, b""
+def detach_vectors(page: ReplicaPage) -> tuple[ReplicaPage, Vectors]:
+    """Return a page without its row of vectors, and those by table. Raises CorruptData."""
+    if not page.items or page.items[0][0] != VECTORS_ROW:
+        return page, {}
+    try:
+        row = msgspec.msgpack.decode(page.items[0][1], type=_Row)
+    except msgspec.DecodeError:
+        raise CorruptData("malformed seen vectors") from None
+    vectors = {table: (seen, floor) for tables, seen, floor in row for table in tables}
+    return page._replace(items=page.items[1:]), vectors
 
 
 def list_corrections(
-    store: RecordStore, partition: PartitionId, after: ItemKey, page: ReplicaPage, vectors: bytes
+    store: RecordStore, partition: PartitionId, after: ItemKey, page: ReplicaPage, vectors: Vectors
 ) -> Iterator[tuple[ItemKey, bytes]]:
-    """Yield the records whose merge deletes the collected values in the range of a page.
-
-    Raises CorruptData if `vectors` is malformed.
-    """
+    """Yield the records whose merge deletes the collected values in the range of a page."""
     if not vectors or not (page.last or page.items):
         return
-    try:
-        row = msgspec.msgpack.decode(vectors, type=_Row)
-    except msgspec.DecodeError:
-        raise CorruptData("malformed seen vectors") from None
-    by_table = {table: (seen, floor) for tables, seen, floor in row for table in tables}
     theirs, (first, until) = dict(page.items), partition_bounds(partition)
     if not page.last:
         until = min(until, ItemKey(page.items[-1][0] + b"\0"))
@@ -68,6 +66,6 @@ def list_corrections(
     while after < until and (rows := store.scan(after, until, ROWS_AT_ONCE)):
         after = rows[-1][0]
         for key, record in rows:
-            known = None if theirs.get(key) == record else by_table.get(table_of_key(key))
+            known = None if theirs.get(key) == record else vectors.get(table_of_key(key))
             if known and (correction := strip_collected(record, theirs.get(key), *known)):
                 yield key, correction

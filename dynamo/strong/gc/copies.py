@@ -6,6 +6,9 @@ all owners. Nothing would then outrank it.
 Invariant: when a copy completes, each local register is held by a source or is above the floor. The
 sources overlap every majority, so a value that all of them lack was collected or never decided.
 A source that omits corrupt records lacks nothing: the local register may be the last intact copy.
+
+If most disks were rolled back, a source that was given up may have a collected value too. It is
+dropped only if the other sources lack it, and the verified floor of one covers it.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -23,7 +26,7 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor
 from dynamo.strong.acceptor_store import AcceptorStore, AcceptorView
-from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors
+from dynamo.strong.gc.floors import FLOORS_ROW, NO_FLOOR, VERIFIED_FLOORS_ROW, Floor, decode_floors
 
 ROWS_AT_ONCE = 32
 """Registers per store scan; small because they may be large."""
@@ -48,6 +51,8 @@ class RegisterCopies:
         self._is_given_up = is_given_up
         self._lacking: dict[PartitionId, dict[NodeId, set[ItemKey]]] = {}
         """The local items that each source of an unfinished copy lacks; usually none."""
+        self._verified: dict[PartitionId, dict[NodeId, dict[TableId, Floor]]] = {}
+        """The verified floors of those sources, from their first pages."""
 
     def merge_page(
         self,
@@ -64,6 +69,9 @@ class RegisterCopies:
         rows = {item_of_register(key): data for key, data in page.items if is_register_key(key)}
         floors = rows.pop(item_of_register(FLOORS_ROW), b"")
         self._acceptors.floors.raise_to(decode_floors(floors))
+        verified = rows.pop(item_of_register(VERIFIED_FLOORS_ROW), b"")
+        if not after:
+            self._verified.setdefault(partition, {})[source] = decode_floors(verified)
         lacking = self._lacking.setdefault(partition, {})
         if not (after and page.whole):
             lacking[source] = set()
@@ -82,13 +90,18 @@ class RegisterCopies:
     def complete(self, partition: PartitionId, sources: Sequence[NodeId]) -> None:
         """Remove the registers that all `sources`, which were read to their end, lack."""
         lacking, me = self._lacking.pop(partition, {}), self._state.me
+        verified = self._verified.pop(partition, {})
         stale: dict[ItemKey, Acceptor] = {}
         for key in sorted(set[ItemKey]().union(*lacking.values())):
             owners, held = self._owners(partition, key), self._acceptors.held(key)
-            asked = [lacking.get(node, set()) for node in sources if node in owners]
+            asked = {node for node in sources if node in owners}
+            without = {node for node in asked if key in lacking.get(node, ())}
             # The sources suffice only for the tables that this copy is for.
             is_copied = (me in owners) != self._is_transfer
-            is_lacking = bool(asked) and all(key in keys for keys in asked)
+            is_lacking = bool(asked) and asked == without
+            if not is_lacking and all(map(self._is_given_up, asked - without)):
+                floors = [verified[node].get(table_of_key(key), NO_FLOOR) for node in without]
+                is_lacking = any(floor.covers_value(held) for floor in floors)
             if is_copied and is_lacking and self._is_below_floor(key, held):
                 stale[key] = held
         self._acceptors.remove(stale)

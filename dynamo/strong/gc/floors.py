@@ -4,9 +4,13 @@ Invariant: a table's floor is at least the promise, the version and the operatio
 register collected here or at a node that this one copied from. An absent register stands for a
 deleted one with those values, so no promise is broken, no version is reused and no old operation is
 applied again. Raising a floor is always safe.
+
+The *verified* floors are those from before this node last caught up with all co-owners. A value
+below them that is absent here was not merely missed.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgpack
@@ -17,12 +21,15 @@ from dynamo.model.keys import item_key, register_key
 from dynamo.model.types import PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
-from dynamo.strong.register import Register, decode_register, encode_register
+from dynamo.strong.register import Register, decode_register, encode_register, may_be_collected
 
 FLOORS = "register floors"
 """Metadata name of the floors."""
 FLOORS_ROW = register_key(item_key(PartitionId(0), TableId(0), b"", b""))
 """The key under which a partition copy carries them. No item has an empty partition key."""
+VERIFIED_FLOORS = "verified register floors"
+VERIFIED_FLOORS_ROW = register_key(item_key(PartitionId(0), TableId(0), b"", b"verified"))
+"""The same two for the verified floors. Protocol 13."""
 
 
 class Floor(NamedTuple):
@@ -45,6 +52,10 @@ class Floor(NamedTuple):
             max(self.stamp, other.stamp),
         )
 
+    def covers_value(self, state: Acceptor) -> bool:
+        """Return whether a register has a live value that is old enough to have been collected."""
+        return state.accepted <= self.promised and may_be_collected(state.value, self.as_value())
+
     def as_value(self) -> bytes:
         """Return the value that an absent register reports to a proposer."""
         if not (self.changes or self.stamp):
@@ -64,9 +75,22 @@ class Floors:
         self.encoded = store.get_meta(FLOORS) or b""
         """Empty until something is collected."""
         self._floors = decode_floors(self.encoded)
+        self.verified = b""
+        """An earlier value of `encoded`."""
+        with suppress(CorruptData):
+            self.verified = store.get_meta(VERIFIED_FLOORS) or b""
+        self._unverified, self._unverified_ms = self.verified, 0.0
 
     def of(self, table: TableId) -> Floor:
         return self._floors.get(table, NO_FLOOR)
+
+    def record_catch_up(self, matched_ms: float, now_ms: float) -> None:
+        """Record that this node has every register that a co-owner had at `matched_ms`."""
+        if self._unverified != self.verified and matched_ms > self._unverified_ms:
+            self.verified = self._unverified
+            self._store.put_meta(VERIFIED_FLOORS, self.verified)
+        if self._unverified == self.verified:
+            self._unverified, self._unverified_ms = self.encoded, now_ms
 
     def raise_to(self, floors: dict[TableId, Floor]) -> None:
         """Raise floors. They are logged ahead of all later writes."""

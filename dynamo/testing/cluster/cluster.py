@@ -234,6 +234,8 @@ class Cluster:
         """The initial ring."""
         self.first = self.topology = build_initial_topology(self.ring, config)
         """The newest topology that any node has adopted."""
+        self.compares_marks = True
+        """False defeats the detection of an image that was taken since a node's last start."""
         self._decided = {1: self.topology.encoded()}
         self.machines = {node.name: Machine(self, node.name) for node in config.members}
         disks: dict[str, Disk] = {name: machine.disk for name, machine in self.machines.items()}

@@ -19,6 +19,7 @@ from dynamo.model.cluster_time import ClockReading
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
+from dynamo.repair.recovery.progress_marks import Mark
 from dynamo.repair.recovery.rollback_detection import (
     KnownBoots,
     decode_known_boots,
@@ -31,7 +32,7 @@ from dynamo.testing.cluster.world import World
 
 HELLO = 1
 """Kind of the first message from an acceptor: (HELLO, incarnation, boot, boot history, whether
-the dialer's disk was rolled back, clock reading)."""
+the dialer's disk was rolled back, the dialer's last progress mark, clock reading)."""
 PEER_BOOTS = "boots"
 """The metadata name under which a node stores its peers' boot histories."""
 
@@ -42,6 +43,7 @@ class LinkEnvironment(Protocol):
     world: World
     network: Network
     config: ClusterConfig
+    compares_marks: bool
 
     def accepting(self, name: NodeId) -> "LinkOwner | None":
         """Return the machine's process if it is accepting connections."""
@@ -177,19 +179,21 @@ class Links:
         name: NodeId,
         peer_boot: Boot,
         is_rolled_back: bool,
+        mark: Mark | None,
         clock: ClockReading,
     ) -> None:
         """Answer a hello and open the link, or restart if the peer reports a rollback here."""
         own_boot = self._owner.boot
         assert own_boot is not None, "only a started node accepts"
-        if is_rolled_back:
+        if is_rolled_back or self._core.marks.is_rolled_back(mark):
             self._restart_after_rollback()
             return
         known = self._load_peer_boots().get(name)
         start = peer_boot.incarnation, peer_boot.number, peer_boot.history
         rolled_back = known is not None and known.is_rolled_back(*start)
         own_start = own_boot.incarnation, own_boot.number, own_boot.history
-        answer = (HELLO, *own_start, rolled_back, tuple(self._owner.report_clock()))
+        reading = tuple(self._owner.report_clock())
+        answer = (HELLO, *own_start, rolled_back, self._get_mark(name), reading)
         connection.send(ACCEPTOR, (answer,), reliable=True)
         self._open(connection, ACCEPTOR, name, start, clock)
 
@@ -198,12 +202,28 @@ class Links:
         kind, *fields = messages[0]
         if kind != HELLO or connection.names[DIALER] != self._owner.name:
             return  # from a link that a newer one has replaced
-        incarnation, number, history, rolled_back, clock = fields
-        if rolled_back:
+        incarnation, number, history, rolled_back, mark, clock = fields
+        if rolled_back or self._core.marks.is_rolled_back(mark):
             self._restart_after_rollback()
             return
         peer = NodeId(connection.names[ACCEPTOR])
         self._open(connection, DIALER, peer, (incarnation, number, history), ClockReading(*clock))
+
+    @property
+    def _core(self) -> NodeCore:
+        assert self._owner.core is not None, "only a started node has links"
+        return self._owner.core
+
+    def _get_mark(self, peer: NodeId) -> Mark | None:
+        return self._core.marks.get_witnessed(peer) if self._environment.compares_marks else None
+
+    def _check_reachable(self, peer: NodeId) -> None:
+        """Stop waiting for a witness that the daemon would fail to dial."""
+        wait = self._core.witness_wait
+        if peer in wait.awaited and not (
+            self._environment.accepting(peer) and self._network.reaches(self._owner.name, peer)
+        ):
+            wait.stop_awaiting([peer])
 
     def _connect(self, peer: NodeId) -> None:
         if peer == self._owner.name or peer in self._reconnecting:
@@ -220,6 +240,7 @@ class Links:
         if owner.draining or peer in self._by_source or not owner.knows(peer):
             self._reconnecting.discard(peer)
             return
+        self._check_reachable(peer)
         is_dialing = self._dialing.get(peer) in self._network.connections
         if other is not None and not other.knows(owner.name) and not is_dialing:
             self._deliver_hello(peer)
@@ -236,6 +257,7 @@ class Links:
         if owner.draining or peer in self._by_source or not owner.knows(peer):
             self._reconnecting.discard(peer)
             return
+        self._check_reachable(peer)
         if self._dialing.get(peer) not in network.connections:
             delay_ms = min(delay_ms * 2, float(self._timing.reconnect_delay_ms_max))
             if network.reaches(owner.name, peer):
@@ -254,8 +276,8 @@ class Links:
             self._dialing[peer] = connection
             is_rolled_back = peer in self._rolled_back_peers
             self._rolled_back_peers.discard(peer)
-            clock = owner.report_clock()
-            other.links.accept_peer(connection, owner.name, owner.boot, is_rolled_back, clock)
+            mark, clock = self._get_mark(peer), owner.report_clock()
+            other.links.accept_peer(connection, owner.name, owner.boot, is_rolled_back, mark, clock)
         elif other.core is not None and other.core.topology.is_evicted(owner.name):
             self._learn_eviction(peer, other.core)
 

@@ -194,6 +194,7 @@ class Process:
             environment.config, identity, engine, metrics, membership, decided.missing
         )
         core.archive.identify_store("", (*decided.history, decided.number))
+        core.guard_against_rollback(decided)
         core.transactions.rules = catalog_rules
         if engine.prefetcher.is_active:
             self._gate = ColdReadGate(engine.prefetcher, lambda: core.kernel.state, metrics)

@@ -4,13 +4,16 @@ They stay within the conditions of the durability guarantee (P1):
 
 - Data is lost only while all disks are intact.
 - A disk is replaced only if the other voters are a majority, which restores its node's vote (P10).
-- A restored image predates a boot that every peer remembers. A rollback within one boot is
-  indistinguishable from a crash.
+- An `old image` predates a boot that every peer remembers, and a `reverted snapshot` a progress
+  mark. Without a witness, a rollback is indistinguishable from a crash.
 - A loss while hints exist is the last of its run, because a rebuild does not copy hints.
 """
 
+from collections.abc import Callable
 from random import Random
 from typing import ClassVar
+
+import msgpack
 
 from dynamo.errors import CorruptData
 from dynamo.model.keys import is_register_key, item_of_register, partition_of_key, table_of_key
@@ -19,6 +22,7 @@ from dynamo.model.types import ItemKey, NodeId
 from dynamo.model.workers import one_per_node
 from dynamo.repair.handoff.hints import is_hint_key
 from dynamo.repair.recovery.boot import IDENTITY
+from dynamo.repair.recovery.progress_marks import OWN_MARK, PEER_MARKS
 from dynamo.repair.recovery.rollback_detection import decode_known_boots, start_number
 from dynamo.testing.cluster.cluster import Cluster, Machine
 from dynamo.testing.cluster.links import PEER_BOOTS
@@ -31,7 +35,7 @@ LOW_BYTES = (1 << 18, 1 << 19)
 VALUES_TRIED = 5
 ISOLATED_STARTS = (0, 1, 5)
 """How often a rolled-back node starts and crashes before it can reach a peer."""
-LOSES_DISKS = ("lost disk", "old image", "damaged value")
+LOSES_DISKS = ("lost disk", "old image", "reverted snapshot", "damaged value")
 """Faults that require all disks to be intact."""
 NEEDS_FSYNC = ("failed fsync",)
 """Faults that, like power loss, are injected only with `fsync` durability."""
@@ -45,8 +49,9 @@ class DiskFaults:
         "damaged value",
         "lost disk",
         "old image",
+        "reverted snapshot",
     )
-    SILENT: ClassVar = ("damaged value", "old image")
+    SILENT: ClassVar = ("damaged value", "old image", "reverted snapshot")
     """Data loss that a node does not notice when it starts; the swarm draws these separately."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -117,12 +122,24 @@ class DiskFaults:
         return self._draw_downtime_ms(), machine.start
 
     def old_image(self) -> Episode | None:
-        """Roll a disk back to an earlier image, or take an image for later."""
+        """Roll a disk back to before its node's last start, or take an image for later."""
+        return self._revert(self._is_rollback_detectable)
+
+    def reverted_snapshot(self) -> Episode | None:
+        """Like `old_image`, but the node need not have restarted since the image."""
+        return self._revert(
+            lambda machine, image: (
+                self._has_witnessed_mark(machine, image)
+                or self._is_rollback_detectable(machine, image)
+            )
+        )
+
+    def _revert(self, is_detectable: Callable[[Machine, Image], bool]) -> Episode | None:
         machine = self._choose_machine()
         image = self._images.get(machine.name)
         if not self.may_lose_data() or IDENTITY not in machine.disk.durable:
             return None
-        if image is None or not self._is_rollback_detectable(machine, image):
+        if image is None or not is_detectable(machine, image):
             self._images.setdefault(machine.name, machine.disk.image())
             return None
         if not self.may_lose_vote(machine.name):
@@ -178,6 +195,16 @@ class DiskFaults:
                 continue
             return False
         return True
+
+    def _has_witnessed_mark(self, machine: Machine, image: Image) -> bool:
+        """Whether every peer durably remembers a later mark of the image's boot."""
+        if not (stored := image.durable.get(OWN_MARK)):
+            return False
+        ((boot, count),) = msgpack.unpackb(stored, strict_map_key=False).items()
+        peers = [other for other in self._cluster.members() if other is not machine]
+        saved = [other.disk.durable.get(PEER_MARKS) for other in peers]
+        marks = [data and msgpack.unpackb(data).get(machine.name) for data in saved]
+        return all(mark and mark[0] == boot and mark[1] > count for mark in marks)
 
     def _choose_machine(self) -> Machine:
         return self.rng.choice(self._machines)

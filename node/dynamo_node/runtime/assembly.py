@@ -246,6 +246,7 @@ async def _open_core(
         core.archive.identify_store(
             place, (*this_boot.history, this_boot.number), identify_host_boot()
         )
+        core.guard_against_rollback(this_boot)
         core.transactions.rules = catalog_rules
         return store, this_boot, core, roster
     except BaseException:

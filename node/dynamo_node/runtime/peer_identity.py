@@ -175,7 +175,7 @@ class PeerIdentity:
         """
         if self._is_at_known_address(peer):
             return ""
-        if peer.boot_remembered is not None:
+        if peer.boot_remembered is not None or self._core.marks.is_rolled_back(peer.mark):
             return me.name
         is_first = peer.name in self._core.topology.members and not self._boots.has_met(peer.name)
         for node in (me, *(each.hello for each in linked.values())):

@@ -126,6 +126,7 @@ def run_on_table(
     scenario: Callable[[SimulatedTable], Awaitable[None]],
     *,
     sloppy: bool = False,
+    seed: int = 0,
     **shape: Any,
 ) -> None:
     """Run a scenario on a new table. `shape` overrides fields of SHAPE."""
@@ -138,7 +139,7 @@ def run_on_table(
             await table.wait_for_links()
             await scenario(table)
 
-    simulation = Simulation(0, SHAPE._replace(**shape))
+    simulation = Simulation(seed, SHAPE._replace(**shape))
     simulation.reads_together = True
     simulation.run(run)
 

@@ -245,3 +245,25 @@ def test_history_gaps_close_only_once_every_region_has_the_record() -> None:
         nodes=2, tables=(replace(SESSION, r=1, w=1, regions=(("eu", 1), ("us", 1))),)
     )
     RegionSimulation(0, shape).run(scenario)
+
+
+@pytest.mark.parametrize("is_detected", [True, False], ids=["detected", "undetected"])
+def test_another_region_deletes_what_a_sole_local_owner_reverts_to(is_detected: bool) -> None:
+    table = replace(CART, n=1, r=1, w=1, regions=(("eu", 1), ("us", 1)))
+
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        simulation.cluster.compares_marks = is_detected
+        await put_everywhere(simulation, eu, table, "k")
+        machine = simulation.cluster.machines[max(simulation.list_owners(table, b"k"))]
+        image = machine.disk.image()
+        await eu.table("cart").delete("k")
+        await simulation.until(lambda: not simulation.list_holders(table, b"k"))
+        machine.lose_disk(image)
+        machine.start()
+        item = simulation.cluster.item(table.id, b"k")
+        assert machine.disk.durable[item]
+        await simulation.until(lambda: not machine.disk.durable[item])
+        assert not simulation.list_holders(table, b"k")
+        assert machine.disk.is_rolled_back != is_detected
+
+    RegionSimulation(0, build_shape(table, partitions=8)).run(scenario)

@@ -364,3 +364,13 @@ def test_nodes_on_one_file_system_fill_it_together() -> None:
     assert [each[1] for each in summarize(cluster)] == ["critical", "critical", "warning"]
     burst = alter(build_cluster(), "n1", growth_bytes_per_s=GIB, observed_s=60)
     assert summarize(burst) == []
+
+
+@pytest.mark.parametrize(("field", "level"), [("unequal", "note"), ("diverged", "warning")])
+def test_copies_are_complete_only_if_their_hashes_were_equal(field: str, level: str) -> None:
+    groups = CopyGroup(("cart",), 32), CopyGroup(("ledger",), 32, **{field: {"n3": (0, 4)}})
+    cluster = alter(build_confirmed(), "n1", copies=groups)
+    cart, ledger = sorted(report_copies(cluster))
+    assert (cart.describe_copies(), cart.level, ledger.level) == ("complete", "ok", level)
+    assert "2 partitions" in ledger.describe_copies()
+    assert summarize(cluster) == ([("copies", "warning", None)] if level == "warning" else [])

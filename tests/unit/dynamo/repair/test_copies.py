@@ -11,6 +11,8 @@ from dynamo.ports import DISK_FULL, MEMORY_FULL
 from dynamo.records.codec import decode_record, live_payloads
 from dynamo.records.record import operation_id
 from dynamo.repair import copies
+from dynamo.replica.replica import Replica
+from dynamo.strong.catch_up import RegisterCatchUp
 from dynamo.strong.register import ANY_VERSION
 from dynamo.strong.stored import read_register
 
@@ -128,6 +130,7 @@ def test_an_accept_below_the_fence_is_missed_at_once(cluster):
 def test_an_accept_that_lost_to_a_rival_is_missed_unless_another_follows(is_replaced):
     cluster = MembershipCluster()
     cluster.pass_ms(2000)
+    assert cluster.ask(N1, build_strong_put(cluster, KEYS[0], b"old")).version
     promise_rival(cluster, KEYS[0])
     assert cluster.ask(N1, build_strong_put(cluster, KEYS[0], b"new")).version
     assert not list_lacking(cluster, N3)
@@ -195,3 +198,22 @@ def test_registers_of_an_older_release_are_reported_as_not_compared():
     cluster.pass_ms(3000)
     assert not list_lacking(cluster, N1)
     assert [describe(cluster, N1, table)["not_compared"] for table in TABLES] == [[], [N3]]
+
+
+def test_a_difference_that_repair_leaves_behind_is_reported(cluster, monkeypatch):
+    def list_tables(field):
+        return {at for at in TABLES for node in cluster.cores if describe(cluster, node, at)[field]}
+
+    cluster.partition_network(N3)
+    write_all(cluster, b"new")
+    with monkeypatch.context() as broken:
+        broken.setattr(RegisterCatchUp, "is_newer", lambda *_: False)
+        broken.setattr(Replica, "absorb", lambda *_: False)
+        broken.setattr(Replica, "joined", lambda *_, **__: (None, True))
+        cluster.partition_network()
+        cluster.pass_ms(3 * ROUND_MS)
+        assert (list_tables("unequal"), list_tables("diverged")) == ({*TABLES}, set())
+        cluster.pass_ms((copies.DIVERGED_INTERVALS + 2) * ROUND_MS)
+        assert list_tables("diverged") == {*TABLES}
+    cluster.pass_ms(4 * ROUND_MS)
+    assert not list_tables("unequal") | list_tables("diverged") | list_tables("unconfirmed")

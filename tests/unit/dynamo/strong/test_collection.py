@@ -24,6 +24,7 @@ from dynamo.model.keys import REGISTERS
 from dynamo.model.types import NodeId
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import RETRIED_MS, operation_id
+from dynamo.replica.replica import Replica
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.gc import removal
 from dynamo.strong.gc.floors import decode_floors
@@ -312,3 +313,44 @@ def test_snapshot_of_a_rolled_back_disk_has_no_values() -> None:
         )
         values = [Acceptor.decoded(data).value for _, data in cluster.answers[read.id].items]
         assert [bool(value) for value in values] == [has_values] * len(KEYS)
+
+
+def test_rebuild_keeps_a_register_that_its_sources_omit_as_corrupt(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = RecordingCluster()
+    copy_registers(cluster)
+    delete_all_but_one(cluster)
+    image = cluster.stores[N3].scan(*REGISTERS, 10)
+    cluster.lost_kinds = {REGISTER_PASS}
+    monkeypatch.setattr(Replica, "_has_corrupt_records", lambda *_: True)
+    monkeypatch.setattr(Replica, "_rows", lambda *_: [])
+    cluster.lose_disk(N3)
+    plant(cluster, N3, image)
+    cluster.pass_ms(3000)
+    assert not cluster.cores[N3].kernel.missing()
+    assert cluster.stores[N3].scan(*REGISTERS, 10) == image
+
+
+@pytest.mark.parametrize("has_missed", [False, True])
+def test_the_last_intact_owner_refutes_only_what_it_cannot_have_missed(has_missed: bool) -> None:
+    cluster = RecordingCluster()
+    cluster.lost_kinds = {REGISTER_PASS} if has_missed else set()
+    cluster.partition_network(*([N1] if has_missed else []))
+    assert cluster.ask(N2, cluster.build_put(KEY, b"live")).version
+    cluster.partition_network()
+    cluster.write(KEYS[1], b"deleted")
+    image = cluster.stores[N2].scan(*REGISTERS, 10)
+    cluster.write(KEYS[1], None)
+    cluster.pass_ms(4 * AGE_MS)
+    assert cluster.count_registers() == (2 if has_missed else 3)
+    for node in N2, N3:
+        cluster.lose_disk(node)
+        plant(cluster, node, image)
+    cluster.settle()
+    cluster.admin(N1, "force", N2, N3)
+    cluster.pass_ms(3000)
+    cluster.lost_kinds = set()
+    cluster.pass_ms(11_000, 200)  # a pass that lost its request times out
+    assert cluster.read_everywhere(KEY) == {b"live"}
+    assert has_missed or cluster.read_everywhere(KEYS[1]) == {None}

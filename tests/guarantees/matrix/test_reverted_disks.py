@@ -1,0 +1,250 @@
+"""P6: a disk that is reverted to a snapshot revives nothing, whether or not that is detected."""
+
+from contextlib import suppress
+from dataclasses import replace
+from random import Random
+
+import pytest
+from simulated_table import SHAPE, SimulatedTable, run_on_table
+from table_kinds import EVENTUAL_KINDS, REGISTER_KINDS, GatewayError, Sibling, Strong, TableKind
+
+from dynamo.config import Limits
+from dynamo.model.workers import node_of
+from dynamo.repair.anti_entropy.service import AntiEntropy
+from dynamo.testing.cluster.store import Image
+from dynamo.testing.faults.membership import MemberFaults
+from dynamo.testing.faults.scheduler import FaultScheduler
+from dynamo_client import Unavailable
+
+pytestmark = pytest.mark.slow
+
+GONE, KEPT = [f"gone {number}" for number in range(6)], ["kept 0", "kept 1"]
+SHORT_DAYS = {
+    "limits": Limits(retry_window_ms=500),
+    "timing": replace(SHAPE.timing, tombstone_age_ms=1000, exchange_interval_ms=300),
+}
+KINDS = (*EVENTUAL_KINDS, *REGISTER_KINDS)
+both_ways = pytest.mark.parametrize("is_detected", [True, False], ids=["detected", "undetected"])
+
+
+async def expect_copies(table: SimulatedTable, values: list[str]) -> None:
+    """Wait, without a read, until the disks have three copies of each value and nothing else."""
+
+    def list_stored() -> list[list[str]]:
+        return sorted(item for node in table.machines for item in table.read_disk(node).values())
+
+    await table.expect(list_stored, sorted([value] for value in values * 3))
+
+
+def take_images(table: SimulatedTable, *nodes: str) -> dict[str, Image]:
+    return {
+        name: each.disk.image() for name, each in table.machines.items() if node_of(name) in nodes
+    }
+
+
+async def collect_after_image(table: SimulatedTable, node: str = "n3") -> dict[str, Image]:
+    for key in GONE + KEPT:
+        await table.client.put(key, key)
+    await expect_copies(table, GONE + KEPT)
+    images = take_images(table, node)
+    for key in GONE:
+        await table.client.delete(key)
+    await expect_copies(table, KEPT)
+    return images
+
+
+def revert(table: SimulatedTable, images: dict[str, Image]) -> None:
+    for name, image in images.items():
+        table.machines[name].lose_disk(image)
+
+
+def list_incarnations(table: SimulatedTable) -> dict[str, str]:
+    return {name: each.disk.image().identity()[0] for name, each in table.machines.items()}
+
+
+def check_revert(kind: type[TableKind], is_detected: bool, node: str = "n3", **shape: int) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        table.cluster.compares_marks = is_detected
+        images, before = await collect_after_image(table, node), list_incarnations(table)
+        await table.client.put(GONE[0], "again")
+        await table.client.replace(KEPT[0], "newer")
+        await expect_copies(table, values := ["again", "newer", KEPT[1]])
+        revert(table, images)
+        assert any(table.list_holders(key) for key in GONE[1:])
+        await table.start(*images)
+        await expect_copies(table, values)
+        assert [each for key in GONE + KEPT for each in await table.client.get(key)] == values
+        rebuilt = {name for name, _ in list_incarnations(table).items() - before.items()}
+        assert rebuilt == (images.keys() if is_detected else set())
+
+    run_on_table(kind, scenario, **SHORT_DAYS, **shape)
+
+
+@both_ways
+@pytest.mark.parametrize("kind", KINDS)
+def test_no_store_keeps_a_deleted_value(kind: type[TableKind], is_detected: bool) -> None:
+    check_revert(kind, is_detected)
+
+
+@both_ways
+@pytest.mark.parametrize("kind", [Sibling, Strong])
+def test_a_node_with_workers(kind: type[TableKind], is_detected: bool) -> None:
+    check_revert(kind, is_detected, "n1", workers=2)
+
+
+@pytest.mark.parametrize("kind", EVENTUAL_KINDS)
+def test_the_rebuild_alone_deletes_them(
+    kind: type[TableKind], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        revert(table, await collect_after_image(table))
+        monkeypatch.setattr(AntiEntropy, "_begin", lambda *_: [])
+        await table.start("n3")
+        assert table.list_values("n3") == KEPT
+
+    run_on_table(kind, scenario, **SHORT_DAYS)
+
+
+def test_a_rebuild_keeps_a_value_that_no_peer_has_seen() -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        await collect_after_image(table)
+        await table.kill("n1", "n2")
+        await table.client.db.table("items").put(GONE[0], "only copy", w=1)
+        table.machines["n3"].process.links._restart_after_rollback()
+        before = list_incarnations(table)
+        await table.expect(lambda: list_incarnations(table) == before, False)
+        await table.start("n1", "n2")
+        await expect_copies(table, [*KEPT, "only copy"])
+
+    run_on_table(Sibling, scenario, **SHORT_DAYS)
+
+
+def test_a_strong_read_waits_for_the_owner_that_can_outvote_an_undetected_image() -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        table.cluster.compares_marks = False
+        revert(table, await collect_after_image(table))
+        await table.kill("n2")
+        table.machines["n3"].start()
+        await table.simulation.passing(2000)
+        assert await table.client.get(KEPT[0]) == KEPT[:1]
+        with pytest.raises(Unavailable):
+            await table.client.get(GONE[0])
+        assert table.list_values("n1") == KEPT
+        await table.start("n2")
+        await expect_copies(table, KEPT)
+
+    run_on_table(Strong, scenario, **SHORT_DAYS)
+
+
+def test_a_node_hears_a_slow_witness_before_it_votes() -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        await table.client.put("key", "old")
+        await table.expect_everywhere(["old"])
+        await table.kill("n1")
+        images = take_images(table, "n3")
+        await table.client.put("key", "new")
+        await table.simulation.passing(1000)
+        revert(table, images)
+        table.cluster.network.route("n2", "n3").delay_ms = 600
+        for node in "n1", "n3":
+            table.machines[node].start()
+        process = table.machines["n3"].process
+        await table.expect(lambda: process.kernel and process.kernel.state.peers.up, {"n1"})
+        await table.simulation.passing(100)
+        assert process.accepts()
+        assert not process.kernel.components.readable.ready
+        table.cluster.network.route("n2", "n3").delay_ms = 0
+        await table.expect(lambda: process.alive, False)
+        await table.expect_everywhere(["new"])
+
+    run_on_table(Strong, scenario, **SHORT_DAYS)
+
+
+def test_images_of_all_nodes_from_about_the_same_time_start_as_after_a_power_loss() -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        images, before = {}, list_incarnations(table)
+        for node in table.machines:
+            images |= take_images(table, node)
+            await table.client.put(node, node)
+            await table.simulation.passing(100)
+        revert(table, images)
+        await table.start(*images)
+        assert list_incarnations(table) == before
+
+    run_on_table(Sibling, scenario, **SHORT_DAYS)
+
+
+@both_ways
+def test_replacing_the_other_disks_in_turn_loses_no_evidence(is_detected: bool) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        table.cluster.compares_marks = is_detected
+        images = await collect_after_image(table)
+        for node in "n1", "n2":
+            table.machines[node].lose_disk()
+            await table.start(node)
+            await table.simulation.passing(2000)
+        revert(table, images)
+        await table.start("n3")
+        await expect_copies(table, KEPT)
+
+    run_on_table(Sibling, scenario, **SHORT_DAYS)
+
+
+@both_ways
+def test_a_change_of_n_loses_no_evidence(is_detected: bool) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        table.cluster.compares_marks = is_detected
+        await table.client.db.create_table("other", n=2)
+        images = await collect_after_image(table)
+        await table.client.db.alter_table("other", n=3)
+        await table.simulation.passing(4000)
+        revert(table, images)
+        await table.start("n3")
+        await expect_copies(table, KEPT)
+
+    run_on_table(Sibling, scenario, **SHORT_DAYS)
+
+
+@both_ways
+@pytest.mark.parametrize("kind", [Sibling, Strong])
+def test_an_image_from_before_a_ring_change(kind: type[TableKind], is_detected: bool) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        cluster = table.cluster
+        cluster.compares_marks = is_detected
+        images = await collect_after_image(table)
+        MemberFaults(cluster).join()
+        await table.expect(lambda: len(cluster.topology.ring.members), 4)
+        await expect_copies(table, KEPT)
+        revert(table, images)
+        await table.start("n3")
+        await expect_copies(table, KEPT)
+
+    run_on_table(kind, scenario, **SHORT_DAYS, spares=1)
+
+
+@both_ways
+@pytest.mark.parametrize(
+    "seed", [*range(6), *(pytest.param(each, marks=pytest.mark.long) for each in range(6, 48))]
+)
+def test_a_revert_amid_requests_and_faults(seed: int, is_detected: bool) -> None:
+    rng = Random(seed)
+
+    async def scenario(table: SimulatedTable) -> None:
+        table.cluster.compares_marks = is_detected
+        images = await collect_after_image(table, rng.choice(sorted(table.machines)))
+        kinds = ("partition", "delay", "loss", "duplication", "crash", "slow disk")
+        faults = FaultScheduler(table.cluster, 2, kinds)
+        revert(table, images)
+        for name in images:
+            table.machines[name].start()
+        faults.begin([])
+        for _ in range(30):
+            with suppress(Unavailable, GatewayError):
+                found = await table.client.get(rng.choice(GONE))
+                assert not found or (not is_detected and isinstance(table.client, EVENTUAL_KINDS))
+            await table.simulation.passing(rng.choice((5, 100)))
+        faults.stop()
+        await expect_copies(table, KEPT)
+
+    shape = {"nodes": rng.choice((3, 5)), "sloppy": rng.random() < 0.5}
+    run_on_table(KINDS[seed % len(KINDS)], scenario, seed=seed, **SHORT_DAYS, **shape)
