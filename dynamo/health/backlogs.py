@@ -80,9 +80,10 @@ def _describe_backlog(cluster: ClusterReport, name: str, late: dict[str, JobLag]
     worst = max(nodes, key=lambda node: late[node].lag_s)
     is_growing = any(each.is_growing for each in late.values())
     cause, remedy = _find_cause(cluster, name, nodes)
+    listed = format_names(nodes, last="and")
     problem = (
         f"{find_job(name).title} is {format_elapsed(late[worst].lag_s)} behind on "
-        f"{format_names(nodes)}{', and the lag is growing' if is_growing else ''}: {cause}"
+        f"{listed}{', and the lag is growing' if is_growing else ''}: {cause}"
     )
     if disk := _describe_disk(cluster, nodes):
         problem += f". {disk}"

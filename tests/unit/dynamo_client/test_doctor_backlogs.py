@@ -58,7 +58,7 @@ async def test_expiry_and_tombstone_gc_wait_for_a_stopped_owner(tmp_path: Path) 
         async with doctor.turns_red("backlogs", "Expiry is"):
             for number in range(20):
                 await cart.put(f"expiring {number}", number, ttl="1s")
-        assert read_metric("dynamo_expiry_lag_seconds") > 0
+        await doctor.until(lambda _: read_metric("dynamo_expiry_lag_seconds") > 1)
         async with doctor.turns_red("backlogs", "Tombstone GC is"):
             await cart.delete("deleted", await cart.put("deleted", 1))
         async with doctor.turns_red("backlogs", "strong items is") as report:
@@ -78,7 +78,7 @@ async def test_expiry_and_tombstone_gc_wait_for_a_stopped_owner(tmp_path: Path) 
 async def test_growth_is_measured_and_forgotten(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(backlogs, "SAMPLES_MAX", 30)
+    monkeypatch.setattr(backlogs, "SAMPLES_MAX", 50)
     monkeypatch.setattr(backlog_checks, "GROWTH_WINDOW_S", 0.2)
     monkeypatch.setattr(backlog_checks, "FULL_CRITICAL_S", 0)
     monkeypatch.setattr(backlog_checks, "FULL_WARNING_S", backlog_checks.YEAR_S)
