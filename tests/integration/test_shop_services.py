@@ -140,13 +140,14 @@ async def test_additions_count_once_when_a_node_dies(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-async def test_frozen_store_fails_calls_within_their_deadline(tmp_path: Path) -> None:
+async def test_frozen_majority_fails_calls_within_their_deadline_except_carts(
+    tmp_path: Path,
+) -> None:
     async with two_shops(tmp_path) as (cluster, (shop, other)):
         await call_with_retries(shop.carts.AddItem, addition("mug", "r1"))
         await cluster.freeze("n2", "n3")
         for method, request in (
-            (shop.carts.AddItem, addition("mug", "r2")),
-            (shop.carts.GetCart, cart_pb2.GetCartRequest(cart_id="alice")),
+            (shop.carts.GetCart, cart_pb2.GetCartRequest(cart_id="alice", require_quorum=True)),
             (other.sessions.Create, session_pb2.CreateSessionRequest(user_id="alice")),
         ):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -154,6 +155,7 @@ async def test_frozen_store_fails_calls_within_their_deadline(tmp_path: Path) ->
             assert caught.value.code() in RETRYABLE_CODES
             assert "grpc-status-details-bin" in dict(caught.value.trailing_metadata() or ())
         await until_health(shop, health_pb2.HealthCheckResponse.NOT_SERVING)
+        await shop.carts.AddItem(addition("mug", "r2"), timeout=30)
         cluster.thaw("n2", "n3")
         cart = await call_with_retries(other.carts.AddItem, addition("mug", "r2"))
         assert [(line.product_id, line.quantity) for line in cart.lines] == [("mug", 2)]

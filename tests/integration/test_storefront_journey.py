@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import signal
 from pathlib import Path
 
 import httpx
@@ -10,6 +11,7 @@ from browser import open_browser
 from selenium.webdriver import Chrome, Keys
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.ui import Select
+from shop_pages import draw_png
 from storefront_tab import WAIT_S, Tab
 from stripe_stand_in import (
     CHALLENGED,
@@ -98,6 +100,50 @@ async def test_journey_while_a_store_node_is_killed(tmp_path: Path) -> None:
     with open_browser() as browser:
         async with ShopProcess(directory=tmp_path) as shop:
             await asyncio.to_thread(make_journey, shop, browser)
+
+
+def shop_on_one_node(shop: ShopProcess, browser: Chrome, photo: Path) -> None:
+    url = shop.facts["gateway"]
+    staff, ann = Tab(browser, url), Tab(browser, url.replace("127.0.0.1", "shop.test"))
+    password = Path(shop.facts["staff_password_file"]).read_text().strip()
+    staff.open("/staff", "Sign in")
+    staff.press("Sign in", "KPIs", email=shop.facts["staff_email"], password=password)
+    staff.open("/staff/products/6E92ZMYYFZ/edit", "Mug")
+    staff.find("[type=file]").send_keys(str(photo))
+    staff.press("Save", "are saved")
+    ann.open("/register?next=/search", "Already registered?")
+    ann.press("Create account", "Sunglasses", **CUSTOMER)
+    ann.press("Sunglasses", "$19.99")
+    ann.press("Add to cart", "Added to your cart")
+
+    assert shop.kill("store", signal.SIGSTOP), "the supervisor would restart the nodes"
+    try:
+        assert all([shop.kill("n1"), shop.kill("n2")])
+        browser.execute_cdp_cmd("Network.clearBrowserCache", {})
+        ann.open("/search", "you are shopping as a guest")
+        ann.press("Mug", "$8.99")
+        ann.wait(lambda _: ann.find("main img[src*=media]").get_property("naturalWidth"), "a photo")
+        ann.press("Add to cart", "$17.98", quantity="2")
+        ann.press("Check out", "Accounts, orders and checkout are unavailable")
+    finally:
+        shop.kill("store", signal.SIGCONT)
+
+    ann.open("/cart", "$37.97")
+    ann.press("Check out", "Where should we send it?")
+    Select(ann.find("[name=country]")).select_by_value("France")
+    address = {"street_address": "1 Rue Haute", "city": "Paris", "postal_code": "75001"}
+    ann.press("Continue to shipping", "Express", name="Ann Lee", **address)
+    ann.press("Continue to payment", "Pay $46.96")
+    card = {"number": "4242 4242 4242 4242", "expiry": "01/39", "security_code": "123"}
+    ann.press("Pay", "Your order is confirmed", **card)
+    ann.open("/cart", "Your cart is empty")
+
+
+async def test_cart_is_filled_on_one_node_and_paid_when_the_others_are_back(tmp_path: Path) -> None:
+    (photo := tmp_path / "mug.png").write_bytes(draw_png(64))
+    with open_browser() as browser:
+        async with ShopProcess(directory=tmp_path) as shop:
+            await asyncio.to_thread(shop_on_one_node, shop, browser, photo)
 
 
 def recover_account(shop: ShopProcess, browser: Chrome) -> None:

@@ -31,6 +31,7 @@ from dynamo_shop.services.session.logic import (
     revoke_session,
     touch_session,
 )
+from dynamo_shop.store.isolation import Isolation
 
 IDS = st.sampled_from([f"r{i}" for i in range(6)])
 PRODUCTS = st.sampled_from(["apple", "pear"])
@@ -153,7 +154,7 @@ class StoredSites:
         await table.update("ann", lambda parts: build_draft(parts).after(change), timeout_ms=1000)
 
     def _table(self, site: int) -> CartTable:
-        return CartTable(self._tables[site], lambda: 0)
+        return CartTable(self._tables[site], lambda: 0, Isolation(), lambda: None)
 
 
 class History:

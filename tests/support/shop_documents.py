@@ -51,7 +51,7 @@ class MemoryDocuments:
         """Every change applied on this side."""
         self._side, self._dots = next(_SIDES), 0
 
-    def map(self, key: str | bytes, *, timeout_ms: float) -> Map:
+    def map(self, key: str | bytes, *, r: int = 2, w: int = 2, timeout_ms: float) -> Map:
         self.timeouts.append(timeout_ms)
         return Map(_Document(self, key.encode() if isinstance(key, str) else key))
 

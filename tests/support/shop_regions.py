@@ -35,6 +35,7 @@ class RegionalShop(Web):
     """One region's processes."""
 
     tables: Tables
+    calls: Calls
     skipped_ms = 0
     """Added to its wall clock."""
 
@@ -52,17 +53,23 @@ async def shop_in(
 ) -> AsyncIterator[RegionalShop]:
     """Run a shop in the first of `regions`, which are its failover order."""
 
+    database = await simulation.connect_in(regions[0], regions=regions)
+    async with shop_on(database, directory / f"{regions[0]}.ledger") as shop:
+        yield shop
+
+
+@asynccontextmanager
+async def shop_on(database: Database, ledger_file: Path) -> AsyncIterator[RegionalShop]:
     def wall_ms() -> int:
         return EPOCH_MS + int(asyncio.get_running_loop().time() * 1000) + shop.skipped_ms
 
-    database = await simulation.connect_in(regions[0], regions=regions)
     peers, calls = Peers(), Calls()
     handlers: Any = LocalHandlers(calls.metrics, None)
-    with Ledger(directory / f"{regions[0]}.ledger") as ledger:
+    with Ledger(ledger_file) as ledger:
         services = [*STORED, provider_service(ledger, ProviderFaults(), Random(1), False)]
         peers.register_local("local", (each.name for each in services), handlers)
         shop = RegionalShop(None, Gateway(peers, wall_ms=wall_ms))  # type: ignore[arg-type]
-        shop.tables, work = await open_all_tables(database), {}
+        shop.tables, shop.calls, work = await open_all_tables(database), calls, {}
         for service in services:
             servicer = service.make(ServiceHost(calls, shop.tables, peers, wall_ms))
             service.register(servicer, handlers)

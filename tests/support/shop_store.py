@@ -26,6 +26,7 @@ from dynamo_client import (
     StrongItem,
     Write,
 )
+from dynamo_shop.store.isolation import Isolation
 
 Key = str | bytes
 FullKey = tuple[bytes, bytes]
@@ -85,8 +86,8 @@ class _Value(NamedTuple):
 
 class MemoryStore:
     def __init__(self, fault_hook: FaultHook = no_faults) -> None:
-        self.fault_hook = fault_hook
         self.restores = 0
+        self.fault_hook, self.isolation = fault_hook, Isolation()
         self.batched_writes = 0
         """Items of batches beyond the first, which the hook does not see."""
         self._strong: dict[str, MemoryStrongTable] = {}

@@ -63,12 +63,18 @@ class ShopChaosResult(NamedTuple):
 
 
 async def run(plan: ShopChaosPlan, directory: Path | None, log: Log, logs: Path) -> ShopChaosResult:
-    """Start a shop whose output goes to `logs`, and run the plan. Raises CannotMeasure."""
+    """Start a shop whose output goes to `logs`, run the plan, and then the cart faults.
+
+    Raises CannotMeasure.
+    """
     log("starting the shop")
     apart = [word for name in SEPARATE_SERVICES for word in ("--apart", name)]
     options = "--stock", str(plan.units), *apart
     async with ShopProcess(*options, directory=directory, log=logs / "shop.log") as shop:
-        return await sell_out(plan, shop, log)
+        result = await sell_out(plan, shop, log)
+    from dynamo_bench.shop.zones.cart_faults import run_cart_faults  # needs the shop extra
+
+    return result._replace(verdicts=result.verdicts + await run_cart_faults(directory, log, logs))
 
 
 async def sell_out(

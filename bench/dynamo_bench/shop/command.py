@@ -48,6 +48,8 @@ def chaos_shop(
 ) -> None:
     """Sell out a product while killing shop processes, then audit the shop.
 
+    Without --zone, then change carts on one store node, and on both sides of a partition.
+
     Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
     """
     runner = Runner(seed, directory, as_json=as_json)

@@ -135,6 +135,7 @@ class CartServiceServicer(object):
 
     def MergeCarts(self, request, context):
         """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls.
+        Needs a quorum. Repeat it to collect changes that were made across a partition.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

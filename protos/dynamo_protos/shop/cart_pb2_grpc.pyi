@@ -47,7 +47,9 @@ class CartServiceStub:
     ClearObserved: _grpc.UnaryUnaryMultiCallable[_cart_pb2.ClearObservedRequest, _cart_pb2.Cart]
     """Removes the content of an earlier Cart response. Later additions survive."""
     MergeCarts: _grpc.UnaryUnaryMultiCallable[_cart_pb2.MergeCartsRequest, _cart_pb2.Cart]
-    """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls."""
+    """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls.
+    Needs a quorum. Repeat it to collect changes that were made across a partition.
+    """
     WatchCart: _grpc.UnaryUnaryMultiCallable[_cart_pb2.WatchCartRequest, _cart_pb2.Cart]
     """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
     ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
@@ -72,7 +74,9 @@ class CartServiceAsyncStub(CartServiceStub):
     ClearObserved: _aio.UnaryUnaryMultiCallable[_cart_pb2.ClearObservedRequest, _cart_pb2.Cart]  # type: ignore[assignment]
     """Removes the content of an earlier Cart response. Later additions survive."""
     MergeCarts: _aio.UnaryUnaryMultiCallable[_cart_pb2.MergeCartsRequest, _cart_pb2.Cart]  # type: ignore[assignment]
-    """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls."""
+    """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls.
+    Needs a quorum. Repeat it to collect changes that were made across a partition.
+    """
     WatchCart: _aio.UnaryUnaryMultiCallable[_cart_pb2.WatchCartRequest, _cart_pb2.Cart]  # type: ignore[assignment]
     """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
     ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
@@ -136,7 +140,9 @@ class CartServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cart_pb2.MergeCartsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cart_pb2.Cart, _abc.Awaitable[_cart_pb2.Cart]]:
-        """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls."""
+        """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls.
+        Needs a quorum. Repeat it to collect changes that were made across a partition.
+        """
 
     @_abc_1.abstractmethod
     def WatchCart(

@@ -1,11 +1,13 @@
 """A browser's cookies, and the checks against cross-site request forgery (CSRF).
 
 Every unsafe request that a browser sends from another origin is refused. One that is authenticated
-by cookies must also carry a token derived from them, which another site cannot read.
+by cookies must also carry a token derived from them, which another site cannot read. For browsing
+and carts, the token of an earlier login also counts if it is signed with the guest cookie.
 """
 
 import hashlib
 import hmac
+import re
 
 from starlette.requests import HTTPConnection, Request
 
@@ -14,6 +16,7 @@ from dynamo_shop.gateway.scope import COOKIES
 
 ACCESS, REFRESH, GUEST = "shop_access", "shop_refresh", "shop_guest"
 CSRF_HEADER, CSRF_FIELD = "x-csrf-token", "csrf_token"
+SIGNATURE_FIELD = "csrf_signature"
 LIFETIME_S = 30 * 24 * 3600
 
 
@@ -22,6 +25,8 @@ class Cookies:
 
     def __init__(self, connection: HTTPConnection) -> None:
         self._scope, self._values = connection.scope, dict(connection.cookies)
+        if not re.fullmatch(r"[\w.~+/=-]*", self.get(GUEST), re.ASCII):  # `renew` echoes it
+            del self._values[GUEST]
 
     def get(self, name: str) -> str:
         return self._values.get(name, "")
@@ -30,11 +35,20 @@ class Cookies:
         """Set a cookie to a URL-safe value, or delete it if the value is empty."""
         if value != self.get(name):
             self._values[name] = value
-            secure = "; Secure" if self._scope["scheme"] == "https" else ""
-            age = f"Max-Age={LIFETIME_S if value else 0}"
-            self._scope[COOKIES].append(
-                f"{name}={value}; {age}; Path=/; HttpOnly; SameSite=Lax{secure}"
-            )
+            self.renew(name)
+
+    def renew(self, name: str) -> None:
+        """Send a cookie with a full lifetime."""
+        value, secure = self.get(name), "; Secure" if self._scope["scheme"] == "https" else ""
+        age = f"Max-Age={LIFETIME_S if value else 0}"
+        others = [each for each in self._scope[COOKIES] if not each.startswith(f"{name}=")]
+        header = f"{name}={value}; {age}; Path=/; HttpOnly; SameSite=Lax{secure}"
+        self._scope[COOKIES][:] = [*others, header]
+
+    def sign(self, csrf_token: str) -> str:
+        """Return proof that this browser was given the token, or "" without a guest cookie."""
+        secret, token = self.get(GUEST).encode(), csrf_token.encode(errors="replace")
+        return hmac.digest(secret, token, "sha256")[:16].hex() if secret else ""
 
     @property
     def csrf_token(self) -> str:
@@ -52,9 +66,16 @@ def check_origin(connection: HTTPConnection) -> None:
         raise HttpError(403, "CSRF", "the request comes from another site; use a bearer token")
 
 
-async def check_csrf_token(request: Request, cookies: Cookies) -> None:
+async def check_csrf_token(request: Request, cookies: Cookies, accept_earlier: bool) -> None:
     token = request.headers.get(CSRF_HEADER)
     if token is None:
-        token = str((await request.form()).get(CSRF_FIELD, ""))
-    if not hmac.compare_digest(token.encode(errors="replace"), cookies.csrf_token.encode()):
+        form = await request.form()
+        token, signature = str(form.get(CSRF_FIELD, "")), str(form.get(SIGNATURE_FIELD, ""))
+        if accept_earlier and signature and _is_equal(signature, cookies.sign(token)):
+            return
+    if not _is_equal(token, cookies.csrf_token):
         raise HttpError(403, "CSRF", "the CSRF token is missing or stale; reload the page")
+
+
+def _is_equal(given: str, expected: str) -> bool:
+    return hmac.compare_digest(given.encode(errors="replace"), expected.encode())

@@ -7,6 +7,8 @@ from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from dynamo_protos.shop.cart_pb2 import GetCartRequest
+from dynamo_protos.shop.cart_pb2_grpc import CartServiceStub
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.runtime.peers import Peers, call_peer
@@ -44,7 +46,17 @@ class HealthPage:
         return JSONResponse({"status": "unavailable"}, 503)
 
     async def _probe(self) -> bool:
-        return any(await asyncio.gather(*map(self._is_serving, CORE_SERVICES)))
+        is_serving = any(await asyncio.gather(*map(self._is_serving, CORE_SERVICES)))
+        return is_serving or await self._reads_cart()
+
+    async def _reads_cart(self) -> bool:
+        """Without a quorum no service reports SERVING, but one node is enough to shop."""
+        carts = self._peers.stub("cart", CartServiceStub)
+        try:
+            await call_peer(carts.GetCart, GetCartRequest(cart_id="health-probe"), PROBE_TIMEOUT_MS)
+        except PeerFailed:
+            return False
+        return True
 
     async def _is_serving(self, name: str) -> bool:
         stub = self._peers.stub(name, _HealthStub)

@@ -29,7 +29,7 @@ USER_ID: Binding = attrgetter("user_id")
 """Empty for a guest."""
 VISITOR_ID: Binding = attrgetter("visitor_id")
 """The user id, or an id derived from the guest's cookie."""
-CART_ID = VISITOR_ID
+CART_ID: Binding = attrgetter("cart_id")
 REQUEST_ID: Binding = methodcaller("derive_request_id", required=False)
 """From the Idempotency-Key header, or random without one."""
 IDEMPOTENCY_KEY: Binding = methodcaller("derive_request_id", required=True)

@@ -3,8 +3,12 @@
 REST, GraphQL, WebSockets and pages all run declared routes through `Visit.run`, so they share one
 authorization path. Every authenticated request checks its session, and only a customer's GET or
 HEAD accepts a cached one.
+
+A caller whose login cannot be checked is a guest for that request. The guest's cart is merged
+whenever the account's is used, because a change to it may arrive late from a partitioned replica.
 """
 
+import asyncio
 import hashlib
 import re
 import secrets
@@ -18,9 +22,16 @@ import structlog
 from google.protobuf.message import Message
 from starlette.requests import HTTPConnection, Request
 
-from dynamo_protos.shop import config_pb2, currency_pb2, session_pb2, user_pb2
+from dynamo_protos.shop import cart_pb2, config_pb2, currency_pb2, session_pb2, user_pb2
 from dynamo_shop.domain.crypto.access_tokens import Claims, TokenVerifier
-from dynamo_shop.domain.errors import Busy, InvalidArgument, PeerFailed
+from dynamo_shop.domain.errors import (
+    Busy,
+    DeadlineExpired,
+    InvalidArgument,
+    LimitExceeded,
+    NotFound,
+    PeerFailed,
+)
 from dynamo_shop.domain.ids import is_guest
 from dynamo_shop.domain.stripe_settings import CardNumberRefused, StripeAccount
 from dynamo_shop.gateway import RATE_LIMIT, SIGN_IN_LIMIT
@@ -33,7 +44,6 @@ from dynamo_shop.gateway.cookies import (
     check_origin,
 )
 from dynamo_shop.gateway.errors import (
-    REGION_ISOLATED,
     HttpError,
     hide_card_numbers,
     invalid,
@@ -61,7 +71,12 @@ TIMEOUT_MS = {Traffic.CHECKOUT: 10_000, Traffic.BROWSE: 5_000, Traffic.SEARCH: 5
 KEY_PATTERN = "[!-~]{1,128}"
 """The form of an Idempotency-Key."""
 VERIFIER_TTL_S = 3600
+SHOPPING_WAIT_S = 2.0
+"""How long browsing and carts wait for a login or a quote, which need a quorum. Raising it slows
+the first seconds of a partition; lowering it makes guests of customers when the shop is slow."""
 
+_SHOPPING_ACTIONS = ("browse", "use_cart")
+_OUTAGE_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED")
 _STAFF_ACTIONS = ("administer", *OWNED_ACTIONS)
 _GUEST = Claims("", "", frozenset())
 
@@ -97,16 +112,18 @@ class Gateway:
         traffic: Traffic,
         anonymous: bool = False,
         read_only: bool = False,
+        action: str = "",
     ) -> AsyncIterator["Visit"]:
         """Admit and authenticate a request. Raises ShopError.
 
         `anonymous` ignores the credentials. `read_only` waives the CSRF token for a POST.
+        `action` is the request's, if it has only one.
         """
         name = name_route(connection.scope)
         with tracing.span(name, connection.headers.get(tracing.HEADER, "")):
             async with self._bulkheads.admit(traffic):
                 visit = Visit(self, connection)
-                await visit.authenticate(anonymous, read_only)
+                await visit.authenticate(anonymous, read_only, action in _SHOPPING_ACTIONS)
                 yield visit
 
 
@@ -117,6 +134,11 @@ class Visit:
         self.client_ip = get_client_ip(connection.scope)
         self.idempotency_key = connection.headers.get("idempotency-key")
         """Pages set this from a hidden form field."""
+        self.login_failure: HttpError | None = None
+        """Why the caller's login could not be checked."""
+        self._has_merged = False
+        self._session_id = ""
+        """From a genuine access token, even if its session could not be checked."""
 
     @property
     def user_id(self) -> str:
@@ -129,13 +151,51 @@ class Visit:
     @property
     def visitor_id(self) -> str:
         """The user id, or the guest's id; a new guest gets a cookie."""
-        if not self.user_id and not self.cookies.get(GUEST):
-            self.cookies.set(GUEST, secrets.token_urlsafe())
-        return self.user_id or self._guest_id
+        return self.user_id or self.cart_id
+
+    @property
+    def cart_id(self) -> str:
+        """A guest's cart belongs to the cookie, so that it outlasts a guest checkout's session."""
+        if self.is_registered or (self.user_id and not self.cookies.get(GUEST)):
+            return self.user_id
+        self._issue_guest_cookie()
+        return self._guest_id
+
+    @property
+    def _guest_secret(self) -> str:
+        """The session stands in for the cookie, which a client with a token may not keep."""
+        return self.cookies.get(GUEST) or (self._session_id and _hash(f"cart {self._session_id}"))
 
     @property
     def _guest_id(self) -> str:
-        return f"g{_hash(self.cookies.get(GUEST))}"
+        return f"g{_hash(self._guest_secret)}"
+
+    def _issue_guest_cookie(self) -> None:
+        self.cookies.set(GUEST, self._guest_secret or secrets.token_urlsafe())
+
+    async def merge_carts(self, omit_lines: bool = True) -> cart_pb2.Cart | None:
+        """Move a logged-in caller's other cart into `cart_id`, once. Return the result, if any."""
+        if not self.user_id or self._has_merged:
+            return None
+        self._has_merged = True
+        source = self._guest_id if self.cart_id == self.user_id else self.user_id
+        return await self._merge(source, self.cart_id, omit_lines)
+
+    async def read_cart(self) -> cart_pb2.Cart:
+        """Raises PeerFailed."""
+        merged = await self.merge_carts(omit_lines=False)
+        return merged or await self.call("cart.GetCart", cart_id=self.cart_id)
+
+    async def _merge(
+        self, source: str, target: str, omit_lines: bool = True
+    ) -> cart_pb2.Cart | None:
+        with suppress(PeerFailed, TimeoutError):  # the next use of the cart tries again
+            async with asyncio.timeout(SHOPPING_WAIT_S):
+                cart: cart_pb2.Cart = await self.call(
+                    "cart.MergeCarts", source_cart_id=source, cart_id=target, omit_lines=omit_lines
+                )
+                return cart
+        return None
 
     def derive_request_id(self, required: bool) -> str:
         """Return an id that no other caller can produce."""
@@ -155,6 +215,8 @@ class Visit:
     def authorize(self, action: str) -> None:
         if self.may(action):
             return
+        if self.login_failure is not None:
+            raise self.login_failure
         if not self.user_id:
             raise HttpError(401, "UNAUTHENTICATED", "sign in first, and send the access token")
         raise HttpError(403, "FORBIDDEN", f"your roles do not permit the action {action}")
@@ -206,7 +268,7 @@ class Visit:
         """Return this process's copy. Raises PeerFailed."""
         return await self.gateway.profile.get(TIMEOUT_MS[TRAFFIC.get()])
 
-    async def authenticate(self, anonymous: bool, read_only: bool) -> None:
+    async def authenticate(self, anonymous: bool, read_only: bool, is_shopping: bool) -> None:
         """Identify the caller by a bearer token or else by cookies. Raises ShopError."""
         connection, header = self.connection, self.connection.headers.get("authorization")
         is_safe = connection.scope.get("method") in ("GET", "HEAD")
@@ -216,12 +278,25 @@ class Visit:
             return
         if header is not None:
             scheme, _, token = header.partition(" ")
-            await self.accept_token(token.strip() if scheme.lower() == "bearer" else "")
+            login = self.accept_token(token.strip() if scheme.lower() == "bearer" else "")
         elif self.cookies.get(REFRESH):
             if isinstance(connection, Request) and not is_safe and not read_only:
-                await check_csrf_token(connection, self.cookies)
-            with ignore_reasons(REGION_ISOLATED):  # shop as a guest, and keep the login for later
-                await self._resume_browser_session()
+                await check_csrf_token(connection, self.cookies, accept_earlier=is_shopping)
+            login = self._resume_browser_session()
+        else:
+            return
+        try:
+            async with asyncio.timeout(SHOPPING_WAIT_S if is_shopping else None):
+                await login
+        except TimeoutError:
+            self.login_failure = translate_error(DeadlineExpired("the login check timed out"))
+        except PeerFailed as error:
+            if error.code not in _OUTAGE_CODES:
+                raise
+            self.login_failure = translate_error(error)
+            self.login_failure.unknown = False
+        if self.login_failure and header is not None and not self._session_id:
+            raise self.login_failure  # its cart could not be found again
 
     async def accept_token(self, token: str) -> None:
         """Authenticate with an access token. Raises HttpError."""
@@ -240,13 +315,13 @@ class Visit:
 
     async def adopt(self, tokens: user_pb2.Tokens, browser: bool) -> None:
         """Continue as the owner of the tokens, with the cart that was filled so far."""
-        if is_guest(self.user_id) and self.user_id != tokens.user_id:
-            await self.call("cart.MergeCarts", source_cart_id=self.user_id, cart_id=tokens.user_id)
-        if self.cookies.get(GUEST):
-            with suppress(PeerFailed):  # the cookie stays, so the next login tries again
-                guest, user = self._guest_id, tokens.user_id
-                await self.call("cart.MergeCarts", source_cart_id=guest, cart_id=user)
-                self.cookies.set(GUEST, "")
+        if browser:
+            self._issue_guest_cookie()
+        target = self._guest_id if is_guest(tokens.user_id) else tokens.user_id
+        if is_guest(self.user_id):
+            await self.call("cart.MergeCarts", source_cart_id=self.user_id, cart_id=target)
+        if self.cookies.get(GUEST) and target != self._guest_id:
+            await self._merge(self._guest_id, target)
         if browser:
             await self._keep(tokens)
 
@@ -254,7 +329,7 @@ class Visit:
         """Delete the login cookies."""
         self.cookies.set(ACCESS, "")
         self.cookies.set(REFRESH, "")
-        self.claims = _GUEST
+        self.claims, self._session_id = _GUEST, ""
 
     async def is_active(self, claims: Claims) -> bool:
         is_read = self.connection.scope.get("method") in ("GET", "HEAD")
@@ -277,11 +352,23 @@ class Visit:
             return
         try:
             tokens = await self.call("user.Refresh", refresh_token=self.cookies.get(REFRESH))
-            await self.adopt(tokens, browser=True)
+            await self._keep(tokens)
         except PeerFailed as error:
             if error.code not in PERMANENT_CODES:
                 raise
+            await self._recover_guest_cart()
             self.forget_session()
+
+    async def _recover_guest_cart(self) -> None:
+        """Release 0.4.0 kept a guest's cart under the user id, which an expired session names."""
+        session_id = self.cookies.get(REFRESH).partition(".")[0]
+        with ignore_reasons(NotFound.reason, InvalidArgument.reason, LimitExceeded.reason):
+            session = await self.call("session.Get", session_id=session_id)
+            if is_guest(session.user_id) and session.state == session_pb2.SESSION_STATE_EXPIRED:
+                self._session_id = session_id  # concurrent requests then choose the same cookie
+                await self.call(
+                    "cart.MergeCarts", source_cart_id=session.user_id, cart_id=self.cart_id
+                )
 
     async def _keep(self, tokens: user_pb2.Tokens) -> None:
         self.cookies.set(ACCESS, tokens.access_token)
@@ -292,7 +379,10 @@ class Visit:
         async def load() -> TokenVerifier:
             return TokenVerifier((await self.call("user.GetVerificationKey")).jwk)
 
-        return (await self.gateway.verifiers.get(None, load)).verify(token, self.gateway.wall_ms())
+        verifier = await self.gateway.verifiers.get(None, load)
+        if claims := verifier.verify(token, self.gateway.wall_ms()):
+            self._session_id = claims.session_id
+        return claims
 
     async def _dispatch(self, route: Route, request: Message, values: dict[str, Any]) -> Message:
         if route.owner is not None:

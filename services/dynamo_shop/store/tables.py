@@ -5,7 +5,7 @@ Operators may alter them later. On a cluster with regions, placement.py chooses 
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from dynamo_client import (
@@ -18,7 +18,7 @@ from dynamo_client import (
     Unavailable,
 )
 from dynamo_shop.domain.errors import CannotServe
-from dynamo_shop.store.isolation import Isolation
+from dynamo_shop.store.isolation import Isolation, lacks_quorum
 from dynamo_shop.store.placement import choose_regions, place_globally, place_locally
 from dynamo_shop.util.concurrency import await_both
 
@@ -77,7 +77,7 @@ class Tables:
     ) -> None:
         """`database` is None if no service needs a table."""
         self._database, self._settings, self._keys_table = database, settings, keys_table
-        self._isolation = isolation or Isolation()
+        self.isolation = isolation or Isolation()
         self._spanning = [name for name, each in settings.items() if _spans_regions(each)]
         """The tables whose quorums need other regions."""
 
@@ -85,12 +85,17 @@ class Tables:
         """Return an eventually consistent table."""
         assert self._database is not None, f"no service declares the table {name}"
         table = self._database.table(name)
-        return self._isolation.guard(table) if name in self._spanning else table
+        if name in self._spanning:
+            return self.isolation.guard(table)
+        reads_one = self._settings.get(name, {}).get("r") == 1
+        return table if reads_one else self.isolation.guard_quorum(table)
 
     def strong(self, name: str) -> StrongTable:
         assert self._database is not None, f"no service declares the table {name}"
         table = self._database.strong(self._keys_table if name == KEYS.name else name)
-        return self._isolation.guard(table) if table.name in self._spanning else table
+        if table.name in self._spanning:
+            return self.isolation.guard(table)
+        return self.isolation.guard_quorum(table)
 
     def list_remote(self) -> list[str]:
         """Return the local tables that the region in use does not store."""
@@ -122,7 +127,7 @@ class Tables:
     async def is_available(self, timeout_ms: float) -> bool:
         """Probe the store with the strictest kind of read that these tables use in this region.
 
-        This also finds out whether the region is cut off from the others.
+        This also finds out whether the region is cut off from the others, or has lost its quorum.
         """
         needed = [name for name in self._settings if name != self._keys_table]
         strong = [name for name in self._spanning if self._is_strong(name)]
@@ -134,7 +139,7 @@ class Tables:
         )
         if failure is not None and not local:
             is_up = await self._reaches_node(timeout_ms)
-        self._isolation.cause = failure if is_up else None
+        self.isolation.cause = failure if is_up or self.isolation.quorum_loss else None
         return is_up
 
     def _is_strong(self, name: str) -> bool:
@@ -161,15 +166,29 @@ class Tables:
         return any(node["state"] != "unreachable" for node in nodes.values())
 
     async def _probe(self, needed: Sequence[str], timeout_ms: float) -> bool:
-        strong = list(filter(self._is_strong, needed))
+        if not needed:
+            return True
+        assert self._database is not None, "there is a table"
+        name = max(needed, key=lambda each: (self._is_strong(each), self._settings[each]["r"]))
+        table = self._database.strong(name) if self._is_strong(name) else self._database.table(name)
         try:
-            if strong:
-                await self.strong(strong[0]).get(PROBE_KEY, timeout_ms=timeout_ms)
-            elif needed:
-                await self.table(needed[0]).get(PROBE_KEY, timeout_ms=timeout_ms)
+            await table.get(PROBE_KEY, timeout_ms=timeout_ms)
+        except DynamoError as error:
+            is_lost = name not in self._spanning and await self._is_minority(table, timeout_ms)
+            self.isolation.quorum_loss = error if is_lost and lacks_quorum(error) else None
+            return False
+        self.isolation.quorum_loss = None
+        return True
+
+    async def _is_minority(self, table: Table | StrongTable, timeout_ms: float) -> bool:
+        """A node must respond meanwhile, so that a pause of the whole store does not count."""
+        keys = [f"{PROBE_KEY} {number}" for number in range(ISOLATION_PROBES)]
+        try:
+            reading: Awaitable[Sequence[object]] = table.batch_get(keys, timeout_ms=timeout_ms)
+            results, has_node = await await_both(reading, self._reaches_node(timeout_ms / 2))
         except DynamoError:
             return False
-        return True
+        return has_node and all(map(lacks_quorum, results))
 
 
 async def open_tables(

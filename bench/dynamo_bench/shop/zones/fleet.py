@@ -1,6 +1,6 @@
 """Run a shop whose zones each have a store node, a process with all services, and a vault.
 
-The payment provider and the mail server are outside the zones. Nothing is restarted.
+The payment provider and the mail server are outside the zones. Nothing restarts by itself.
 """
 
 import asyncio
@@ -9,7 +9,8 @@ import shutil
 import signal
 import tempfile
 import time
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -19,6 +20,8 @@ from dynamo.process.child import ChildProcess, python_command, tie_to_parent
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port, wait_until_ready
 from dynamo_bench.harness.logs import append_line
 from dynamo_bench.harness.network.addresses import HOST, assign_addresses
+from dynamo_bench.harness.network.conditions import NetworkConditions
+from dynamo_bench.harness.network.proxy import Proxy
 from dynamo_bench.harness.nodes import GRPC, METRICS, NodeGroup
 from dynamo_bench.shop.buyers import ABANDONED_PRODUCT, PRODUCT
 from dynamo_bench.shop.calls import Retrier, channel
@@ -26,8 +29,8 @@ from dynamo_bench.shop.process import START_TIMEOUT_S
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2
 
-NODE, SHOP, VAULT, OUTSIDE = 0, 20, 50, 70
-PORT_GROUPS = NODE, GRPC, METRICS, SHOP, VAULT, OUTSIDE
+NODE, SHOP, VAULT, OUTSIDE, GATEWAY, BEHIND_PROXY = 0, 20, 50, 70, 80, 90
+PORT_GROUPS = NODE, GRPC, METRICS, SHOP, VAULT, OUTSIDE, GATEWAY, BEHIND_PROXY
 PRODUCTS = (PRODUCT, ABANDONED_PRODUCT, *(f"product-{number}" for number in range(7)))
 POLL_S = 0.2
 
@@ -42,8 +45,11 @@ class Fleet:
         directory: Path | None,
         provider_latency_ms: int = 0,
         logs: Path | None = None,
+        use_proxy: bool = False,
     ) -> None:
+        """`use_proxy` allows `isolate`."""
         self.names = [f"z{number + 1}" for number in range(zones)]
+        self._conditions = NetworkConditions(self.names) if use_proxy else None
         self.facts: dict[str, Any] = {}
         """The addresses `shop` and `vault` balance over the zones, like a load balancer."""
         self._stock, self._stack, self._logs = stock, AsyncExitStack(), logs
@@ -84,6 +90,31 @@ class Fleet:
         node.signal(signal.SIGKILL)
         return was_up or bool(running)
 
+    @asynccontextmanager
+    async def without_nodes(self, *zones: str) -> AsyncIterator[None]:
+        """Kill these zones' store nodes, and start them again afterwards."""
+        for zone in zones:
+            await self._nodes.by_name[zone].kill()
+        yield
+        await self._nodes.start()
+
+    @asynccontextmanager
+    async def isolate(self, zone: str) -> AsyncIterator[None]:
+        """Silently drop the store traffic between a zone's processes and the other zones."""
+        assert self._conditions is not None, "the fleet has no proxy"
+        with self._conditions.isolate(zone):
+            yield
+            for connection in list(self._proxy.connections):  # or the held data would arrive
+                if connection.near.flow and connection.near.flow.link.held:
+                    connection.abort()
+
+    async def start_gateway(self, zone: str) -> str:
+        """Start a gateway that calls only its own zone, and return its URL."""
+        port = self._port + self.names.index(zone)
+        peers = f"--address={HOST}:{port + SHOP}", f"--peer=vault={HOST}:{port + VAULT}"
+        await self._start("gateway", zone, port + GATEWAY, *peers, "--rate-limit=1000/second")
+        return f"http://{HOST}:{port + GATEWAY}"
+
     def list_node_pids(self) -> list[int]:
         return [node.pid for node in self._nodes.by_name.values()]
 
@@ -97,9 +128,14 @@ class Fleet:
     async def _start_store(self) -> None:
         replicas = min(3, len(self.names))
         quorum = replicas // 2 + 1
+        own = self._port + (BEHIND_PROXY if self._conditions else NODE)
+        addresses = assign_addresses(self.names, self._port + NODE, own)
+        if self._conditions:
+            fronts = {name: (at.port, at.listen_port) for name, at in addresses.items()}
+            self._proxy = await self._stack.enter_async_context(Proxy(self._conditions, fronts))
         self._nodes = NodeGroup(
             self._path,
-            assign_addresses(self.names, self._port + NODE, self._port + NODE),
+            addresses,
             {},
             tables={},
             timing="lan",
@@ -152,6 +188,8 @@ class Fleet:
         process = self._processes[program, zone] = ChildProcess(
             command, cwd=self._path, on_stderr=log
         )
+        if self._conditions:
+            self._conditions.endpoints[f"python {process.pid}"] = zone
         await wait_until_ready(process, ready_file, START_TIMEOUT_S)
 
     async def _add_products(self) -> None:

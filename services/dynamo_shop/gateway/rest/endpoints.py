@@ -26,7 +26,9 @@ def build_endpoint(gateway: Gateway, route: Route) -> Callable[[Request], Awaita
         # A slow upload must not occupy a bulkhead slot, so the body is read first.
         request.scope[BODY_LIMIT] = route.body_bytes_max
         body = await request.body()
-        async with gateway.visit(request, route.traffic, route.is_anonymous) as visit:
+        async with gateway.visit(
+            request, route.traffic, route.is_anonymous, action=route.action
+        ) as visit:
             visit.authorize(route.action)
             inputs = {} if route.has_raw_body else _decode_input(route, request, body)
             result = await visit.run(route, **inputs)

@@ -1,9 +1,12 @@
-"""The caller's cart. A guest's is identified by a cookie and merged into the user's at login."""
+"""The caller's cart. A guest's is identified by a cookie and merged into the user's after login."""
 
 from functools import partial
 
+from google.protobuf.message import Message
+
 from dynamo_protos.shop import cart_pb2
 from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.gateway.cookies import GUEST
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.route import CART_ID, REQUEST_ID, Route
 from dynamo_shop.gateway.visit import Visit
@@ -21,20 +24,48 @@ async def require_product(visit: Visit, product_id: str) -> None:
             raise invalid({"product_id": "product_id is not in the catalog"}) from None
 
 
+async def _get_cart(visit: Visit, request: cart_pb2.GetCartRequest) -> cart_pb2.Cart:
+    return await visit.read_cart()
+
+
 async def _add_item(visit: Visit, request: cart_pb2.AddItemRequest) -> cart_pb2.Cart:
     await require_product(visit, request.product_id)
-    cart: cart_pb2.Cart = await visit.call("cart.AddItem", request)
-    return cart
+    return await _change(visit, "cart.AddItem", request)
 
 
 async def _set_quantity(visit: Visit, request: cart_pb2.SetQuantityRequest) -> cart_pb2.Cart:
     await require_product(visit, request.product_id)
-    cart: cart_pb2.Cart = await visit.call("cart.SetQuantity", request)
+    await _collect_line(visit, request.product_id)
+    return await _change(visit, "cart.SetQuantity", request)
+
+
+async def _remove_item(visit: Visit, request: cart_pb2.RemoveItemRequest) -> cart_pb2.Cart:
+    await _collect_line(visit, request.product_id)
+    return await _change(visit, "cart.RemoveItem", request)
+
+
+async def _collect_line(visit: Visit, product_id: str) -> None:
+    """Bring a line into the cart that will be changed, or fail: a merge would undo the change."""
+    if visit.login_failure is None:
+        await visit.merge_carts()
+    elif all(line.product_id != product_id for line in (await visit.read_cart()).lines):
+        raise visit.login_failure
+
+
+async def _change(visit: Visit, rpc: str, request: Message) -> cart_pb2.Cart:
+    if visit.cookies.get(GUEST):
+        visit.cookies.renew(GUEST)  # as the change renews the cart
+    cart: cart_pb2.Cart = await visit.call(rpc, request)
     return cart
 
 
 GET_CART = _CartRoute(
-    "GET /api/cart", "cart.GetCart", "use_cart", "Get the cart.", bind={"cart_id": CART_ID}
+    "GET /api/cart",
+    "cart.GetCart",
+    "use_cart",
+    "Get the cart.",
+    bind={"cart_id": CART_ID},
+    handler=_get_cart,
 )
 ADD_ITEM = _CartRoute(
     "POST /api/cart/items",
@@ -60,5 +91,6 @@ REMOVE_ITEM = _CartRoute(
     "use_cart",
     "Remove a product.",
     bind=_CHANGE,
+    handler=_remove_item,
 )
 ROUTES = (GET_CART, ADD_ITEM, SET_QUANTITY, REMOVE_ITEM)

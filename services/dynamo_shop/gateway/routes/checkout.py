@@ -36,6 +36,7 @@ async def _create_quote(
         user = await visit.call("user.GetUser", user_id=visit.user_id) if visit.user_id else None
         request.currency_code = await _choose_currency(visit, user)
     request.verify_address = True
+    await visit.merge_carts()
     quote: checkout_pb2.Quote = await visit.call("checkout.CreateQuote", request)
     return quote
 
@@ -95,9 +96,11 @@ async def _send_order(
     """Add the account's email and the fraud signals."""
     describing = _describe_cards(visit, request)
     if user is None:
-        user, cards = await await_both(
-            visit.call("user.GetUser", user_id=visit.user_id), describing
-        )
+        reading = await_both(visit.call("user.GetUser", user_id=visit.user_id), describing)
+        if request.quote_token:  # the quote has merged the carts
+            user, cards = await reading
+        else:
+            (user, cards), _ = await await_both(reading, visit.merge_carts())
     else:
         cards = await describing
     assert user is not None

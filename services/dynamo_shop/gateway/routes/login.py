@@ -8,6 +8,7 @@ from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.order_numbers import parse_order_number
 from dynamo_shop.domain.recipients import check_email
 from dynamo_shop.domain.settings import GUEST_CHECKOUT
+from dynamo_shop.gateway.cookies import GUEST
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.route import ALL, Route
 from dynamo_shop.gateway.visit import Visit
@@ -67,6 +68,8 @@ async def _get_session(visit: Visit, request: object) -> gateway_pb2.BrowserSess
 
 async def _log_out(visit: Visit, request: object) -> gateway_pb2.NoContent:
     await visit.call("session.Revoke", session_id=visit.claims.session_id)
+    if visit.is_registered and visit.cookies.get(GUEST) and await visit.merge_carts():
+        visit.cookies.set(GUEST, "")  # the browser's next user starts without a click history
     visit.forget_session()
     return gateway_pb2.NoContent()
 

@@ -20,7 +20,7 @@ async def _list_options(
     visit: Visit, parcel: shipping_pb2.GetQuoteRequest
 ) -> shipping_pb2.ListOptionsResponse:
     parcel.address.CopyFrom(review_address(parcel.address).address)  # as a quote does
-    cart = await visit.call("cart.GetCart", cart_id=visit.visitor_id)
+    cart = await visit.read_cart()
     quantities = {line.product_id: line.quantity for line in cart.lines}
     ids, grams = list(quantities), 0
     for batch in split_batches(ids, CATALOG_BATCH_SIZE):

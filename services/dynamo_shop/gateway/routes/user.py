@@ -3,6 +3,7 @@
 from functools import partial
 
 from dynamo_protos.shop import privacy_pb2, user_pb2, vault_pb2
+from dynamo_shop.gateway.cookies import GUEST
 from dynamo_shop.gateway.route import ALL, USER_ID, Route
 from dynamo_shop.gateway.visit import Visit
 
@@ -18,8 +19,11 @@ async def _save_card(visit: Visit, request: vault_pb2.TokenizeRequest) -> vault_
 
 async def _erase(visit: Visit, request: user_pb2.EraseUserRequest) -> privacy_pb2.Erasure:
     request.password = request.password  # an absent password would skip the check
+    if visit.cart_id != visit.user_id:  # erasure finds a cart by the user id
+        await visit.call("cart.MergeCarts", source_cart_id=visit.cart_id, cart_id=visit.user_id)
     erasure: privacy_pb2.Erasure = await visit.call("user.EraseUser", request)
     visit.forget_session()
+    visit.cookies.set(GUEST, "")
     return erasure
 
 

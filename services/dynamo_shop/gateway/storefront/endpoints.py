@@ -47,7 +47,7 @@ class Storefront:
                 if page.body_bytes_max > BODY_BYTES_MAX:
                     await self._raise_body_limit(request, page)
                 form = await _read_form(request, page)  # first, so that a slow upload holds no slot
-                async with self._gateway.visit(request, page.traffic) as visit:
+                async with self._gateway.visit(request, page.traffic, action=page.action) as visit:
                     return await _serve(View(self._shared, visit, form), page)
             except ShopError as error:
                 return self.render_error(request, report_error(error))

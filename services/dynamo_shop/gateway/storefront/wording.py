@@ -66,6 +66,10 @@ REASONS = {
     "PROCESSING_ERROR": "The payment could not be processed. Try again.",
     "PRODUCT_GONE": "An item in your cart is unavailable, or not sold in that country.",
     "PROMOTION_EXHAUSTED": "This promotion has been used up.",
+    "QUORUM_NOT_REACHED": (
+        "Accounts, orders and checkout are unavailable at the moment. "
+        "You can still browse and fill your cart."
+    ),
     "QUOTE_EXPIRED": "These prices were quoted too long ago. Check the total again.",
     "RATE_MISSING": _NO_RATE,
     "RATE_STALE": _NO_RATE,
@@ -91,6 +95,7 @@ FIELD_OF_REASON = {
     "MAIL_REFUSED": "new_email",
 }
 
+_OUTAGES = (REGION_ISOLATED, "QUORUM_NOT_REACHED")
 _FIELD_NAME = re.compile(
     r"""(['"]).*?\1|(?<![\w@.])(?:(?:address|review|product|rates|zones)\.)?([a-z]+(?:_[a-z]+)*)"""
 )
@@ -99,7 +104,7 @@ _FIELD_NAME = re.compile(
 def explain(error: HttpError) -> str:
     if "lines" in error.fields:  # the message names the item
         return rephrase(str(error))
-    if error.reason in REASONS and not (error.unknown and error.reason == REGION_ISOLATED):
+    if error.reason in REASONS and not (error.unknown and error.reason in _OUTAGES):
         return REASONS[error.reason]
     if error.status < 500:
         return rephrase(str(error))

@@ -8,7 +8,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from http.server import ThreadingHTTPServer
 
-from prometheus_client import CollectorRegistry, Histogram, MetricsHandler, ProcessCollector
+from prometheus_client import (
+    CollectorRegistry,
+    Counter,
+    Histogram,
+    MetricsHandler,
+    ProcessCollector,
+)
 
 from dynamo.process.listening import format_address
 from dynamo_shop.domain.errors import CannotServe
@@ -28,6 +34,11 @@ class Metrics:
             ("method", "code"),
             registry=self.registry,
             buckets=BUCKETS_S,
+        )
+        self.cart_fallback_writes = Counter(
+            "shop_cart_fallback_writes",
+            "Cart writes that waited for one replica, because no quorum responded.",
+            registry=self.registry,
         )
         self._series: dict[tuple[str, str], Histogram] = {}
         """Saves prometheus_client's label validation and lock on every call."""

@@ -1,8 +1,8 @@
 """Run services in one process until SIGTERM or Ctrl-C, then drain.
 
 Health is NOT_SERVING while the store lacks a read quorum, so a load balancer can prefer another
-process. Calls are still accepted and return the store's error. A region that is cut off from the
-others stays SERVING.
+process. Calls are still accepted, and browsing and carts work on one replica. A region that is cut
+off from the others stays SERVING.
 
 Services remember log positions and cache records. After a restore those would be ahead of the
 store, so all services are then built again.

@@ -8,11 +8,14 @@ stale replica can accept it and concurrent changes cannot undo each other.
 
 Compaction replaces the observed parts with their merge. It adds no information, so it may fail, run
 twice or race with a change.
+
+Without a quorum, reads and writes use one replica. Adding a part twice changes nothing.
 """
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 from dynamo_client import DynamoError, Item, OutcomeUnknown, Table, Unavailable
@@ -24,9 +27,11 @@ from dynamo_shop.services.cart.logic import (
     TOMBSTONES_MAX,
     Cart,
     LineEdit,
+    build_withdrawal,
     merge_parts,
     prune_tombstones,
 )
+from dynamo_shop.store.isolation import Isolation
 from dynamo_shop.util.deadline import Deadline
 
 PARTS_MAX = 64
@@ -52,6 +57,8 @@ class CartDraft(NamedTuple):
     cart: Cart
     is_retry: bool = False
     """Whether the cart already contained all or part of a change."""
+    moved: frozenset[str] = frozenset()
+    """The edits that were removed only because another cart now has them."""
 
     def after(self, change: Callable[[Cart], Cart]) -> "CartDraft":
         """Apply `change`, which returns the same object if the cart already contains it."""
@@ -73,11 +80,25 @@ def build_draft(parts: Sequence[Cart]) -> CartDraft:
 class CartTable:
     """Adapts the CRDT table for `WriteCoalescer`, presenting parts as siblings."""
 
-    def __init__(self, table: Table, wall_ms: WallClock) -> None:
+    def __init__(
+        self,
+        table: Table,
+        wall_ms: WallClock,
+        isolation: Isolation,
+        on_fallback: Callable[[], None],
+    ) -> None:
+        """`on_fallback` is called after each write that waited for only one replica."""
         self._table, self._wall_ms = table, wall_ms
+        self._isolation, self._on_fallback = isolation, on_fallback
 
     async def get(self, key: str | bytes, *, timeout_ms: float) -> Item:
-        return Item(decode_parts(await self._table.map(key, timeout_ms=timeout_ms).get()), b"")
+        parts, _ = await self._isolation.run_with_fallback(partial(self._read, key), timeout_ms)
+        return Item(parts, b"")
+
+    async def read_quorum(self, key: str, timeout_ms: float) -> CartDraft:
+        """Read without the fallback to one replica."""
+        parts, _ = await self._read(key, False, timeout_ms)
+        return build_draft(parts)
 
     async def update(
         self, key: str | bytes, fn: Callable[[list[Any]], CartDraft], *, timeout_ms: float
@@ -98,17 +119,39 @@ class CartTable:
     async def _update_once(
         self, key: str | bytes, fn: Callable[[list[Any]], CartDraft], deadline: Deadline
     ) -> Item:
-        parts = (await self.get(key, timeout_ms=deadline.left_ms())).values
+        run = self._isolation.run_with_fallback
+        parts, use_one = await run(partial(self._read, key), deadline.left_ms())
         draft = fn(parts)
-        await self._write(key, draft.delta(), deadline.left_ms())
+        write, left_ms = partial(self._write_draft, key, draft), deadline.left_ms()
+        use_one = await (write(True, left_ms) if use_one else run(write, left_ms))
         if _needs_compaction(parts) and not deadline.is_over():
             with suppress(DynamoError, ShopError):  # the write succeeded; the next one compacts
-                await self._write(key, None, deadline.left_ms() / 4)
+                await self._write(key, None, use_one, deadline.left_ms() / 4)
         return Item([draft], b"")
 
-    async def _write(self, key: str | bytes, delta: Cart | None, timeout_ms: float) -> None:
+    async def _read(
+        self, key: str | bytes, use_one: bool, timeout_ms: float
+    ) -> tuple[list[Cart], bool]:
+        stored = self._table.map(key, **_build_options(use_one, timeout_ms))
+        return decode_parts(await stored.get()), use_one
+
+    async def _write_draft(
+        self, key: str | bytes, draft: CartDraft, use_one: bool, timeout_ms: float
+    ) -> bool:
+        delta = draft.delta()
+        if use_one:
+            removed = draft.seen.edits.keys() - draft.cart.edits.keys() - draft.moved
+            delta = delta.merge(build_withdrawal(str(key), removed, self._wall_ms()))
+        await self._write(key, delta, use_one, timeout_ms)
+        if use_one:
+            self._on_fallback()
+        return use_one
+
+    async def _write(
+        self, key: str | bytes, delta: Cart | None, use_one: bool, timeout_ms: float
+    ) -> None:
         """Add `delta`, or compact if it is None. `timeout_ms` applies to each request."""
-        async with self._table.map(key, timeout_ms=timeout_ms).atomic() as document:
+        async with self._table.map(key, **_build_options(use_one, timeout_ms)).atomic() as document:
             if delta is None:
                 delta = prune_tombstones(
                     merge_parts(decode_parts(await document.get())), self._wall_ms()
@@ -118,6 +161,10 @@ class CartTable:
                 await document.map(_LINES).set(name).add(part)
             if delta.removed:
                 await document.set(_REMOVED).add(tuple(sorted(delta.removed.items())))
+
+
+def _build_options(use_one: bool, timeout_ms: float) -> dict[str, Any]:
+    return {"timeout_ms": timeout_ms, **({"r": 1, "w": 1} if use_one else {})}
 
 
 def _needs_compaction(parts: Sequence[Cart]) -> bool:

@@ -205,7 +205,15 @@ def prune_tombstones(cart: Cart, now_ms: int) -> Cart:
 
 
 def merge_guest_cart(cart: Cart, guest: Cart, guest_id: str, now_ms: int) -> Cart:
-    """Add a guest cart's content. Ids derive from the guest's, so this is idempotent."""
+    """Add a guest cart's content, and remove what it has withdrawn since an earlier merge.
+
+    Ids derive from the guest's, so this is idempotent.
+    """
+    suspects = guest.removed.keys() & cart.edits.keys()
+    if suspects and (
+        withdrawn := suspects & {_derive_guest_id(guest_id, id) for id in guest.removed}
+    ):
+        cart = cart.without(withdrawn, now_ms)
     seen = _expire_tombstones(cart, now_ms)
     named = {_derive_guest_id(guest_id, id): edit for id, edit in _effective_edits(guest).items()}
     new = {
@@ -214,6 +222,14 @@ def merge_guest_cart(cart: Cart, guest: Cart, guest_id: str, now_ms: int) -> Car
         if id not in cart.edits and id not in cart.removed
     }
     return _enforce_limits(seen, seen._replace(edits={**seen.edits, **new})) if new else cart
+
+
+def build_withdrawal(cart_id: str, ids: Iterable[str], now_ms: int) -> Cart:
+    """Return tombstones for the copies that a merge into another cart makes of these edits.
+
+    Across a partition, a merge can copy an edit that was removed. The next merge removes the copy.
+    """
+    return Cart({}, {_derive_guest_id(cart_id, id): now_ms for id in ids})
 
 
 def _derive_guest_id(guest_id: str, id: str) -> str:

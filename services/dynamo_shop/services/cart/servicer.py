@@ -13,6 +13,7 @@ from dynamo_shop.runtime.long_poll import Waiters, limit_wait_ms
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.cart.documents import CartDraft, CartTable, build_draft
 from dynamo_shop.services.cart.logic import (
+    EMPTY,
     Cart,
     add_item,
     add_items,
@@ -39,14 +40,18 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._documents = host.tables.table(CARTS.name)
-        table = CartTable(self._documents, host.wall_ms)
-        self._carts = WriteCoalescer[CartDraft](table, build_draft, lambda draft: draft)
+        count = host.calls.metrics.cart_fallback_writes.inc
+        self._table = CartTable(
+            self._documents, host.wall_ms, host.tables.isolation, on_fallback=count
+        )
+        self._carts = WriteCoalescer[CartDraft](self._table, build_draft, lambda draft: draft)
         self._waiters = Waiters()
 
     @read_rpc
     async def GetCart(self, request: cart_pb2.GetCartRequest, timeout_ms: float) -> cart_pb2.Cart:
         check_id("cart_id", request.cart_id)
-        return _to_proto(request.cart_id, await self._carts.read(request.cart_id, timeout_ms))
+        read = self._table.read_quorum if request.require_quorum else self._carts.read
+        return _to_proto(request.cart_id, await read(request.cart_id, timeout_ms))
 
     @poll_rpc
     async def WatchCart(
@@ -119,21 +124,30 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         if source == target:
             raise InvalidArgument("source_cart_id", "source_cart_id must differ from cart_id")
         deadline = Deadline(timeout_ms)
-        guest = (await self._carts.read(source, deadline.left_ms())).cart
+        guest = (await self._table.read_quorum(source, timeout_ms)).cart
+        if request.omit_lines and guest == EMPTY:
+            return cart_pb2.Cart(cart_id=target)
         if not guest.edits:  # it is emptied only after a completed merge
-            return _to_proto(target, await self._carts.read(target, deadline.left_ms()))
+            current = await self._carts.read(target, deadline.left_ms())
+            if merge_guest_cart(current.cart, guest, source, now_ms) is current.cart:
+                return _to_proto(target, current)
         # Treat this as a retry: an earlier attempt may have reached only one replica.
         both = await self._carts.apply_change(
             target,
-            lambda draft: CartDraft(
-                draft.seen, merge_guest_cart(draft.cart, guest, source, now_ms), True
+            lambda draft: draft._replace(
+                cart=merge_guest_cart(draft.cart, guest, source, now_ms), is_retry=True
             ),
             deadline.left_ms(),
         )
         self._waiters.notify(target)
+
+        def empty(draft: CartDraft) -> CartDraft:
+            rest = draft.cart.without(guest.edits, now_ms)
+            return draft._replace(cart=rest, moved=draft.moved.union(guest.edits))
+
         with after_first_write():
-            ids = list(guest.edits)
-            await self._change(source, lambda cart: cart.without(ids, now_ms), deadline.left_ms())
+            await self._carts.apply_change(source, empty, deadline.left_ms())
+        self._waiters.notify(source)
         return _to_proto(target, both)
 
     @read_rpc

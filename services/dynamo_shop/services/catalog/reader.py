@@ -17,6 +17,7 @@ from dynamo_shop.services.catalog.merging import StampedProduct, resolve_stamped
 from dynamo_shop.services.catalog.messages import to_proto
 from dynamo_shop.services.catalog.schedules import PriceSchedules
 from dynamo_shop.store.batches import read_batch
+from dynamo_shop.store.isolation import Isolation
 from dynamo_shop.store.paging import parse_sort_key
 from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.concurrency import await_both
@@ -35,8 +36,10 @@ class _Cached(NamedTuple):
 
 
 class ProductReader:
-    def __init__(self, table: Table, overlapping_r: int, schedules: PriceSchedules) -> None:
-        self._schedules = schedules
+    def __init__(
+        self, table: Table, overlapping_r: int, schedules: PriceSchedules, isolation: Isolation
+    ) -> None:
+        self._schedules, self._isolation = schedules, isolation
         self._table, self._r = table, overlapping_r
         self._products = Cache[str, _Cached](CACHED_PRODUCTS_MAX, CACHE_TTL_S)
         self._lists = Cache[tuple[str, str, str], list[str]](CACHED_LISTS_MAX, CACHE_TTL_S)
@@ -60,11 +63,15 @@ class ProductReader:
         """Return a page of the ids in one partition of an index table, and the next token."""
         start = f"{parse_sort_key(page_token)}\0"
 
-        async def load() -> list[str]:
-            entries = index.query(key, start=start, limit=limit + 1, timeout_ms=deadline.left_ms())
+        async def query(use_one: bool, timeout_ms: float) -> list[str]:
+            r = 1 if use_one else None
+            entries = index.query(key, start=start, limit=limit + 1, r=r, timeout_ms=timeout_ms)
             return [entry.sort_key.decode() async for entry in entries]
 
-        ids = await self._lists.get((index.name, key, start), load)
+        ids = await self._lists.get(
+            (index.name, key, start),
+            lambda: self._isolation.run_with_fallback(query, deadline.left_ms()),
+        )
         return ids[:limit], ids[limit - 1] if len(ids) > limit else ""
 
     def remember(self, id: str, stamped: StampedProduct) -> None:

@@ -71,7 +71,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         self._keys = host.tables.strong(KEYS.name)
         self._r = host.tables.overlapping_r(PRODUCTS.name)
         self.schedules = PriceSchedules(host, CACHED_PRODUCTS_MAX, CACHE_TTL_S)
-        self._reader = ProductReader(self._table, self._r, self.schedules)
+        self._reader = ProductReader(self._table, self._r, self.schedules, host.tables.isolation)
 
     async def follow_changes(self) -> None:
         await self._reader.follow_changes()

@@ -174,7 +174,7 @@ class QuoteBuilder:
     ) -> Quote:
         """Raises FailedPrecondition if the cart is empty or holds a removed product."""
         carts = self._peers.stub("cart", cart_pb2_grpc.CartServiceStub)
-        request = cart_pb2.GetCartRequest(cart_id=cart_id)
+        request = cart_pb2.GetCartRequest(cart_id=cart_id, require_quorum=True)
         cart = await call_peer(carts.GetCart, request, deadline.left_ms())
         if not cart.lines:
             raise FailedPrecondition("CART_EMPTY", f"cart {cart_id!r} is empty; add an item first")

@@ -5,16 +5,17 @@
                        thumbnail/SHA-256   -> the id of its thumbnail
 
 A file is written after its chunks and never changes. Every chunk is verified when it is read.
+So one replica is enough to serve it, and only a miss is read again from a quorum.
 """
 
 import asyncio
 import hashlib
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dynamo.process.offload import run_aside
-from dynamo_client import DynamoError
+from dynamo_client import DynamoError, Unavailable
 from dynamo_protos.shop import media_pb2, media_pb2_grpc
 from dynamo_shop.domain.errors import (
     InvalidArgument,
@@ -99,14 +100,8 @@ class MediaService(media_pb2_grpc.MediaServiceServicer):
         if not file.content_type.startswith("image/"):
             return file.describe(id)
         if self._thumbnails.peek(id) is None:
-            item = await self._files.get(f"thumbnail/{id}", timeout_ms=deadline.left_ms())
-            if item.values:
-                self._thumbnails.put(id, item.values[0])
-            elif id in self._pending or len(self._pending) < PENDING_THUMBNAILS_MAX:
-                if id not in self._pending:  # a task, so that it outlasts a short deadline
-                    self._pending[id] = asyncio.create_task(self._make_thumbnail(id, file))
-                    self._pending[id].add_done_callback(lambda _: self._pending.pop(id))
-                await asyncio.wait([self._pending[id]], timeout=deadline.left_ms() / 2000)
+            with suppress(Unavailable):  # the full image serves meanwhile
+                await self._load_thumbnail(id, file, deadline)
         small_id = self._thumbnails.peek(id)
         media = (await self._find(small_id or id, deadline)).describe(small_id or id)
         media.is_provisional = small_id is None
@@ -133,6 +128,15 @@ class MediaService(media_pb2_grpc.MediaServiceServicer):
                 return media_pb2.ReadMediaResponse(data=data[offset:])
             offset -= size
         return media_pb2.ReadMediaResponse()
+
+    async def _load_thumbnail(self, id: str, file: _File, deadline: Deadline) -> None:
+        if values := await self._read_entry(f"thumbnail/{id}", Deadline(deadline.left_ms() / 2)):
+            self._thumbnails.put(id, values[0])
+        elif id in self._pending or len(self._pending) < PENDING_THUMBNAILS_MAX:
+            if id not in self._pending:  # a task, so that it outlasts a short deadline
+                self._pending[id] = asyncio.create_task(self._make_thumbnail(id, file))
+                self._pending[id].add_done_callback(lambda _: self._pending.pop(id))
+            await asyncio.wait([self._pending[id]], timeout=deadline.left_ms() / 2000)
 
     async def _make_thumbnail(self, id: str, file: _File) -> None:
         async with self._drawing:
@@ -161,18 +165,24 @@ class MediaService(media_pb2_grpc.MediaServiceServicer):
         return await self._cache.get(media_id, partial(self._load, media_id, deadline))
 
     async def _load(self, media_id: str, deadline: Deadline) -> _File:
-        match (await self._files.get(media_id, timeout_ms=deadline.left_ms())).values:
+        match await self._read_entry(media_id, deadline):
             case []:
                 raise NotFound(f"there is no media file {media_id}")
             case [[format, content_type, chunks], *_] if format == _FORMAT:
                 return _File(content_type, [(id, size) for id, size in chunks])
         raise MalformedRecord("file")
 
+    async def _read_entry(self, key: str, deadline: Deadline) -> list[Any]:
+        item = await self._files.get(key, r=1, timeout_ms=deadline.left_ms())
+        return item.values or (await self._files.get(key, timeout_ms=deadline.left_ms())).values
+
     async def _read_chunk(self, chunk_id: str, deadline: Deadline) -> bytes | None:
         """Return None if the chunk is missing or does not match its id."""
-        for data in (await self._chunks.get(chunk_id, timeout_ms=deadline.left_ms())).values:
-            if isinstance(data, bytes) and hashlib.sha256(data).hexdigest() == chunk_id:
-                return data
+        for r in (1, None):
+            item = await self._chunks.get(chunk_id, r=r, timeout_ms=deadline.left_ms())
+            for data in item.values:
+                if isinstance(data, bytes) and hashlib.sha256(data).hexdigest() == chunk_id:
+                    return data
         return None
 
 

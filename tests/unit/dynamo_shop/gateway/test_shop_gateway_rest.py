@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from shop_gateway import ADDRESS, CARD, PASSWORD, Web, running_gateway
+from shop_store import Fault
 
 from dynamo_protos.shop import common_pb2
 from dynamo_shop.domain.json_messages import format_amount
@@ -88,7 +89,7 @@ async def test_cookie_login_needs_a_csrf_token_and_the_own_origin(web: Web) -> N
         "/api/auth/session", json=ANN, headers={"origin": "https://shop.test"}
     )
     cookies = login.headers.get_list("set-cookie")
-    assert len(cookies) == 2
+    assert len(cookies) == 3
     assert all(cookie.endswith("HttpOnly; SameSite=Lax; Secure") for cookie in cookies)
     assert (await browser.patch("/api/me", json={"name": "Eve"})).status_code == 403
     browser.headers["x-csrf-token"] = login.json()["csrf_token"]
@@ -271,6 +272,9 @@ async def test_health_follows_the_services(tmp_path: Path, monkeypatch: pytest.M
 
     monkeypatch.setattr("dynamo_shop.gateway.health.RESULT_TTL_S", 0)
     async with running_gateway(tmp_path) as web:
+        await web.shop.server.set_serving(False)
+        assert await get() == 200, "carts still work"
+        web.shop.tables.fault_hook = lambda *_: asyncio.sleep(0, Fault.REFUSED)
         for is_serving, status in ((True, 200), (False, 503), (True, 200)):
             await web.shop.server.set_serving(is_serving)
             assert (await get(), await get("?check=live")) == (status, 200)

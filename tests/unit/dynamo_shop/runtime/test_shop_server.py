@@ -22,6 +22,7 @@ from dynamo_shop.runtime.hosting.server import MESSAGE_BYTES_MAX, start_server
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.session.logic import store_key
+from dynamo_shop.store.isolation import QUORUM_WAIT_MS
 
 pytestmark = pytest.mark.usefixtures("grpc_library")
 
@@ -86,6 +87,10 @@ async def test_retry_after_an_unknown_outcome_counts_once(shop: Shop) -> None:
 
 
 async def test_call_deadline_reaches_the_store(shop: Shop) -> None:
+    await shop.carts.AddItem(ADD, timeout=30)
+    assert shop.cart_table.timeouts == [QUORUM_WAIT_MS] * 2
+    shop.cart_table.timeouts.clear()
+    shop.tables.isolation.quorum_loss = QuorumNotReached(Failure(Code.QUORUM_NOT_REACHED))
     await shop.carts.AddItem(ADD)
     await shop.carts.AddItem(ADD, timeout=30)
     first, then, second, last = shop.cart_table.timeouts

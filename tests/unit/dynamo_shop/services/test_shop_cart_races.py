@@ -10,6 +10,7 @@ from dynamo.crdt.entries import Entry, Removal
 from dynamo_client import MSGPACK, OutcomeUnknown
 from dynamo_protos.shop import cart_pb2, common_pb2
 from dynamo_shop.domain.errors import InvalidArgument, UnreadableValue
+from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.cart import documents
 from dynamo_shop.services.cart.documents import (
@@ -38,7 +39,7 @@ class Side:
         self.now_ms, self.faults = 10**12, list[Fault | None]()
         store = MemoryStore(self._inject_fault)
         self.table = store.table("shop_cart")
-        host: Any = ServiceHost(None, store, None, lambda: self.now_ms)  # type: ignore[arg-type]
+        host: Any = ServiceHost(Calls(), store, None, lambda: self.now_ms)  # type: ignore[arg-type]
         self._service = CartService(host)
 
     async def add(
@@ -227,7 +228,7 @@ async def test_too_many_parts_trigger_compaction() -> None:
     for number in range(PARTS_MAX + 1):
         await side.add("mug", 1, f"r{number}")
     assert len(side.table.of(b"ann").values) == PARTS_MAX + 1
-    side.faults = [Fault.LOST]
+    side.faults = [Fault.LOST, Fault.REFUSED]  # at a quorum, and then at one replica
     with pytest.raises(OutcomeUnknown):
         await side.add("mug", 1, "s")
     side.faults = []

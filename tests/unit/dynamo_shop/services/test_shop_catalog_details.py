@@ -119,7 +119,7 @@ async def test_variants_follow_their_group(shop: Shop, monkeypatch: pytest.Monke
 
 def build_reader(store: MemoryStore) -> reader.ProductReader:
     host: Any = SimpleNamespace(tables=store, wall_ms=lambda: 0)
-    return reader.ProductReader(store.table("p"), 2, PriceSchedules(host, 10, 60))
+    return reader.ProductReader(store.table("p"), 2, PriceSchedules(host, 10, 60), store.isolation)
 
 
 async def test_a_stampede_reads_the_store_once_and_the_cache_is_bounded(

@@ -9,6 +9,7 @@ from virtual_loop import run_virtually
 from dynamo_client import DynamoError
 from dynamo_protos.shop import cart_pb2, common_pb2, inventory_pb2
 from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.cart.servicer import CartService
 from dynamo_shop.services.inventory.reservations import RETENTION_MS
@@ -25,7 +26,7 @@ class FaultyServices:
         self.left: dict[str, int] = {}
         self.keeps_failing = False
         """Whether all later ones are refused as well."""
-        host: Any = ServiceHost(None, self.store, None, lambda: self.now_ms)  # type: ignore[arg-type]
+        host: Any = ServiceHost(Calls(), self.store, None, lambda: self.now_ms)  # type: ignore[arg-type]
         self.servicers = {"cart": CartService(host), "inventory": InventoryService(host)}
 
     async def ask(self, service: str, method: str, request: Any, timeout_ms: float = 1000) -> Any:

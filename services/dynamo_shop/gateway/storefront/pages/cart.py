@@ -21,6 +21,7 @@ from dynamo_shop.gateway.storefront.tiles import (
     omit_groups,
 )
 from dynamo_shop.gateway.storefront.view import View
+from dynamo_shop.gateway.visit import SHOPPING_WAIT_S
 from dynamo_shop.runtime.traffic import Traffic
 
 
@@ -50,7 +51,10 @@ async def show_cart(view: View) -> Response:
 async def _quote_cart(view: View) -> tuple[Any, HttpError | None]:
     """Return the quote if there is one, and the error if an item prevents it."""
     try:
-        return await view.run(CREATE_QUOTE, currency_code=view.currency), None
+        async with asyncio.timeout(SHOPPING_WAIT_S):
+            return await view.run(CREATE_QUOTE, currency_code=view.currency), None
+    except TimeoutError:
+        return None, None
     except HttpError as error:
         return None, error if "lines" in error.fields else None
 
