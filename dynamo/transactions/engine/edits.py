@@ -1,6 +1,7 @@
 """Functions from one envelope to the next. They do no I/O; `registers` writes their results."""
 
 from collections.abc import Container
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -52,7 +53,8 @@ class Proposal(NamedTuple):
     rows: RowIds
 
 
-class _AfterExpiry(NamedTuple):
+@dataclass(slots=True)
+class _AfterExpiry:
     """An update function that runs only after its item, if expired, has been deleted."""
 
     fn: Update

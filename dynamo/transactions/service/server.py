@@ -284,10 +284,10 @@ class _Call:
                 break
         if page.following is None and len(rows) == len(page.records):
             return requests.Rows(rows, None, page.order, fields)
-        record = page.records[len(rows) - 1] if rows else page.last_expired
-        assert record is not None, "only the last page ends without an item"
-        value = encode(keep_fields(record.value, fields))
-        return requests.Rows(rows, Row(*record[:2], value, page.order), page.order, fields)
+        end = page.records[len(rows) - 1] if rows else page.last_expired
+        assert end is not None, "only the last page ends without an item"
+        value = encode(keep_fields(end.value, fields))
+        return requests.Rows(rows, Row(*end[:2], value, page.order), page.order, fields)
 
     async def _fill_page(self, page: RecordPage, size: int, started_ms: float) -> RecordPage:
         """Read on until the page has an item, because a caller can only resume behind one.
