@@ -200,7 +200,10 @@ class ChangePublisher:
                 before, payload = stored.payload, pack(Head(head.end, batch))
                 is_applied, stored = await store.swap(slot, payload, stored.version, deadline_ms)
             finally:
-                waiting.update(dict.fromkeys(unfinished if is_applied else taken))
+                # A batch that lost keeps its place, or the same items could lose every time.
+                slots = [*waiting, *unfinished] if is_applied else [*taken, *waiting]
+                waiting.clear()
+                waiting.update(dict.fromkeys(slots))
             if not waiting and not (is_applied and batch):
                 return
             if is_applied:

@@ -113,12 +113,14 @@ class DueItems(ABC):
         self._has_room.set()
 
     async def _parse_due_s(self, slot: Slot, payload: bytes | None) -> int | None:
-        table = self._directory.tables.get(slot.table)
+        table, due_s = self._directory.tables.get(slot.table), None
         if table is not None and payload is not None:
             with self._failures.catch(table.name):
                 envelope = decode_envelope(payload)
-                return await offload.compute(self._find_due_s, table.definition, envelope)
-        return None
+                due_s = await offload.compute(self._find_due_s, table.definition, envelope)
+        if slot == self._failed and due_s != self._failed_due_s:  # another has done the work
+            self._failed_until_s = 0
+        return due_s
 
     async def _visit(self, slot: Slot, due_s: int) -> None:
         table, started_ms = self._directory.tables.get(slot.table), self._store.now_ms()

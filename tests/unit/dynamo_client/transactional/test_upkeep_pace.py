@@ -193,6 +193,20 @@ async def test_the_change_log_slows_its_writers_and_starves_no_publisher():
 
 
 @virtually
+async def test_a_failed_item_is_no_lag_once_another_has_deleted_it():
+    cluster, _, store, table = await create(expiry=UNTIL)
+    async with run_nodes(cluster, 1) as nodes:
+        (node,) = nodes.all
+        node.store.refuses = lambda kind, id: id == cluster.ids["tx.t"]
+        await put_all(table, store, [0], 1)
+        await passing(8)
+        assert node.upkeep.measure_lag().expiry_lag_seconds == 7
+        await table.delete("k0")
+        await passing(5)
+        assert node.upkeep.measure_lag().expiry_lag_seconds == 0
+
+
+@virtually
 async def test_a_stalled_log_delays_a_batch_by_a_third_of_its_time_and_fails_none():
     cluster, client, store, table = await create(change_log=True)
     store.stalls_s = lambda kind, id: 60 if id == cluster.ids["tx-heads"] else 0.1
