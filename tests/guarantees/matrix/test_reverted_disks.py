@@ -11,10 +11,12 @@ from table_kinds import EVENTUAL_KINDS, REGISTER_KINDS, GatewayError, Sibling, S
 from dynamo.config import Limits
 from dynamo.model.workers import node_of
 from dynamo.repair.anti_entropy.service import AntiEntropy
+from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.testing.cluster.store import Image
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.faults.scheduler import FaultScheduler
 from dynamo_client import Unavailable
+from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -248,3 +250,20 @@ def test_a_revert_amid_requests_and_faults(seed: int, is_detected: bool) -> None
 
     shape = {"nodes": rng.choice((3, 5)), "sloppy": rng.random() < 0.5}
     run_on_table(KINDS[seed % len(KINDS)], scenario, seed=seed, **SHORT_DAYS, **shape)
+
+
+@pytest.mark.parametrize("kind", [Sibling, Strong])
+def test_a_backup_during_the_rebuild_has_no_deleted_value(
+    kind: type[TableKind], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        revert(table, await collect_after_image(table))
+        monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
+        table.machines["n3"].start()
+        await table.simulation.passing(5000)
+        async with read_snapshot(table.client.db) as (manifest, records):
+            saved = b"".join([record async for _, record in records])
+        assert "rebuilding" in manifest.lacking["n3"]
+        assert [key for key in GONE + KEPT if key.encode() in saved] == KEPT
+
+    run_on_table(kind, scenario, **SHORT_DAYS)

@@ -9,8 +9,9 @@ from typing import NamedTuple
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
+from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.placements import Placement, count_owners, list_counts
-from dynamo.model.types import NodeId, PartitionId
+from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.model.workers import count_nodes
 from dynamo_client._cluster.view import View
 
@@ -57,6 +58,13 @@ class Coverage:
         self._rebuilding[node] = frozenset(partitions)
         self.lacking.setdefault(node, reason)
         self._check()
+
+    def is_dispensable(self, node: NodeId, key: ItemKey) -> bool:
+        """Return whether a node is rebuilding an item whose acknowledged writes others have too."""
+        if partition_of_key(key) not in self._rebuilding.get(node, ()):
+            return False
+        table = self._view.tables.get(table_of_key(key))
+        return table is not None and count_nodes(self.lacking.keys()) < table.w_least
 
     def find_exposed_tables(self) -> list[str]:
         """Return the tables with writes that may be only on lacking nodes, as fallback nodes."""

@@ -260,7 +260,11 @@ class SortedRun:
         taken = []
         while self._rows and (key is None or self._rows[0][0] <= key):
             taken.append(self._rows.popleft())
-        return taken
+        coverage = self._nodes.coverage
+        if self._prefix or self._node not in coverage.lacking:
+            return taken
+        # A rolled-back disk has deleted values until it is rebuilt.
+        return [row for row in taken if not coverage.is_dispensable(self._node, row[0])]
 
 
 async def take_snapshot(
