@@ -6,6 +6,7 @@ import pytest
 from generous_timeouts import raise_default_timeouts
 
 pytest.register_assert_rewrite(
+    "application_sample",
     "describe_output",
     "dynamodb_sample",
     "regional_sample",

@@ -53,6 +53,8 @@ repair
 status
 ring
 transfers
+table create notes codec=json
+table describe notes
 member plan join n4
 table drop locks --yes""".splitlines()
 DEGRADED_COMMANDS = ["status", "hints", "get probe k --r 3 --strict", "member cancel"]

@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from deployment import Deployment, extract, wait_until
+from deployment import TIMEOUT_S, Deployment, extract, wait_until
 from describe_commands import describe_commands
 from describe_http import describe_http
 from describe_output import (
@@ -25,33 +25,38 @@ from describe_output import (
 from describe_protos import describe_protos
 from describe_python import describe_names
 from dynamodb_sample import open_clients, write_dynamodb
+from embedded_sample import DIRECTORY
+from expiry_sample import create_expiring_tables, write_expiring, write_expiring_dynamodb
 from interface_facts import save_snapshot
 from regional_sample import ARCHIVE, GATEWAY_BACKUPS, write_regional_sample
 from rest_sample import read_rest_sample, write_rest_sample
 from secured_sample import CHAINS, NOTE, write_backups, write_users
 from shop_client import CHALLENGED_CARD, GOOD_CARD, ShopClient
 from store_sample import CHECKPOINTED, EXPORTED_TABLES, HINTED_KEYS, LOGGED, write_sample
-from transaction_sample import interrupt_clients, write_transactions
+from transaction_sample import INTENTS, count_intents, interrupt_clients, write_transactions
 
 from dynamo_client import sync, sync_backups
 
 START_S = 1_735_689_600  # 2025-01-01
 PORT = 20_700
+RECORDING_S_MAX = 240
+"""Transaction tokens last for ten minutes, which must also cover the tests and their downtime."""
 
 
 def write_transactional_tables(
     deployment: Deployment, output: Path, key: str = "dummy:dummy"
 ) -> dict[str, Any]:
-    """Write through a gateway first, and stop it: its maintainer would resolve the intents."""
+    """Write through a gateway first, and stop it: its maintainer would resolve later intents."""
     deployment.start_dynamodb()
     with open_clients(deployment, key) as clients:
         state = write_dynamodb(*clients)
+        if not deployment.tls:
+            write_expiring_dynamodb(clients[0], deployment.now_s())
     if not deployment.tls:
         save_snapshot(output / "dynamodb-output.json", describe_dynamodb_metrics(deployment))
     deployment.stop("dynamodb")
     with deployment.connect() as db:
         state |= write_transactions(db, deployment.now_s())
-    interrupt_clients(deployment)
     return state
 
 
@@ -64,13 +69,18 @@ def write_store(deployment: Deployment, output: Path) -> dict[str, Any]:
         db.create_table("dropped")
         db.table("dropped").put("key", "value")
         write_sample(db, CHECKPOINTED)
+        create_expiring_tables(db)
+        write_expiring(db, CHECKPOINTED)
     deployment.stop(*deployment.nodes)
     deployment.start_nodes()
     state = write_transactional_tables(deployment, output)
     with deployment.connect() as db:
         db.drop_table("dropped")
         write_sample(db, LOGGED)
-        sync_backups.snapshot(db, deployment.directory / "snapshot")
+        write_expiring(db, LOGGED)
+        interrupt_clients(deployment)
+        sync_backups.snapshot(db, snapshot := deployment.directory / "snapshot")
+        assert count_intents(snapshot) >= INTENTS, "the nodes resolved them first; record again"
         exports = deployment.directory / "exports"
         exports.mkdir()
         for table in EXPORTED_TABLES:
@@ -152,6 +162,7 @@ def record_data(work: Path, output: Path) -> None:
     with Deployment(work, 4, START_S, PORT) as deployment:
         state = write_store(deployment, output)
         state |= write_shop(deployment, output)
+        deployment.run("-m", "application_sample", deployment.seeds)
         with deployment.connect() as db:
             state |= collect_tokens(db)
             deployment.stop("n4")
@@ -159,6 +170,7 @@ def record_data(work: Path, output: Path) -> None:
                 db.table("cart").put(key, key, w=3)
         state |= {"hints": deployment.count_hints("n4"), "stopped_s": deployment.now_s()}
         assert state["hints"] > 0
+        assert state["stopped_s"] < START_S + RECORDING_S_MAX, "record again on an idle machine"
     (output / "state.json").write_text(json.dumps(state, indent=2) + "\n")
     for mail in work.glob("data/mails/*.eml"):
         if not mail.name.startswith(tuple(state["orders"].values())):
@@ -176,6 +188,7 @@ def record_secured(work: Path, output: Path) -> None:
             db.create_table("notes", compression="zstd")
             db.table("notes").put(CHECKPOINTED, NOTE)
         state |= write_transactional_tables(deployment, output, state["keys"]["biller"])
+        interrupt_clients(deployment)
         deployment.stop("n1")
         deployment.run("-m", "dynamo_node", "keys", "rotate", "data.key")
         deployment.start_nodes()
@@ -204,8 +217,17 @@ def record_regional(work: Path, output: Path) -> None:
         save_snapshot(output / "regional-output.json", describe_regional_output(deployment))
 
 
+def record_embedded(work: Path, output: Path) -> None:
+    """Archive the directory of a program that crashed."""
+    with Deployment(work, 1, START_S, PORT) as deployment:
+        assert deployment.start_embedded("write").wait(TIMEOUT_S) == 0
+        state = {"stopped_s": deployment.now_s()}
+    (output / "embedded-state.json").write_text(json.dumps(state, indent=2) + "\n")
+    archive(work, output / "embedded.tar.xz", DIRECTORY)
+
+
 def archive(work: Path, file: Path, *members: str) -> None:
-    for segment in work.glob("data/**/log-*"):
+    for segment in work.glob("*data/**/log-*"):
         subprocess.run(["fallocate", "--dig-holes", segment], check=True)
     tar = ["tar", "--sparse", "--numeric-owner", "--owner=0", "--group=0", f"--mtime=@{START_S}"]
     subprocess.run([*tar, "-I", "xz -9e", "-cf", file, *members], cwd=work, check=True)
@@ -228,6 +250,7 @@ PARTS = {
     "data": record_data,
     "secured": record_secured,
     "regional": record_regional,
+    "embedded": record_embedded,
     "interface": record_interface,
 }
 

@@ -7,29 +7,17 @@ import pytest
 from backup_checks import dynamo, one_node
 from deployment import extract
 from regional_sample import DELETED, GATEWAY_BACKUPS, PARCELS, STAGES, build_parcel
-from transaction_sample import ACCOUNTS, TRANSFERS
+from transaction_sample import ACCOUNTS, INTENTS, TRANSFERS, count_intents
 
-from dynamo.model.keys import table_of_key
-from dynamo.strong.stored import read_register
-from dynamo.transactions.storage.envelope import decode_envelope
 from dynamo_client import backups
-from dynamo_client.backups.sources import open_source
 
 pytestmark = pytest.mark.slow
-
-
-def count_intents(snapshot: Path) -> int:
-    source = open_source(str(snapshot), None, None)
-    ids = {table["id"] for table in source.manifest.tables if table["name"].startswith("tx.")}
-    rows = [record for key, record in source.read_records() if table_of_key(key) in ids]
-    payloads = filter(None, (read_register(record).payload for record in rows))
-    return sum(decode_envelope(payload).intent is not None for payload in payloads)
 
 
 @pytest.mark.recorded("dynamodb-output.json")
 async def test_interrupted_transactions_are_decided(release: Path, tmp_path: Path) -> None:
     extract(release / "data", tmp_path, "snapshot")
-    assert count_intents(tmp_path / "snapshot") >= 4, "of a committed and a pending transaction"
+    assert count_intents(tmp_path / "snapshot") >= INTENTS
     async with one_node() as (_, db):
         for table in ("accounts", "transfers"):
             await backups.restore_table(db, tmp_path / "snapshot", table)

@@ -3,10 +3,12 @@
 import asyncio
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from application_sample import check_application
 from cluster_process import free_port
 from deployment import PORTS, TABLES, TIMEOUT_S, Deployment, extract, wait_until
 from describe_output import (
@@ -46,6 +48,8 @@ from store_sample import (
 )
 from transaction_sample import BALANCE_CHANGES, check_transactions, pay, read_balance_changes
 
+from dynamo.storage import EngineOptions, open_engine
+from dynamo.testing.cluster.store import find_stale_trees
 from dynamo_client import Conflict, connect, sync, sync_backups
 from dynamo_protos.shop import checkout_pb2, session_pb2
 
@@ -95,6 +99,17 @@ def db(upgraded: Deployment) -> Iterator[sync.Database]:
 
 def test_no_store_is_discarded(upgraded: Deployment) -> None:
     assert list(upgraded.directory.glob("data/*/damaged*")) == []
+
+
+@pytest.mark.recorded("embedded.tar.xz")
+@pytest.mark.parametrize("node", ["n1", "n4"], ids=["killed", "stopped"])
+def test_saved_trees_match_records_and_registers(release: Path, tmp_path: Path, node: str) -> None:
+    extract(release / "data", tmp_path, f"data/{node}")
+    engine, _ = open_engine(str(tmp_path / "data" / node), EngineOptions())
+    with closing(engine):
+        for forest in (engine.forest, engine.register_forest):
+            assert any(map(forest.combined_root, forest.partitions()))
+        assert not find_stale_trees(engine)
 
 
 @pytest.mark.parametrize("key", [CHECKPOINTED, LOGGED])
@@ -147,6 +162,19 @@ async def test_watch_cursors_resume(upgraded: Deployment, state: State) -> None:
             while change.key != b"watched":
                 change = await anext(changes)
             assert change.value == "after the cursor"
+
+
+@pytest.mark.recorded("embedded.tar.xz")
+async def test_codecs_locks_and_consumer_groups_are_kept(upgraded: Deployment) -> None:
+    await check_application(upgraded.seeds)
+
+
+@pytest.mark.recorded("embedded.tar.xz")
+def test_an_embedded_store_opens_with_all_its_data(release: Path, tmp_path: Path) -> None:
+    extract(release / "embedded", tmp_path)
+    stopped_s = json.loads((release / "embedded-state.json").read_text())["stopped_s"]
+    with Deployment(tmp_path, 1, stopped_s + DOWNTIME_S, 0) as deployment:
+        assert deployment.start_embedded("check").wait(TIMEOUT_S) == 0
 
 
 @pytest.mark.parametrize("extension", ["jsonl", "parquet"])
@@ -262,6 +290,16 @@ def test_the_shop_continues_its_invoices_and_refunds(upgraded: Deployment, state
         assert rest["owed"] in list_open_returns()
         staff(f"POST {rest['owed return']}/settle-refund", note="Cash")
         wait_until(lambda: rest["owed"] not in list_open_returns(), "the debt is settled")
+
+        def list_credit_notes() -> list[str]:
+            orders = ann("GET /api/orders")["orders"]
+            return sorted(filter(None, (c["number"] for each in orders for c in each["credits"])))
+
+        issued = list_credit_notes()
+        assert issued[:2] == ["CN-000001", "CN-000002"]
+        staff(f"POST /api/admin/orders/{rest['invoiced']}/refunds", amount=dollars("1"), reason="x")
+        wait_until(lambda: list_credit_notes() != issued, "the refund has a credit note")
+        assert list_credit_notes() == [*issued, f"CN-{len(issued) + 1:06}"]
     upgraded.kill("gateway")
 
 

@@ -6,7 +6,11 @@ from typing import Any
 
 from deployment import Deployment
 
+from dynamo.model.keys import table_of_key
+from dynamo.strong.stored import read_register
+from dynamo.transactions.storage.envelope import decode_envelope
 from dynamo_client import sync
+from dynamo_client.backups.sources import open_source
 from dynamo_client.sync import Action, Field, Index
 
 STATEMENT = "0123456789" * 50_000
@@ -22,6 +26,8 @@ ACCOUNTS = {
     LONG_KEY: {"branch": "east", "balance": Decimal("-0.5")},
 }
 """A client stopped while adding 5 to `committed` and to `pending`: after and before the commit."""
+INTENTS = 4
+"""Those of the committed and of the pending transaction."""
 TRANSFERS = {
     (b"alice", b"1"): {"kind": "payment", "statement": STATEMENT},
     (b"committed", b""): {"kind": "deposit"},
@@ -67,9 +73,17 @@ def write_transactions(db: sync.Database, now_s: int) -> dict[str, Any]:
 
 
 def interrupt_clients(deployment: Deployment) -> None:
-    """Leave intents, an unpublished change and an unfinished index. No maintainer may run."""
-    for point in ("committed", "pending", "unpublished", "backfill"):
+    """Leave an unfinished index, an unpublished change and intents, until the nodes take over."""
+    for point in ("backfill", "unpublished", "pending", "committed"):
         deployment.run(Path(__file__).with_name("interrupted_client.py"), deployment.seeds, point)
+
+
+def count_intents(snapshot: Path) -> int:
+    source = open_source(str(snapshot), None, None)
+    ids = {table["id"] for table in source.manifest.tables if table["name"].startswith("tx.")}
+    rows = [record for key, record in source.read_records() if table_of_key(key) in ids]
+    payloads = filter(None, (read_register(record).payload for record in rows))
+    return sum(decode_envelope(payload).intent is not None for payload in payloads)
 
 
 def pay(db: sync.Database) -> object:
