@@ -22,6 +22,7 @@ from dynamo.config import Durability
 from dynamo.process.child import ChildProcess
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.http import fetch_page, parse_values
+from dynamo_bench.harness.images import take_image
 from dynamo_bench.harness.logs import append_line
 from dynamo_bench.harness.names import zone_of
 from dynamo_bench.harness.network.addresses import NodeAddress
@@ -240,6 +241,31 @@ class Daemon:
     def wipe(self) -> None:
         assert not self.is_up, "stop the node before wiping it"
         shutil.rmtree(self.directory)
+
+    async def take_image(self, label: str) -> Path:
+        """Copy the running node's directory to NAME.LABEL beside it. Raises CannotMeasure."""
+        image, pids = self.directory.with_suffix(f".{label}"), [self.pid, *self._list_workers()]
+        await asyncio.to_thread(take_image, pids, self.directory, image)
+        return image
+
+    async def revert(self, image: Path, patience_s: float) -> None:
+        """Kill the node, and run it on an image until it is healthy. Raises CannotMeasure.
+
+        A node that finds its disk rolled back exits, so this restarts it as a supervisor does.
+        """
+        await self.kill()
+        self.wipe()
+        await asyncio.to_thread(image.rename, self.directory)
+        deadline_s = time.monotonic() + patience_s
+        while not await self.is_healthy():
+            if time.monotonic() > deadline_s:
+                raise CannotMeasure(
+                    f"{self.name} is not healthy {patience_s:g} s after its disk was reverted; "
+                    f"its log ends with:\n{self.log_tail()}"
+                )
+            with suppress(CannotMeasure):
+                await self.start()
+            await asyncio.sleep(0.5)
 
     async def is_healthy(self) -> bool:
         return self.is_up and await self._http("/health") is not None

@@ -67,6 +67,8 @@ class Deployment:
         """Each node's `limits` section, from its next start."""
         self.workers: dict[str, int] = {}
         """The same for `workers`."""
+        self.timing: dict[str, int] = {}
+        """The same for the overrides of all nodes' `timing`."""
         self.secrets = secrets or (ClusterSecrets(directory, ALL_NAMES) if is_secure else None)
         self.key_options = ("--key-file", str(self.secrets.key_file)) if self.secrets else ()
         self.directory = directory
@@ -151,7 +153,8 @@ class Deployment:
         for region, names in self.regions.items():
             for name in names:
                 nodes[name]["region"] = region
-        config = {"cluster": self._identity, "nodes": nodes, "timing": "local"}
+        timing = {"preset": "local", **self.timing}
+        config = {"cluster": self._identity, "nodes": nodes, "timing": timing}
         security = {"security": self.secrets.settings} if self.secrets else {}
         return write_config(self.directory / "cluster.yml", config | security)
 

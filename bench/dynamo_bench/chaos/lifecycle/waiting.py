@@ -19,7 +19,9 @@ class Violation(Exception):
 
 
 async def eventually(
-    find_problem: Callable[[], Problem | Awaitable[Problem]], patience_s: float
+    find_problem: Callable[[], Problem | Awaitable[Problem]],
+    patience_s: float,
+    poll_s: float = POLL_S,
 ) -> None:
     """Poll until there is no problem. Raises Violation with the last one after `patience_s`."""
     started_s = time.monotonic()
@@ -31,7 +33,7 @@ async def eventually(
         waited_s = time.monotonic() - started_s
         if waited_s > patience_s:
             raise Violation(f"after {patience_s:g} s, {problem}")
-        await asyncio.sleep(min(POLL_S + waited_s / 20, 1.0))
+        await asyncio.sleep(poll_s + min(waited_s / 20, 1.0))
 
 
 async def find_unsettled(
