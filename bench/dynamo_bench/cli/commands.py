@@ -45,6 +45,7 @@ from dynamo_bench.performance.other_stores.command import peers
 from dynamo_bench.performance.paper.command import paper
 from dynamo_bench.performance.retail import dataset, download
 from dynamo_bench.performance.retail.command import retail
+from dynamo_bench.performance.retail.expiry.drill import run_expiry_drill
 from dynamo_bench.performance.retail.ownership import choose_tables, holds_only_replays
 from dynamo_bench.performance.retail.regions import show_regional_replay
 from dynamo_bench.performance.retail.replay import CartComparison, Replayer, show_comparison
@@ -210,6 +211,14 @@ def replay(
     ] = False,
     as_json: Json = False,
     in_place: InPlace = False,
+    expiry: Annotated[
+        bool,
+        typer.Option(
+            "--expiry",
+            help="Start three nodes, write carts and sessions that expire, and revert one node's "
+            "disk half way. Every store must end empty.",
+        ),
+    ] = False,
 ) -> None:
     """Replay invoices as carts and verify that no line is lost or duplicated.
 
@@ -219,7 +228,12 @@ def replay(
     if regions:
         unused = ("seeds", "verify_only", "in_place")
         refuse_options(context, unused, "--regions starts its own cluster; omit this option")
+    if expiry:
+        others = ("seeds", "table", "verify_only", "in_place", "regions")
+        refuse_options(context, others, "--expiry starts its own cluster; omit this option")
     invoices = dataset.group_invoices(dataset.read_rows(file, lines))
+    if expiry:
+        run_expiry_drill(invoices, in_flight, as_json)
     if regions:
         raise typer.Exit(0 if show_regional_replay(file, lines, in_flight, as_json) else 1)
 

@@ -1,0 +1,1 @@
+"""The expiry drill: `dynamo-bench replay FILE --expiry`."""
