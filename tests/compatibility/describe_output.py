@@ -97,10 +97,10 @@ restore archive --at latest --table ledger --as probe
 table alter probe regions=eu:2 --wait
 backup stop archive""".splitlines()
 STDIN = '{"key": "batched", "value": 1}\n'
-SAMPLED_FIELDS = {"hottest"}
-"""Lists whose content depends on timing."""
-TRANSIENT_FIELDS = {"backfill"}
-"""Objects that become null when background work ends."""
+SAMPLED_FIELDS = {"hottest", "remains", "unconfirmed"}
+"""Lists and objects whose content depends on timing."""
+TRANSIENT_FIELDS = {"backfill", "compared_age_ms", "swept_age_ms"}
+"""Values that are null before or after some background work."""
 JSON_TYPES = {
     bool: "boolean",
     int: "number",
@@ -210,7 +210,7 @@ def _shape(path: str, value: Any) -> Iterator[str]:
     elif isinstance(value, dict):
         for key, item in value.items():
             name = "*" if re.fullmatch(r"n\d(\W\d)?", key) or path.endswith(".tables") else key
-            stable = item[:0] if key in SAMPLED_FIELDS else item
+            stable = type(item)() if key in SAMPLED_FIELDS else item
             yield from _shape(f"{path}.{name}", None if key in TRANSIENT_FIELDS else stable)
 
 
