@@ -17,6 +17,7 @@ from dynamo.testing.faults.regions import RegionFaults
 from dynamo_bench.shop.zones.cart_faults import PRODUCTS, check_carts
 from dynamo_client import connect
 from dynamo_protos.shop.catalog_pb2 import Product
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.runtime.hosting.serve import SERVING_PROBE_INTERVAL_S, run_background_tasks
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -124,6 +125,25 @@ def test_pages_do_not_wait_for_the_missing_nodes(tmp_path, fault):
         assert await read_cart(ann.client) == {"hat": 1, "mug": 1}
         order = await shop.call("order.GetOrder", order_id=await api.buy("mug"))
         assert [line.quantity for line in order.lines] == [3]
+
+    run_two_shops(tmp_path, scenario)
+
+
+def test_checkout_does_not_take_a_cart_on_one_replica_for_empty(tmp_path):
+    async def scenario(simulation, minority, majority):
+        quote = partial(majority.call, "checkout.CreateQuote", currency_code="USD")
+        async with partition(simulation):
+            await minority.call(
+                "cart.AddItem", cart_id="ann", product_id="mug", quantity=1, request_id="r"
+            )
+            with pytest.raises(PeerFailed) as failure:
+                await quote(cart_id="ann")
+            assert failure.value.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
+        await simulation.passing(10_000)
+        assert [line.product_id for line in (await quote(cart_id="ann")).lines] == ["mug"]
+        with pytest.raises(PeerFailed) as failure:
+            await quote(cart_id="bob")
+        assert failure.value.reason == "CART_EMPTY"
 
     run_two_shops(tmp_path, scenario)
 

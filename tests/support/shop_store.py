@@ -113,6 +113,9 @@ class MemoryStore:
         self._strong, self._others = deepcopy(backup, {id(self): self})
         self.restores += 1
 
+    def count_replicas(self, name: str) -> int:
+        return 3
+
     def overlapping_r(self, name: str) -> int:
         return 2
 

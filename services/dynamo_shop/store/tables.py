@@ -104,6 +104,9 @@ class Tables:
         local = self._settings.keys() - self._spanning
         return sorted(name for name in local if region not in self._settings[name]["regions"])
 
+    def count_replicas(self, name: str) -> int:
+        return int(self._settings[name]["n"])
+
     def overlapping_r(self, name: str) -> int:
         """Return N-W+1, the read quorum that overlaps every acknowledged write."""
         quorums = self._settings[name]

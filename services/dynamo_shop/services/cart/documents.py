@@ -18,7 +18,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from dynamo_client import DynamoError, Item, OutcomeUnknown, Table, Unavailable
+from dynamo_client import DynamoError, InvalidRequest, Item, OutcomeUnknown, Table, Unavailable
 from dynamo_shop.domain.errors import MalformedRecord, ShopError, UnreadableValue
 from dynamo_shop.runtime.service import WallClock
 from dynamo_shop.services.cart.logic import (
@@ -31,7 +31,7 @@ from dynamo_shop.services.cart.logic import (
     merge_parts,
     prune_tombstones,
 )
-from dynamo_shop.store.isolation import Isolation
+from dynamo_shop.store.isolation import QUORUM_WAIT_MS, Isolation
 from dynamo_shop.util.deadline import Deadline
 
 PARTS_MAX = 64
@@ -99,6 +99,27 @@ class CartTable:
         """Read without the fallback to one replica."""
         parts, _ = await self._read(key, False, timeout_ms)
         return build_draft(parts)
+
+    async def read_for_purchase(self, key: str, replicas: int, timeout_ms: float) -> CartDraft:
+        """Read a quorum, and all replicas before reporting an empty cart: one may have its lines.
+
+        Raises Unavailable if a replica is missing and the others know nothing of the cart.
+        """
+        deadline = Deadline(timeout_ms)
+        draft = await self.read_quorum(key, timeout_ms)
+        if draft.cart.edits:
+            return draft
+        stored = self._table.map(
+            key, r=replicas, timeout_ms=min(QUORUM_WAIT_MS, deadline.left_ms())
+        )
+        try:
+            return build_draft(decode_parts(await stored.get()))
+        except InvalidRequest:  # N has been lowered
+            return draft
+        except Unavailable:
+            if draft.cart == EMPTY:
+                raise
+            return draft
 
     async def update(
         self, key: str | bytes, fn: Callable[[list[Any]], CartDraft], *, timeout_ms: float

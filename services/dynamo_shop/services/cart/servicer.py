@@ -45,13 +45,17 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
             self._documents, host.wall_ms, host.tables.isolation, on_fallback=count
         )
         self._carts = WriteCoalescer[CartDraft](self._table, build_draft, lambda draft: draft)
+        self._replicas = host.tables.count_replicas(CARTS.name)
         self._waiters = Waiters()
 
     @read_rpc
     async def GetCart(self, request: cart_pb2.GetCartRequest, timeout_ms: float) -> cart_pb2.Cart:
         check_id("cart_id", request.cart_id)
-        read = self._table.read_quorum if request.require_quorum else self._carts.read
-        return _to_proto(request.cart_id, await read(request.cart_id, timeout_ms))
+        if request.require_quorum:
+            draft = await self._table.read_for_purchase(request.cart_id, self._replicas, timeout_ms)
+        else:
+            draft = await self._carts.read(request.cart_id, timeout_ms)
+        return _to_proto(request.cart_id, draft)
 
     @poll_rpc
     async def WatchCart(
