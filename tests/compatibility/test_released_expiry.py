@@ -1,5 +1,6 @@
 """A release's tombstones and expired values leave every store, although nothing reads them."""
 
+import asyncio
 import json
 import threading
 import time
@@ -76,7 +77,7 @@ def wait_for_survivors(
 
     def read(process: str) -> Contents:
         image = deployment.directory / "image"
-        take_image([deployment.find_pid(process)], stores[process], image)
+        asyncio.run(take_image([deployment.find_pid(process)], stores[process], image))
         return read_contents(image, tables)
 
     expected = dict.fromkeys(product(tables.values(), list_keys(*SURVIVORS)), copies)

@@ -1,5 +1,6 @@
 """Copies a running node's directory, as a snapshot of its volume does."""
 
+import asyncio
 import os
 import shutil
 import signal
@@ -12,7 +13,7 @@ from pathlib import Path
 from dynamo_bench.harness.cluster import STOP_TIMEOUT_S, CannotMeasure
 
 
-def take_image(pids: Sequence[int], directory: Path, image: Path) -> None:
+async def take_image(pids: Sequence[int], directory: Path, image: Path) -> None:
     """Replace `image` with a copy that is made while the processes are frozen.
 
     Raises CannotMeasure.
@@ -26,9 +27,11 @@ def take_image(pids: Sequence[int], directory: Path, image: Path) -> None:
         while not all(map(_is_frozen, pids)):
             if time.monotonic() > deadline_s:
                 raise CannotMeasure(f"the node in {directory} did not stop; its disk may hang")
-            time.sleep(0.005)
+            await asyncio.sleep(0.005)
         command = "cp", "-a", "--sparse=always", str(directory), str(image)
-        copy = subprocess.run(command, capture_output=True, encoding="utf-8")
+        copy = await asyncio.to_thread(
+            subprocess.run, command, capture_output=True, encoding="utf-8"
+        )
     if copy.returncode:
         raise CannotMeasure(f"cannot copy {directory}: {copy.stderr.strip()}")
 

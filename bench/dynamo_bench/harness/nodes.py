@@ -38,6 +38,8 @@ TABLES = {
 }
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
+HEALTHY_PROBES = 4
+"""Consecutive ones after a revert, because a peer may report the rollback only after the first."""
 HAS_LEFT = 3
 """Exit status of a node that has left the cluster."""
 
@@ -245,7 +247,7 @@ class Daemon:
     async def take_image(self, label: str) -> Path:
         """Copy the running node's directory to NAME.LABEL beside it. Raises CannotMeasure."""
         image, pids = self.directory.with_suffix(f".{label}"), [self.pid, *self._list_workers()]
-        await asyncio.to_thread(take_image, pids, self.directory, image)
+        await take_image(pids, self.directory, image)
         return image
 
     async def revert(self, image: Path, patience_s: float) -> None:
@@ -256,8 +258,8 @@ class Daemon:
         await self.kill()
         self.wipe()
         await asyncio.to_thread(image.rename, self.directory)
-        deadline_s = time.monotonic() + patience_s
-        while not await self.is_healthy():
+        deadline_s, passed = time.monotonic() + patience_s, 0
+        while passed < HEALTHY_PROBES:
             if time.monotonic() > deadline_s:
                 raise CannotMeasure(
                     f"{self.name} is not healthy {patience_s:g} s after its disk was reverted; "
@@ -266,6 +268,7 @@ class Daemon:
             with suppress(CannotMeasure):
                 await self.start()
             await asyncio.sleep(0.5)
+            passed = passed + 1 if await self.is_healthy() else 0
 
     async def is_healthy(self) -> bool:
         return self.is_up and await self._http("/health") is not None
