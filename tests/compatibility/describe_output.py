@@ -7,7 +7,7 @@ from contextlib import chdir
 from typing import Any
 from urllib.request import urlopen
 
-from deployment import Deployment
+from deployment import Deployment, wait_until
 from describe_commands import load_app
 from interface_facts import Snapshot
 from prometheus_client.parser import text_string_to_metric_families
@@ -170,7 +170,14 @@ def describe_secured_output(deployment: Deployment) -> Snapshot:
 
 def describe_regional_output(deployment: Deployment) -> Snapshot:
     """Exercise the commands for regions, workers and continuous backup. Ends that backup."""
-    snapshot = _describe_metrics(*(node["metrics_port"] for node in deployment.nodes.values()))
+    ports = [node["metrics_port"] for node in deployment.nodes.values()]
+    wait_until(
+        lambda: (
+            "label worker" in _describe_metrics(*ports).get("metric dynamo_link_loss_ratio", ())
+        ),
+        "the nodes have sampled their links",
+    )
+    snapshot = _describe_metrics(*ports)
     for command in REGIONAL_COMMANDS:
         snapshot[f"dynamo {command}"] = _describe(*run_dynamo(deployment, command))
     return snapshot
