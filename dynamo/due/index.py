@@ -47,7 +47,11 @@ class DueIndex:
         self.queues: list[dict[bytes, DueQueue]] = [{} for _ in range(EXPIRING_ITEM + 1)]
         """By stage and key prefix."""
         self.reached_ms = [0] * STAGES
-        """By stage, the time up to which work is due. A late arrival queues behind that work."""
+        """By stage, the time up to which work is due."""
+        self.entry_ms_min = [0] * STAGES
+        """By stage, the earliest time of a write's entry. A late arrival queues behind due work."""
+        self.unindexed: list[bytes] = []
+        """Stored keys from the replayed log. The first kernel adds their entries."""
         self.added = [0] * STAGES
         """By stage, the entries that writes have added since the worker last took this count."""
         self.page_bytes = PAGE_BYTES_MAX
@@ -61,7 +65,7 @@ class DueIndex:
         stage, time_ms = after
         if before is None or before[0] != stage or before[1] > time_ms:
             self.added[stage] += 1
-            self.add(stage, max(time_ms, self.reached_ms[stage]), key)
+            self.add(stage, max(time_ms, self.entry_ms_min[stage]), key)
 
     def add(self, stage: int, time_ms: int, key: ItemKey, is_retry: bool = False) -> None:
         prefix = key[:PREFIX_BYTES]
@@ -94,14 +98,14 @@ class DueIndex:
         pages.begin_snapshot()
         queues = [{prefix: each.dump() for prefix, each in stage.items()} for stage in self.queues]
         numbers = pages.count, pages.free[:], pages.list_unused()
-        fields = self.scan_cursor, self.bookmark, numbers, queues
+        fields = self.scan_cursor, self.bookmark, self.unindexed[:], numbers, queues
         return partial(msgpack.packb, (_FORMAT, number, *fields))
 
     def restore(self, data: bytes | None, number: int) -> None:
         """Load the snapshot of a checkpoint. An earlier release leaves none, or an outdated one."""
         form, stamp, *fields = msgpack.unpackb(data) if data else (0, 0)
         if form == _FORMAT:
-            self.scan_cursor, self.bookmark, numbers, queues = fields
+            self.scan_cursor, self.bookmark, self.unindexed, numbers, queues = fields
             self.pages.count, self.pages.free, self.pages.obsolete = numbers
             for stage, saved in enumerate(queues):
                 for prefix, state in saved.items():

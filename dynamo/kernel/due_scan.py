@@ -1,7 +1,10 @@
 """Builds the due index from the stored items, and frees the pages that it no longer uses."""
 
+from contextlib import suppress
+
 from dynamo.component import Component, Decision
 from dynamo.due.index import DueIndex
+from dynamo.errors import CorruptData
 from dynamo.model.keys import HINT_PREFIX, find_item, is_register_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import MEMORY_FULL, RecordStore
@@ -29,6 +32,10 @@ class DueScan(Component):
     def __init__(self, store: RecordStore) -> None:
         self._store, self._index = store, store.due_index
         self._step_ms, self._pause_ms = 0.0, PAUSE_MS
+        while self._index.unindexed:
+            key = ItemKey(self._index.unindexed.pop())
+            with suppress(CorruptData):  # its repair adds the entry
+                index_row(self._index, key, store.get(key))
 
     def pace(self, share: float) -> None:
         self._pause_ms = PAUSE_MS / share

@@ -11,7 +11,7 @@ from typing import Any
 
 from dynamo.component import Component, Decision, NeedsRepair
 from dynamo.coordination.state import CoordinatorState
-from dynamo.due.index import DELETED_RECORD, EXPIRING_RECORD, EXPIRING_REGISTER
+from dynamo.due.index import DELETED_RECORD, DELETED_REGISTER, EXPIRING_RECORD, EXPIRING_REGISTER
 from dynamo.due.queue import NEVER_MS, TIME_BYTES, DueQueue, is_retry_entry
 from dynamo.due_job import DueJob, Place
 from dynamo.errors import CorruptData
@@ -71,6 +71,9 @@ class _Stage:
     def survey(self, up: set[NodeId], now_ms: float) -> None:
         """Give each queue with due entries a turn. Those of which this node is in charge lead."""
         self._cutoff_ms = self._index.reached_ms[self._stage] = self._job.find_cutoff_ms()
+        # A bare promise has no time of its own, and a mark would compete with its round.
+        idle_ms = self._interval_ms if self._stage == DELETED_REGISTER else 0
+        self._index.entry_ms_min[self._stage] = self._cutoff_ms + idle_ms
         if not self.turns:
             self._credit = self._index.added[self._stage] = 0
         before, self.backlogs = self.backlogs, {}

@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from ddb_clients import poll
 
 from dynamo.storage.offline import read_store
 from dynamo_client.sync import Write, connect
@@ -25,6 +26,7 @@ def test_a_short_run_deletes_the_expired_values_of_the_last_one(tmp_path):
 
     run("first", 1)
     assert count_stored(b"<first>")
-    time.sleep(1.6)  # the TTL and skew_ms_max
+    expired_s = time.time() + 1.6  # the TTL and skew_ms_max
+    poll(lambda: time.time() > expired_s)
     run("second", 10)
     assert count_stored(b"<first>") == 0

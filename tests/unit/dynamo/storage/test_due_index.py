@@ -8,7 +8,7 @@ from dynamo.due import index as due_index
 from dynamo.due.index import EXPIRING_RECORD, PAGE_BYTES_MAX
 from dynamo.due.pages import PAGE_PREFIX
 from dynamo.due.queue import NEVER_MS, TIME_BYTES, read_time_ms
-from dynamo.kernel.due_scan import index_row
+from dynamo.kernel.due_scan import DueScan, index_row
 from dynamo.model.causal_history import History
 from dynamo.model.keys import item_key
 from dynamo.records.codec import encode_record
@@ -45,6 +45,7 @@ class Store:
     def open(self):
         self.engine = LogEngine(self.files, self.table, OPTIONS)
         self.engine.open()
+        DueScan(self.engine)
         self.index = self.engine.due_index
 
     def put(self, key, expires_ms):

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from dynamo.component import OnDurable
 from dynamo.config import builtin
+from dynamo.due.index import DueIndex
 from dynamo.messages.strong import (
     ACCEPT_REQUEST,
     BALLOT_REJECTED,
@@ -38,6 +39,7 @@ class CrashingStore:
 
     def __init__(self):
         self.durable, self.pending, self.tokens = {}, {}, []
+        self.due_index = DueIndex(self)
 
     def get(self, key):
         return self.pending.get(key, self.durable.get(key))
