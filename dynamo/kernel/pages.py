@@ -18,7 +18,7 @@ from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.transfers import Transfers
 from dynamo.repair.recovery.rebuild import Rebuild
-from dynamo.repair.recovery.stale_records import detach_vectors, list_corrections
+from dynamo.repair.recovery.stale_records import detach_vectors, drop_collected
 from dynamo.replica.replica import Replica
 from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.gc.copies import RegisterCopies
@@ -69,7 +69,7 @@ class PageRouter:
                 message, vectors = detach_vectors(message)
                 for table, (seen, _) in vectors.items():
                     self._vectors.want(partition, table, seen)
-                self._merge_records(list_corrections(store, partition, after, message, vectors))
+                self._merge_records(drop_collected(store, partition, after, message, vectors))
                 self._state.metrics.rebuilt_records += self._merge_records(message.items)
                 self._state.metrics.rebuilt_records += self._registers[copying].merge_page(
                     source, partition, after, message, self._dropped.covers

@@ -39,6 +39,7 @@ from dynamo.ports import (
 )
 from dynamo.records.codec import MARK_AT, MARK_BYTES, compute_mark, decode_record
 from dynamo.records.fingerprint import fingerprint
+from dynamo.repair.gc.absences import Absences
 from dynamo.repair.gc.due_times import find_record_due
 from dynamo.ring.ring import Ring
 
@@ -131,6 +132,7 @@ class MerkleTrees:
         """Called with the partition when a record is found corrupt or missing."""
         self.swept: Callable[[PartitionId], None] = lambda _: None
         """Called with a partition whose last rows a sweep has read."""
+        self.absences = Absences()
         self.copies: dict[TableId, int] = {}
         """The placement of each table."""
         factors = sorted({self.place(table) for table in tables})
@@ -261,6 +263,7 @@ class MerkleTrees:
         first, _ = partition_bounds(partition)
         if after == first and partition not in self._unbuilt:
             self._audit_first, self._audit_cursor, self._audit_root = first, first, 0
+            self.absences.begin_audit(partition)
             self._audit_sketches = {n: KeySketch() for n in self.forest.layout(partition).values()}
         if last:
             self.forest.next_audit = partition + 1
@@ -277,6 +280,7 @@ class MerkleTrees:
         if self._audit_root != self.forest.combined_root(partition):
             self._invalidate(partition)
             return
+        self.absences.pass_audit(partition)
         for n, sketch in self._audit_sketches.items():
             self.forest.tree(partition, n).sketch = sketch
 
@@ -449,6 +453,7 @@ class MerkleTrees:
 
     def _schedule_scan(self, partition: PartitionId) -> None:
         """Restart all work on a partition whose trees were cleared."""
+        self.absences.forget(partition)
         if self._layouts.get(partition):
             self._unbuilt[partition] = None
         if self._scan is not None and self._scan.partition == partition:

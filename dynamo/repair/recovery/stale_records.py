@@ -15,6 +15,7 @@ from dynamo.messages.kv import ReplicaPage
 from dynamo.model.keys import item_key, partition_bounds, register_key, table_of_key
 from dynamo.model.types import Actor, ItemKey, PartitionId, TableId
 from dynamo.ports import RecordStore
+from dynamo.records.codec import decode_record
 from dynamo.repair.gc.stable_vectors import StableVectors, strip_collected
 
 VECTORS_ROW = register_key(item_key(PartitionId(0), TableId(0), b"", b"vectors"))
@@ -53,10 +54,13 @@ def detach_vectors(page: ReplicaPage) -> tuple[ReplicaPage, Vectors]:
     return page._replace(items=page.items[1:]), vectors
 
 
-def list_corrections(
+def drop_collected(
     store: RecordStore, partition: PartitionId, after: ItemKey, page: ReplicaPage, vectors: Vectors
 ) -> Iterator[tuple[ItemKey, bytes]]:
-    """Yield the records whose merge deletes the collected values in the range of a page."""
+    """Remove the collected records in the range of a page, and yield corrections for the others.
+
+    A removal leaves no tombstone, so a record that the source has merely lost returns from another.
+    """
     if not vectors or not (page.last or page.items):
         return
     theirs, (first, until) = dict(page.items), partition_bounds(partition)
@@ -68,4 +72,7 @@ def list_corrections(
         for key, record in rows:
             known = None if theirs.get(key) == record else vectors.get(table_of_key(key))
             if known and (correction := strip_collected(record, theirs.get(key), *known)):
-                yield key, correction
+                if key in theirs or decode_record(correction).values:
+                    yield key, correction
+                else:
+                    store.delete(key, None)

@@ -111,6 +111,14 @@ OPERATIONS: tuple[Bound, ...] = (
         "guarantees/permanent_deletes/test_removal_keeps_pace.py::test_a_step_is_bounded",
     ),
     Bound(
+        "collected values at a co-owner that wait for an audit, per partition",
+        ("dynamo.repair.gc.absences:ABSENCES_MAX",),
+        "the others wait for the next audit",
+        "",
+        "unit/dynamo/repair/test_absences.py"
+        "::test_an_audit_confirms_a_bounded_number_of_earlier_absences",
+    ),
+    Bound(
         "entries of the due index in memory",
         (
             "dynamo.due.index:BUFFERS_BYTES_MAX",

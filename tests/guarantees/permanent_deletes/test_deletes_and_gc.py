@@ -6,12 +6,14 @@ import pytest
 from disk_cluster import CART, SESSION, DiskCluster, done, small
 
 from dynamo.errors import Code
+from dynamo.merkle.tree import leaf_of
 from dynamo.messages.events import PeerDown, PeerUp
 from dynamo.messages.kv import REPLICA_PUT, Failed, ReplicaPut
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import encode_record
 from dynamo.records.record import Record
 from dynamo.repair import throttle
+from dynamo.repair.anti_entropy.sweep import Sweep
 
 HOUR_MS = 3_600_000.0
 DAY_MS = 24 * HOUR_MS
@@ -349,3 +351,26 @@ def test_a_sole_owner_keeps_a_tombstone_while_a_hint_may_hold_the_value() -> Non
     cluster.pass_ms(HOUR_MS)
     assert raw(cluster, owner, key, SESSION) is None
     assert cluster.values(owner, key, table=SESSION) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loser", NODES)
+def test_a_record_that_one_disk_lost_silently_is_not_taken_for_collected(loser, monkeypatch):
+    cluster = new_cluster()
+    partition, place = cluster.place(KEYS[0])
+    places = ((key, cluster.place(key)) for key in (b"%d" % number for number in range(1 << 20)))
+    other = next(k for k, (p, at) in places if p == partition and leaf_of(at) == leaf_of(place))
+    done(cluster.put("n1", KEYS[0], b"live"))
+    write_and_delete(cluster, [other])
+    cluster.pass_ms(DAY_MS + HOUR_MS)
+    assert removed(cluster, other)
+    with monkeypatch.context() as patch:
+        patch.setattr(Sweep, "step", lambda *_: HOUR_MS)  # as in a large store
+        cluster.stop(loser)
+        cluster.machines[loser].table.write([(place, None)], {})
+        done(cluster.put("n2" if loser == "n1" else "n1", other, b"makes the leaf differ"))
+        cluster.start(loser)
+        cluster.pass_ms(HOUR_MS)
+    cluster.pass_ms(2 * HOUR_MS)
+    for at in NODES:
+        assert [value.payload for value in cluster.record(at, KEYS[0]).values] == [b"live"]

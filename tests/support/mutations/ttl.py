@@ -10,6 +10,7 @@ from dynamo.records import codec
 from dynamo.records import record as records
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import Record, Value
+from dynamo.repair.gc import expiry_check
 from dynamo.repair.gc.ttl_reaper import TtlReaper
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo.testing.workloads.ttl import TTL_SKEW_MS
@@ -21,13 +22,6 @@ _convert = ClusterTime.convert
 def _use_local_clock(self: ClusterTime, local: Instant) -> Instant:
     _convert(self, local)  # the status and the peers still need its record of the local clock
     return local
-
-
-_mark_of = codec.compute_mark
-
-
-def _hash_without_expiries(record: Record) -> bytes:
-    return _mark_of(record._replace(expiries={}))
 
 
 def _read_one(needed: int) -> QuorumRead:
@@ -83,9 +77,9 @@ MUTATIONS = {
         _VALUES,
         seed=1,
     ),
-    "Merkle trees ignore expiries": Mutation(
+    "expiry check ignores differing records": Mutation(
         "An owner that missed a touch appears in sync, and deletes the value.",
-        ((codec, "compute_mark", _hash_without_expiries),),
+        ((expiry_check, "_compare", lambda check: ({key: [] for key in check.keys}, ())),),
         _MISSED_TOUCHES,
     ),
     "touch reads one replica": Mutation(
