@@ -278,7 +278,13 @@ def test_the_shop_continues_its_invoices_and_refunds(upgraded: Deployment, state
         ann.log_in()
         staff.log_in()
         invoices = [ann(f"POST /api/orders/{rest[name]}/invoice") for name in ("invoiced", "owed")]
-        assert [each["number"] for each in invoices] == ["INV-000001", "INV-000002"]
+        # An order that has shipped since the upgrade has taken a number too.
+        numbers = sorted(
+            filter(None, (o["invoice_number"] for o in ann("GET /api/orders")["orders"]))
+        )
+        assert numbers == [f"INV-{number + 1:06}" for number in range(len(numbers))]
+        assert invoices[0]["number"] == "INV-000001"
+        assert invoices[1]["number"] in numbers[1:]
 
         staff.refund_goodwill(rest["invoiced"])  # A retry: it must not pay again.
         refunds = ann(f"GET /api/orders/{rest['invoiced']}")["refunds"]

@@ -43,7 +43,9 @@ def test_items_are_linearizable_and_streams_deliver_every_version(first: int) ->
 )
 def test_corrupt_registers_are_repaired_without_loss(first: int) -> None:
     damages = 0
-    for seed in range(first, first + DAMAGED_SEEDS):
+    for seed in range(first, first + 3 * DAMAGED_SEEDS):
+        if min(damages, seed - first) >= DAMAGED_SEEDS:
+            break
         result = StrongScenario(seed, CORRUPTION._replace(watchers=1)).run()
         assert not result.violation, f"seed {seed}: {result.violation}"
         damages += result.faults.get("damaged value", 0)
