@@ -85,6 +85,7 @@ class DueIndex:
     def erase(self, is_erased: Callable[[bytes], bool]) -> None:
         """Remove every trace of the keys with some prefixes."""
         self._drop_queues(is_erased)
+        self.unindexed = [key for key in self.unindexed if not is_erased(key)]
         self.pages.erase_unused()
 
     def rebuild(self) -> None:

@@ -27,6 +27,12 @@ def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(throttle, "SLICE_MS", HOUR_MS)
 
 
+@pytest.fixture
+def without_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leave a wiped owner without a seen vector, as it is until a renewal succeeds."""
+    monkeypatch.setattr("dynamo.repair.gc.stable_vectors.RENEWAL_ROUNDS", 0)
+
+
 def new_cluster(nodes: int = 3, later_ms: int = 0) -> DiskCluster:
     config = small(nodes)
     rare = int(HOUR_MS)
@@ -194,6 +200,7 @@ def test_last_copy_of_a_tombstone_is_collected() -> None:
 
 
 @pytest.mark.parametrize("alone", [True, False])
+@pytest.mark.usefixtures("without_renewals")
 def test_two_owners_do_not_exchange_a_tombstone_forever(alone: bool) -> None:
     """Only one of them reaches the owner that collected it; the other keeps sending it back."""
     cluster = new_cluster()

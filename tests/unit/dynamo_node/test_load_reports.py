@@ -192,7 +192,14 @@ async def test_readers_see_only_their_keys(cluster: SecureCluster, console: Cons
             await table.put(key, {"city": "Oslo"})
     async for _ in db.transactions.table(info).query_index("by-city", "Oslo"):
         pass
-    everything = await fetch(db)
+    for _ in range(100):  # On a fast machine, few single puts take a millisecond.
+        everything = await fetch(db)
+        if all(name in repr(everything.slow) for name in ("bob<img", "secret")):
+            break
+        people = db.transactions.table(info)
+        await asyncio.gather(
+            *(people.put(key, {"city": "Oslo"}) for key in ("bob" + MARKUP, "secret") * 4)
+        )
     assert "secret" in repr(everything.slow)
     assert everything.tables["people"].queries_per_s > 0
     async with cluster.connect("bob") as bob:
