@@ -34,6 +34,7 @@ OPTIONAL_MODULES = {
     "dynamo.tracing.propagation": "tracing",
     "dynamo.tracing.spans": "tracing",
     "dynamo_bench.performance.other_stores.library.sample_tests": "peers",
+    "dynamo_bench.shop.zones.cart_faults": "shop",
     "dynamo_client._cluster.tracing": "tracing",
     "dynamo_client.backups.repository.s3": "backup",
     "dynamo_client.cli.region_file": "node",

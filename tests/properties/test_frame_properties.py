@@ -42,6 +42,7 @@ hellos = st.builds(
     durability=st.sampled_from(["fsync", "interval", "memory"]),
     boot_remembered=st.none() | st.integers(0, 1 << 62),
     epoch=st.integers(0, 1 << 62),
+    mark=st.none() | st.tuples(st.integers(0, 1 << 62), st.integers(0, 1 << 62)),
     learns=st.booleans(),
     boot_history=st.lists(st.integers(0, 1 << 62), max_size=4).map(tuple),
     expects=st.text(max_size=40),

@@ -180,6 +180,7 @@ MUTATIONS: dict[str, Mutation] = {
         "New owners lack earlier decisions.",
         ((Replica, "_rows", _records_only),),
         _MOVES,
+        seed=1,
     ),
     "anti-entropy omits registers": Mutation(
         "An owner that missed a write never gets it.",
@@ -203,6 +204,7 @@ MUTATIONS: dict[str, Mutation] = {
         "A version stays on one disk, so streams may miss it.",
         ((WriteRound, "promised", _assume_decided),),
         _SMALL._replace(keys=2, watchers=2, kinds=("flapping", "delay"), tracks=6),
+        seed=1,
     ),
     "missing version assumed delivered": Mutation(
         "A stream skips a version that a stale owner lacks.",
@@ -223,6 +225,7 @@ MUTATIONS: dict[str, Mutation] = {
             (ClusterTime, "earliest_ms", lambda _, wall_ms: wall_ms),
         ),
         _SMALL._replace(kinds=("clock skew",)),
+        seed=2,
     ),
     "promise in memory is ignored": Mutation(
         "Two proposers both create an item.",
@@ -233,7 +236,7 @@ MUTATIONS: dict[str, Mutation] = {
         "Power fails, and an owner forgets the values of a batch.",
         ((AcceptorStore, "_on_accept_batch", _vote_batch_before_sync),),
         _ONE_REPLICA._replace(strong_batches=0.7, kinds=("crash", "slow disk")),
-        seed=2,
+        seed=13,
     ),
     "batch acknowledges its rejected items": Mutation(
         "A value is decided although a majority has promised a higher ballot.",
