@@ -137,16 +137,16 @@ def test_only_an_earlier_expiry_adds_another_entry():
     assert take(index, 100) == {key: 40}
 
 
-def test_a_checkpoint_of_an_earlier_release_causes_a_scan(monkeypatch):
+def test_a_checkpoint_of_an_earlier_release_causes_a_scan():
     store = Store()
     for number in range(500):
         store.put(key_of(number), 5)
     store.finish(store.begin_checkpoint())
-    with monkeypatch.context() as rolled_back:
-        rolled_back.setattr(engines, "DUE_INDEX", "ignored")
-        for number in range(500, 1000):
-            store.put(key_of(number), 5)
-        store.engine.close_clean()
+    outdated = store.table.meta[f"state {engines.DUE_INDEX}"]
+    for number in range(500, 1000):
+        store.put(key_of(number), 5)
+    store.engine.close_clean()
+    store.table.meta[f"state {engines.DUE_INDEX}"] = outdated
     store.open()
     store.index.pages.empty_obsolete(1000)
     assert (store.index.scan_cursor, store.read_pages()) == (b"", b"")
