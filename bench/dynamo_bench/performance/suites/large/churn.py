@@ -26,7 +26,7 @@ from dynamo_bench.harness.cluster import read_anonymous_bytes
 from dynamo_bench.harness.measure import closed_loop, compute_stats
 from dynamo_bench.harness.output import Check
 from dynamo_bench.performance.suites.large.cluster import LargeCluster
-from dynamo_client import RAW, DynamoError, StrongTable, Table, connect
+from dynamo_client import RAW, DynamoError, OutcomeUnknown, StrongTable, Table, connect
 
 LIFETIME_S = 5
 TIMING = {"preset": "local", "tombstone_age_ms": 20_000}
@@ -71,14 +71,17 @@ class _Load:
         await self._table.put(next(self._keys), self._value)
 
     async def operate(self, start_s: float) -> None:
+        is_delete = bool(self._live) and self._live[0][0] <= start_s
         try:
-            if self._live and self._live[0][0] <= start_s:
+            if is_delete:
                 _, key, options = self._live.popleft()
                 await self._table.delete(key, **options)
             else:
                 await self._create(next(self._keys), start_s)
         except DynamoError as error:
             self.errors[type(error).__name__] += 1
+            if not (is_delete or isinstance(error, OutcomeUnknown)):
+                self.created -= 1
         self.latencies_s.append(time.monotonic() - start_s)
 
     async def _create(self, key: bytes, start_s: float) -> None:
