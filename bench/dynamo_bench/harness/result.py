@@ -118,7 +118,7 @@ class BenchResult(NamedTuple):
     @property
     def is_steady(self) -> bool:
         least, most = STEADY
-        return least <= self.drift <= most
+        return least <= round(self.drift, 3) <= most  # as saved, so that a loaded result agrees
 
     def stats_for(self, names: Iterable[str]) -> LatencyStats:
         return merge_stats(self.kinds[name] for name in names if name in self.kinds)
