@@ -155,9 +155,10 @@ def _render_wrapper(function: Function, target: Target) -> str:
     for parameter in (*function.args.args, *function.args.kwonlyargs):
         if parameter.arg in WRAPPED_PARAMETERS:
             parameter.annotation = ast.Name(WRAPPED_PARAMETERS[parameter.arg][0])
-    summary = docstring.partition("\n\n")[0]
+    if "\n" in docstring:
+        docstring += "\n"
     statement = call if returns == "None" else f"return {call}"
-    body = indent(f'"""{summary}"""\n{preamble}{statement}', "    ")
+    body = indent(f'"""{docstring}"""\n{preamble}{statement}', "    ")
     parameters = AWAITABLE_RESULT.sub("", ast.unparse(function.args))
     return f"\ndef {function.name}({parameters}) -> {returns}:\n{body}"
 

@@ -86,19 +86,23 @@ def connect(
     """Return a database to open with `async with`. One reachable seed is enough.
 
     `seeds`: HOST:PORT addresses, as separate arguments or comma-separated; or one URL, whose
-    options override the arguments; or `dynamo_node.Embedded(directory)`, for a store in this
-    process.
-    `reads`: whether the client (fewer hops) or a coordinator reads the replicas.
-    `timeout_ms`, `codec`: the defaults for operations and tables.
+      options override the arguments; or `dynamo_node.Embedded(directory)`, for a store in this
+      process.
+    `reads`: `"client"` to read the replicas directly, which saves a hop, or `"server"` to let a
+      coordinator read them.
+    `timeout_ms`: the default time limit of an operation, including its retries.
+    `codec`: the codec of tables that record none and are opened without one.
     `cluster`: connect only to the cluster with this fingerprint, as reported by `status`.
+    `connect_timeout_ms`: how long to wait for the seeds, and for each connection to a node.
     `session`: True to put all tables in one session, or the token of a session to resume.
-    `tls`: the certificate files, or False for plaintext. By default DYNAMO_TLS_CA, DYNAMO_TLS_CERT
-    and DYNAMO_TLS_KEY name them, if they are set.
+    `tls`: the certificate files, or False for plaintext. By default DYNAMO_TLS_CA,
+      DYNAMO_TLS_CERT and DYNAMO_TLS_KEY name them, if they are set.
     `access_key`: `ID:SECRET`, by default DYNAMO_ACCESS_KEY. It needs TLS. If it is empty, the
-    client certificate names the user.
+      client certificate names the user.
     `tracing`: record reads and writes with the application's OpenTelemetry tracer provider.
-    `regions`: the regions to use, in failover order; by default DYNAMO_REGIONS. Without any, the
-    client prefers the region of the first seed that answers, and fails over to the nearest other.
+    `regions`: the regions to use, in failover order; by default DYNAMO_REGIONS. Without any,
+      the client prefers the region of the first seed that answers, and fails over to the
+      nearest other.
 
     Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate,
     Unauthenticated or, for a bad token or an unknown region, InvalidRequest.
@@ -238,7 +242,13 @@ class Database:
     async def transact(
         self, fn: Callable[["lazy.Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
-        """Run `fn` as a serializable transaction; see `Transactions.transact`."""
+        """Run `fn` as a serializable transaction; see `Transactions.transact`.
+
+        `fn`: reads and writes through the `Transaction` that it is given. It runs again after a
+          conflict, so it must have no other side effects.
+        `timeout_ms`: limits each read and commit, and no attempt starts after it. By default it is
+          the connection's, but at least 5 s.
+        """
         return await self.transactions.transact(fn, timeout_ms=timeout_ms)
 
     def clone(self) -> "Database":
@@ -259,7 +269,10 @@ class Database:
         )
 
     async def require_table(self, name: str) -> None:
-        """Raise UnknownTable unless the table exists, asking the nodes if the name is new."""
+        """Raise UnknownTable unless the table exists, asking the nodes if the name is new.
+
+        `name`: the table's name.
+        """
         if name not in self.view().by_name:
             self._router_for_request()
             await self._lookup.refresh()
@@ -292,11 +305,13 @@ class Database:
     ) -> Table[Any, Any]:
         """Open an eventually consistent table. Raises UnknownTable or InvalidRequest.
 
-        `strict` disables fallback nodes, even if the table has sloppy quorums.
-
-        `merge(siblings)` turns two or more values into one, and may be async. Every read of the
-        table then returns at most one value, and `update` passes that value or None. Only a table
-        with the conflict rule `siblings` takes it.
+        `name`: the table's name.
+        `codec`: converts values to and from bytes; by default the codec that the table records, or
+          else the connection's.
+        `strict`: True to use no fallback nodes, even if the table has sloppy quorums.
+        `merge`: a function that turns a list of two or more siblings into one value. Every read of
+          the table then returns at most one value, and `update` passes that value or None. Only a
+          table with the conflict rule `siblings` takes it. With asyncio it may be async.
         """
         self._require_router()
         assert self._operations is not None, "the database is open"
@@ -304,7 +319,12 @@ class Database:
         return self._table(operations, name, codec, strict, merge)
 
     def strong(self, name: str, codec: Codec[V, MaybeV] | None = None) -> StrongTable[V, MaybeV]:
-        """Open a table with `conflict_rule: strong`. Raises UnknownTable or InvalidRequest."""
+        """Open a table with `conflict_rule: strong`. Raises UnknownTable or InvalidRequest.
+
+        `name`: the table's name.
+        `codec`: converts values to and from bytes; by default the codec that the table records, or
+          else the connection's.
+        """
         config = self._find_table(name, lambda known: known.is_strong)
         if not config.is_strong:
             raise InvalidRequest(f"{name} is not a strong table; open it with db.table")
@@ -314,13 +334,18 @@ class Database:
         )
 
     def is_strong(self, name: str) -> bool:
-        """Return whether the table must be opened with `strong`. Raises UnknownTable."""
+        """Return whether the table must be opened with `strong`. Raises UnknownTable.
+
+        `name`: the table's name.
+        """
         return self._find_table(name, lambda _: False).is_strong
 
     def session(self, token: bytes = b"") -> "lazy.Session":
         """Start a session with read-your-writes and monotonic reads at any R.
 
-        `token` resumes an earlier session. Raises InvalidRequest if it is malformed.
+        `token`: the result of an earlier session's `token()`, to resume that session.
+
+        Raises InvalidRequest if the token is malformed.
         """
         self._require_router()
         assert self._operations is not None, "the database is open"
@@ -340,6 +365,9 @@ class Database:
 
         It is unknown if an owner is unreachable or the write is too old. Raises Unavailable if no
         node responds, InvalidRequest for a malformed id.
+
+        `operation_id`: the `operation_id` of the OutcomeUnknown that the write raised.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
         """
         view = self._require_router().view
         assert self._operations is not None, "the database is open"
@@ -365,6 +393,8 @@ class Database:
         {"cluster": fingerprint, "ring_epoch": …, "partitions": Q, "tables": {name: {"n": …, …}},
         "nodes": {name: {"address": …, "state": "serving" | "full" | "rebuilding" | "restoring" |
         "unreachable", …}}}
+
+        `timeout_ms`: how long to wait for each node; by default the connection's timeout.
         """
         from dynamo.messages.diagnostics import REGIONAL_STATUS_REQUEST
 
@@ -384,6 +414,8 @@ class Database:
         """Return the protocol version that the cluster uses, or 0 if no member responds.
 
         It rises with `dynamo upgrade finalize`.
+
+        `timeout_ms`: how long to wait for each node; by default the connection's timeout.
         """
         from dynamo_client._cluster.statuses import find_active_protocol
 
@@ -394,9 +426,12 @@ class Database:
     ) -> "lazy.LoadReport":
         """Return the load of the last 2 to 60 `seconds`, by table, key and client.
 
-        It covers one `table`, or all that the user may read. The nodes count the stored items on
-        request; after `wait_s` their figures are extrapolated, and None starts no count. Raises
-        UnknownTable, PermissionDenied, or Unavailable if no member answers.
+        `table`: a table's name; by default all tables that the user may read.
+        `seconds`: the length of the period to report.
+        `wait_s`: how long the nodes may count their stored items, before they extrapolate. None
+          starts no count.
+
+        Raises UnknownTable, PermissionDenied, or Unavailable if no member answers.
         """
         from dynamo_client._requests import load
 
@@ -407,8 +442,13 @@ class Database:
     ) -> "lazy.LoadReport":
         """Set the log `level`, or the duration from which a request is slow, until a restart.
 
-        It applies to one `node` with its workers, or to all. The result has only `members` and
-        `missing`. Raises InvalidRequest, PermissionDenied, or Unavailable if no member answers.
+        The result has only `members` and `missing`.
+
+        `level`: `debug`, `info` or `warning`; by default it is unchanged.
+        `slow_ms`: requests that take this long are listed as slow; by default it is unchanged.
+        `node`: the node to configure, with its workers; by default all nodes.
+
+        Raises InvalidRequest, PermissionDenied, or Unavailable if no member answers.
         """
         from dynamo_client._requests import load
 
@@ -419,6 +459,8 @@ class Database:
 
         Returns `{node: {"in_sync": {peer: {"trees": …, "in_sync": …}}}}`; poll `status` for
         progress. An unreachable node has `state` and `reason` instead.
+
+        `timeout_ms`: how long to wait for each node; by default the connection's timeout.
         """
         from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
 
@@ -430,8 +472,14 @@ class Database:
         """Submit a membership change (`dynamo.messages.membership.AdminRequest`).
 
         The verdict is `won`, `lost`, `open`, `busy` or `refused`. After `won`, data starts to move
-        and `status` reports the progress. `epoch` is the ring epoch that the change was planned for
-        (default: the latest known). Raises Unavailable.
+        and `status` reports the progress.
+
+        `action`: the kind of change, such as `join` or `leave`.
+        `fields`: the arguments of that action.
+        `epoch`: the ring epoch that the change was planned for; by default the latest known.
+        `timeout_ms`: how long to wait for the cluster's decision.
+
+        Raises Unavailable.
         """
         router = self._router_for_request()
         if not epoch:
@@ -443,18 +491,30 @@ class Database:
 
         Like the other region commands, it returns the decision as text. It raises InvalidRequest
         if the cluster refuses, and Unavailable without a majority.
+
+        `name`: the region's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
         """
         return await change_regions(self._router_for_request(), INIT_REGION, (name,), timeout_ms)
 
     async def add_region(
         self, name: str, nodes: Iterable["lazy.NodeConfig"], *, timeout_ms: float = 5000
     ) -> str:
-        """Add a region of nodes that wait to join. They are members once `target()` is None."""
+        """Add a region of nodes that wait to join. They are members once `target()` is None.
+
+        `name`: the new region's name.
+        `nodes`: the configuration of each of its nodes, as in cluster.yml.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        """
         fields = (name, *describe_nodes(name, nodes))
         return await change_regions(self._router_for_request(), ADD_REGION, fields, timeout_ms)
 
     async def remove_region(self, name: str, *, timeout_ms: float = 5000) -> str:
-        """Remove a region that stores no table. Stop its nodes once `target()` is None."""
+        """Remove a region that stores no table. Stop its nodes once `target()` is None.
+
+        `name`: the region's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        """
         return await change_regions(self._router_for_request(), REMOVE_REGION, (name,), timeout_ms)
 
     async def evict_region(
@@ -462,8 +522,11 @@ class Database:
     ) -> str:
         """Permanently remove a lost region, with its members and its replicas of every table.
 
-        `force` allows evicting the older of two regions, and drops the tables that no other region
-        stores. `accept_loss` allows a global table to lose writes that only this region had.
+        `name`: the region's name.
+        `force`: True to allow evicting the older of two regions, and to drop the tables that no
+          other region stores.
+        `accept_loss`: True to let a global table lose writes that only this region had.
+        `timeout_ms`: how long to wait for the cluster's decision.
         """
         require_unreachable(name, self.view().rings, (await self.status())["nodes"])
         fields = name, force, accept_loss
@@ -476,6 +539,10 @@ class Database:
         is kept in the region of the node that receives the command. Raises InvalidRequest
         if the cluster rejects the table, Unavailable without a majority. A strong or global table
         always uses a majority, so another `r` or `w`, or `sloppy=True`, warns with IgnoredSetting.
+
+        `name`: the table's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        `fields`: settings such as `conflict_rule`, `n`, `r`, `w`, `sloppy`, `ttl` and `regions`.
         """
         _refuse_transactional("create_table", fields)
         await self._change_table("create", name, fields, timeout_ms)
@@ -485,6 +552,10 @@ class Database:
 
         Until the owners are in sync, the stricter of the old and new N, R, W and `sloppy` apply.
         `n` of a transactional table changes its items and its indexes, and `regions` begins a move.
+
+        `name`: the table's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        `fields`: the settings to change, as for `create_table`, except `conflict_rule`.
         """
         _refuse_transactional("alter_table", fields)
         if type(name) is str and name not in self.view().by_name:
@@ -502,6 +573,9 @@ class Database:
         If a plain and a transactional table share the name, it drops the plain one and never the
         other, so a retry is safe. A large transactional table may need a longer timeout. Raises
         UnknownTable, and like `create_table`.
+
+        `name`: the table's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
         """
         if not await self._is_only_transactional(name):
             await self._change_table("drop", name, {}, timeout_ms)

@@ -90,7 +90,14 @@ class Session:
         strict: bool = False,
         merge: Merge | None = None,
     ) -> Table[Any, Any]:
-        """Return a table bound to this session; see `Database.table`. Raises UnknownTable."""
+        """Return a table bound to this session; see `Database.table`. Raises UnknownTable.
+
+        `name`: the table's name.
+        `codec`: converts values to and from bytes; by default the codec that the table records, or
+          else the connection's.
+        `strict`: True to use no fallback nodes.
+        `merge`: a function that turns a list of two or more siblings into one value.
+        """
         return self._make_table(self.operations, name, codec, strict, merge)
 
     def token(self) -> bytes:

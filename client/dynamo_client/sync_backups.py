@@ -27,7 +27,16 @@ def snapshot(
     from_regions: str | Sequence[str] | None = None,
     progress: Callable[[str], None] | None = None,
 ) -> Manifest:
-    """Write an online snapshot of the whole cluster to a new directory."""
+    """Write an online snapshot of the whole cluster to a new directory.
+
+    `db`: an open connection to the cluster.
+    `directory`: the directory to create.
+    `key_file`: the key file to encrypt with. An encrypted cluster needs this or `plaintext`.
+    `plaintext`: True to allow an unencrypted copy of an encrypted cluster.
+    `from_regions`: take the tables that are stored in one of these regions, or `all`; by
+      default the client's region. The manifest's `regions` lists what is left out.
+    `progress`: a function that gets a line of text every few seconds.
+    """
     return db.wait(
         lambda: backups.snapshot(
             db._database,
@@ -52,7 +61,21 @@ def create_backup(
     delete_versions: bool = False,
     from_regions: str | Sequence[str] | None = None,
 ) -> Backup:
-    """Back up the changes since the last backup to a directory or `s3://BUCKET/PREFIX`."""
+    """Back up the changes since the last backup to a directory or `s3://BUCKET/PREFIX`.
+
+    With `keep` or `keep_for`, this cluster's older backups are deleted afterwards.
+
+    `db`: an open connection to the cluster.
+    `location`: the backup location: a directory or `s3://BUCKET/PREFIX`.
+    `keep`: how many backups to keep.
+    `keep_for`: how long to keep backups, such as `30d`.
+    `full_every`: take a full backup after this many backups.
+    `key_file`: the key file to encrypt with. An encrypted cluster needs this or `plaintext`.
+    `plaintext`: True to allow an unencrypted copy of an encrypted cluster.
+    `delete_versions`: True to also free the space of deleted backups in a versioned bucket.
+    `from_regions`: take the tables that are stored in one of these regions, or `all`; by
+      default the client's region. The manifest's `regions` lists what is left out.
+    """
     return db.wait(
         lambda: backups.create_backup(
             db._database,
@@ -81,7 +104,24 @@ def restore(
     at: datetime | str | None = None,
     progress: Callable[[str], None] | None = None,
 ) -> Restored:
-    """Restore a snapshot or backup into a new cluster of any size. Call it again to resume."""
+    """Restore a snapshot or backup into a new cluster of any size. Call it again to resume.
+
+    Missing tables are created. The cluster serves nobody until the restore has finished. A
+    warning names each table whose items have expired.
+
+    `db`: an open connection to the cluster.
+    `directory`: a snapshot's directory, or a backup location.
+    `backup`: a backup's id or number; by default the newest.
+    `key_file`: the key file, if the snapshot or backup is encrypted.
+    `cluster`: a cluster's name or label, if several share the location.
+    `skip_users`: True to leave out the saved users, roles, access keys and limits.
+    `discard_existing`: True to delete the cluster's items. Otherwise a cluster that has items
+      is refused.
+    `map_regions`: places new tables in other regions than the saved ones, as in
+      `{"eu": "west"}`.
+    `at`: the time to restore a continuous backup to, or `latest`; see `list_periods`.
+    `progress`: a function that gets a line of text every few seconds.
+    """
     return db.wait(
         lambda: backups.restore(
             db._database,
@@ -101,19 +141,38 @@ def restore(
 def list_periods(
     db: Database, location: str | Path, *, table: str | None = None, cluster: str | None = None
 ) -> list[Period]:
-    """Return the periods to which the cluster, or one table, can be restored; oldest first."""
+    """Return the periods to which the cluster, or one table, can be restored; oldest first.
+
+    `db`: an open connection to the cluster.
+    `location`: the backup location: a directory or `s3://BUCKET/PREFIX`.
+    `table`: a table's name; by default the whole cluster.
+    `cluster`: a cluster's name or label, if several share the location.
+    """
     return db.wait(
         lambda: backups.list_periods(db._database, location, table=table, cluster=cluster)
     )
 
 
 def stop_continuous(db: Database, location: str | Path) -> None:
-    """Tell the nodes that a continuous backup has ended for good. Its files stay."""
+    """Tell the nodes that a continuous backup has ended for good. Its files stay.
+
+    Until then they keep log for it, and report it as stalled. Its archivers must be stopped first.
+
+    `db`: an open connection to the cluster.
+    `location`: the backup location: a directory or `s3://BUCKET/PREFIX`.
+    """
     db.wait(lambda: backups.stop_continuous(db._database, location))
 
 
 def abort_restore(db: Database, table: str | None = None) -> bool:
-    """End the unfinished restore of the cluster, or of one table; return False if there is none."""
+    """End the unfinished restore of the cluster, or of one table; return False if there is none.
+
+    The cluster is left empty. A table is dropped if the restore created it, and otherwise keeps
+    what has been written.
+
+    `db`: an open connection to the cluster.
+    `table`: a table's name; by default the whole cluster.
+    """
     return db.wait(lambda: backups.abort_restore(db._database, table))
 
 
@@ -125,7 +184,16 @@ def restore_users(
     key_file: str | Path | None = None,
     cluster: str | None = None,
 ) -> RestoredUsers:
-    """Add the saved users, roles, access keys and limits that the cluster lacks, and count them."""
+    """Add the saved users, roles, access keys and limits that the cluster lacks, and count them.
+
+    The cluster may be in service. Those that were removed since the backup come back too.
+
+    `db`: an open connection to the cluster.
+    `directory`: a snapshot's directory, or a backup location.
+    `backup`: a backup's id or number; by default the newest.
+    `key_file`: the key file, if the snapshot or backup is encrypted.
+    `cluster`: a cluster's name or label, if several share the location.
+    """
     return db.wait(
         lambda: backups.restore_users(
             db._database, directory, backup=backup, key_file=key_file, cluster=cluster
@@ -148,7 +216,27 @@ def restore_table(
     ignore_ttl: bool = False,
     progress: Callable[[str], None] | None = None,
 ) -> RestoredTable:
-    """Restore one table's items as new writes; the cluster may be in service."""
+    """Restore one table's items as new writes; the cluster may be in service.
+
+    The target table is created if needed.
+
+    `db`: an open connection to the cluster.
+    `directory`: a snapshot's directory, or a backup location.
+    `table`: the table's name in the backup.
+    `as_table`: the target table's name; by default the same.
+    `overwrite`: True to replace the items that the backup has, and keep the others. Otherwise
+      the target must be empty.
+    `backup`: a backup's id or number, or the id or ARN of a DynamoDB gateway's backup; by
+      default the newest.
+    `key_file`: the key file, if the snapshot or backup is encrypted.
+    `cluster`: a cluster's name or label, if several share the location.
+    `map_regions`: places new tables in other regions than the saved ones, as in
+      `{"eu": "west"}`.
+    `at`: the time to restore a continuous backup to, or `latest`; see `list_periods`.
+    `ignore_ttl`: True to restore the items that existed at the backup's time, without their
+      expiry.
+    `progress`: a function that gets a line of text every few seconds.
+    """
     return db.wait(
         lambda: backups.restore_table(
             db._database,
@@ -168,7 +256,13 @@ def restore_table(
 
 
 def export_table(db: Database, table: str, file: str | Path, *, resume: bool = False) -> int:
-    """Write all items to a new file in the format of its extension, and return their number."""
+    """Write all items to a new file in the format of its extension, and return their number.
+
+    `db`: an open connection to the cluster.
+    `table`: the table's name.
+    `file`: a path that ends in `.jsonl`, `.json`, `.csv`, `.tsv` or `.parquet`.
+    `resume`: True to continue an interrupted export.
+    """
     return db.wait(lambda: backups.export_table(db._database, table, file, resume=resume))
 
 
@@ -184,7 +278,20 @@ def import_table(
     ignore_ttl: bool = False,
     keep_totals: bool = False,
 ) -> int:
-    """Write a file's rows over the stored items, and return the number of unexpired rows."""
+    """Write a file's rows over the stored items, and return the number of unexpired rows.
+
+    Warnings go to the logger `dynamo.inputs`.
+
+    `db`: an open connection to the cluster.
+    `table`: the name of an existing table.
+    `file`: the path of an export, or of your own records.
+    `skip`: how many rows to omit at the start, to continue an interrupted import.
+    `key`: the field of your own records that holds the key. Each whole record becomes a value.
+    `sort_key`: the field that holds the sort key.
+    `encoding`: the text encoding; by default it is detected.
+    `ignore_ttl`: True to drop the file's expiry times.
+    `keep_totals`: True to also import rows that sum up others.
+    """
     return db.wait(
         lambda: backups.import_table(
             db._database,

@@ -99,9 +99,14 @@ class Table(Generic[V, Current]):
     ) -> Coroutine[Any, Any, Item[V]]:
         """Read an item's siblings from R replicas.
 
-        `blocking_repair` waits until W owners have stored the result, so that with R + W > N no
-        later such read returns anything older. `session` (from `db.session`) excludes results older
-        than that session has read or written.
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `blocking_repair`: True to wait until W owners have stored the result. With R + W > N, no
+          later read with this option then returns anything older.
+        `session`: a session from `db.session`. The result is then no older than what that session
+          has read or written.
 
         Raises Unavailable, InvalidRequest or CannotDecode.
         """
@@ -136,9 +141,19 @@ class Table(Generic[V, Current]):
     ) -> bytes:
         """Write a value, replacing the siblings that `context` covers; return the new context.
 
-        The new context covers this value, but no sibling that the writer has not seen. `ttl` is
-        `"90s"`, `"15m"`, `"12h"`, `"30d"`, a timedelta or `"never"` (default: the table's TTL).
-        `"keep"` costs a read, and keeps an existing item's expiry.
+        The new context covers this value, but no sibling that the writer has not seen.
+
+        `key`: the partition key, as str or bytes.
+        `value`: the value, which the table's codec must be able to encode.
+        `context`: from an earlier read or write of the item. Without it, a `siblings` table keeps
+          the existing values beside the new one.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `ttl`: the time to live: a duration such as `"90s"`, `"15m"`, `"12h"` or `"30d"`, a
+          timedelta or `"never"`; by default the table's TTL. `"keep"` keeps an existing item's
+          expiry, and costs a read.
+        `session`: a session from `db.session`, whose later reads will see this write.
 
         Raises Unavailable if the write was not applied, OutcomeUnknown or InvalidRequest.
         """
@@ -167,6 +182,11 @@ class Table(Generic[V, Current]):
     ) -> datetime | None:
         """Return when an item's last value expires, or None if it never does.
 
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+
         Raises NotFound for a missing item, and otherwise like `get`.
         """
         if unsupported:
@@ -188,8 +208,16 @@ class Table(Generic[V, Current]):
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists.
 
-        `ttl` defaults to the table's. An expired item is never revived. Raises InvalidRequest, or
-        Unavailable, after which the expiry may or may not have been extended.
+        An expired item is never revived.
+
+        `key`: the partition key, as str or bytes.
+        `ttl`: a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+
+        Raises InvalidRequest, or Unavailable, after which the expiry may or may not have been
+        extended.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
@@ -211,6 +239,13 @@ class Table(Generic[V, Current]):
         """Delete what `context` covers (default: read first); return the new context.
 
         Deleting a missing item writes nothing. Raises like `put`.
+
+        `key`: the partition key, as str or bytes.
+        `context`: from an earlier read or write of the item. Values written since then survive.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `session`: a session from `db.session`, whose later reads will see this write.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
@@ -238,15 +273,21 @@ class Table(Generic[V, Current]):
     ) -> Item[V]:
         """Replace an item's siblings with `fn(siblings)` and return the written item.
 
-        `fn` may be async, and gets an empty list for a missing item. If the table has a merge
-        function, `fn` gets one value or None instead. It runs again only if the previous write was
-        certainly not applied. A write with an unknown outcome is resent until the deadline, and
-        then raises OutcomeUnknown.
-
-        If `fn` returns KEEP, nothing is written and the item is returned as it was read. In a table
-        without a TTL, the item keeps its expiry unless `ttl` is given.
-
         This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
+        `fn` runs again only if the previous write was certainly not applied. A write with an
+        unknown outcome is resent until the deadline, and then raises OutcomeUnknown.
+
+        `key`: the partition key, as str or bytes.
+        `fn`: gets the list of siblings, which is empty for a missing item, and returns the new
+          value. If the table has a merge function, it gets one value or None instead. If it returns
+          KEEP, nothing is written and the item is returned as it was read. With asyncio it may be
+          async.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `r`: how many replicas must answer; by default the table's R.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `ttl`: the time to live, as for `put`. By default the table's TTL starts again; in a table
+          without a TTL, the item keeps its expiry.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
@@ -291,10 +332,20 @@ class Table(Generic[V, Current]):
     ) -> "lazy.Entries[V]":
         """Iterate over one partition key's items in sort key order.
 
-        Selects up to `limit` items with start <= sort key < stop that begin with `prefix`. `ge` is
-        the same as `start` and `lt` as `stop`; `gt` excludes its bound and `le` includes it.
-        `after` is the `cursor` of an earlier query. `timeout_ms` applies to each page. Raises
-        InvalidRequest; the iterator raises like `get`.
+        `key`: the partition key, as str or bytes.
+        `start`, `ge`: the lowest sort key to return. The two names mean the same.
+        `stop`, `lt`: return only sort keys below this one. The two names mean the same.
+        `prefix`: return only sort keys that begin with this.
+        `gt`: return only sort keys above this one.
+        `le`: the highest sort key to return.
+        `reverse`: True for descending order.
+        `limit`: the most items to return in all; by default there is no limit.
+        `after`: the `cursor` of an earlier iterator with the same arguments, to continue from
+          there.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit of each page; by default the connection's.
+
+        Raises InvalidRequest; the iterator raises like `get`.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
@@ -312,9 +363,15 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> "lazy.Entries[V]":
-        """Iterate over all items, grouped by partition key. Arguments are as for `query`.
+        """Iterate over all items, grouped by partition key.
 
         A scan is not a snapshot: each item is read at some time during the scan.
+
+        `limit`: the most items to return in all; by default there is no limit.
+        `after`: the `cursor` of an earlier iterator with the same arguments, to continue from
+          there.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit of each page; by default the connection's.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
@@ -331,9 +388,12 @@ class Table(Generic[V, Current]):
         """Iterate over changes, starting now or after the `cursor` of an earlier watch.
 
         Every acknowledged write, or one that supersedes it, is delivered at least once, and an
-        item's versions never go backwards. A deleted item has no values. `existing` first delivers
-        all current items. `timeout_ms` applies to each read; failures are retried for
-        `patience_ms`.
+        item's versions never go backwards. A deleted item has no values.
+
+        `cursor`: the `cursor` of an earlier watch, to continue from there; by default start now.
+        `existing`: True to deliver all current items first. It cannot be combined with a cursor.
+        `timeout_ms`: the time limit of each read; by default the connection's.
+        `patience_ms`: how long to retry while the cluster is unavailable, before raising.
 
         The iterator raises CursorTooOld, Unavailable or CannotDecode.
         """
@@ -353,8 +413,13 @@ class Table(Generic[V, Current]):
     ) -> "lazy.Group[lazy.Change[V]]":
         """Return a consumer group member, which is a context manager and an iterator.
 
-        The strong table `leases` stores the group's assignments and cursors. Options are
-        `existing`, `slices` and `lease_ms`. Raises InvalidRequest.
+        `name`: the group's name. Consumers with the same name divide the table's changes.
+        `leases`: the strong table that stores the group's assignments and cursors.
+        `options`: `existing=True` first delivers all current items, and does so again if a cursor
+          becomes too old. `slices` (4) is the most consumers that can be active; the first consumer
+          fixes it. `lease_ms` (10,000) is how long a consumer may be silent before it is replaced.
+
+        Raises InvalidRequest.
         """
         from dynamo_client.streams.group import Group
 
@@ -378,19 +443,34 @@ class Table(Generic[V, Current]):
         return Entries(read, self._decode, scan, limit, operations.is_wide(scan))
 
     def counter(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Counter":
-        """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
+        """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`.
+
+        `key`: the partition key, as str or bytes.
+        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
+          to every operation on the result. Each change renews the whole document's TTL.
+        """
         from dynamo_client.documents import Counter
 
         return Counter(self._document(key, options))
 
     def set(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Set[V]":
-        """Return a CRDT set. Raises like `counter`."""
+        """Return a CRDT set. Raises like `counter`.
+
+        `key`: the partition key, as str or bytes.
+        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
+          to every operation on the result. Each change renews the whole document's TTL.
+        """
         from dynamo_client.documents import Set
 
         return Set(self._document(key, options))
 
     def map(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Map[V]":
-        """Return a CRDT map. Raises like `counter`."""
+        """Return a CRDT map. Raises like `counter`.
+
+        `key`: the partition key, as str or bytes.
+        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
+          to every operation on the result. Each change renews the whole document's TTL.
+        """
         from dynamo_client.documents import Map
 
         return Map(self._document(key, options))
@@ -419,6 +499,11 @@ class Table(Generic[V, Current]):
 
         Items beyond 16 MiB in total yield ValueTooLarge. Raises InvalidRequest for too many or
         invalid keys before anything is sent.
+
+        `keys`: up to 1,000 keys or (key, sort key) pairs. The results have the same order.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `blocking_repair`: True to wait until W owners have stored each result, as for `get`.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
@@ -444,9 +529,13 @@ class Table(Generic[V, Current]):
     ) -> list[bytes | DynamoError]:
         """Write up to 1,000 items independently; return a new context or an error for each.
 
-        Each write is a `Write(key, value, context, sort_key, ttl)` or an equivalent tuple. Raises
-        InvalidRequest, and writes nothing, if a write is invalid or repeats an item, or the batch
-        exceeds 1,000 items or 16 MiB.
+        `writes`: each is a `Write(key, value, context, sort_key, ttl)`, or a tuple of at least its
+          first two fields. The results have the same order.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+
+        Raises InvalidRequest, and writes nothing, if a write is invalid or repeats an item, or the
+        batch exceeds 1,000 items or 16 MiB.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)

@@ -45,9 +45,13 @@ async def snapshot(
 ) -> Manifest:
     """Write an online snapshot of the whole cluster to a new directory.
 
-    `key_file` encrypts it. An encrypted cluster requires either that or `plaintext`. With regions,
-    it takes the tables that are stored in one of `from_regions`: by default the client's, or `all`.
-    The manifest's `regions` lists what is left out. `progress` gets a line every few seconds.
+    `db`: an open connection to the cluster.
+    `directory`: the directory to create.
+    `key_file`: the key file to encrypt with. An encrypted cluster needs this or `plaintext`.
+    `plaintext`: True to allow an unencrypted copy of an encrypted cluster.
+    `from_regions`: take the tables that are stored in one of these regions, or `all`; by
+      default the client's region. The manifest's `regions` lists what is left out.
+    `progress`: a function that gets a line of text every few seconds.
     """
     keyring = await choose_keyring(db, key_file, plaintext)
     return await take_snapshot(db, str(directory), _count_items(progress), keyring, from_regions)
@@ -67,9 +71,18 @@ async def create_backup(
 ) -> Backup:
     """Back up the changes since the last backup to a directory or `s3://BUCKET/PREFIX`.
 
-    With `keep` (a count) or `keep_for` (such as `30d`), this cluster's older backups are then
-    deleted; `delete_versions` also frees their space in a versioned bucket. Every `full_every`th
-    backup is a full one. The other arguments are those of `snapshot`.
+    With `keep` or `keep_for`, this cluster's older backups are deleted afterwards.
+
+    `db`: an open connection to the cluster.
+    `location`: the backup location: a directory or `s3://BUCKET/PREFIX`.
+    `keep`: how many backups to keep.
+    `keep_for`: how long to keep backups, such as `30d`.
+    `full_every`: take a full backup after this many backups.
+    `key_file`: the key file to encrypt with. An encrypted cluster needs this or `plaintext`.
+    `plaintext`: True to allow an unencrypted copy of an encrypted cluster.
+    `delete_versions`: True to also free the space of deleted backups in a versioned bucket.
+    `from_regions`: take the tables that are stored in one of these regions, or `all`; by
+      default the client's region. The manifest's `regions` lists what is left out.
     """
     retention, place = Retention(keep, keep_for, delete_versions), open_location(str(location))
     keyring = await choose_keyring(db, key_file, plaintext)
@@ -93,13 +106,21 @@ async def restore(
 ) -> Restored:
     """Restore a snapshot or backup into a new cluster of any size. Call it again to resume.
 
-    Missing tables are created. `backup` selects a backup by id or number instead of the newest,
-    and `cluster` selects among the clusters that share the location. Users, roles, access keys and
-    limits are restored too, unless `skip_users` is true. A cluster that has items is refused,
-    unless `discard_existing` allows deleting them. It serves nobody until the restore has finished.
-    `map_regions`, such as `{"eu": "west"}`, places new tables in other regions than the saved ones.
-    `at` restores a continuous backup to that time, or to `latest`; see `list_periods`.
-    `progress` gets a line every few seconds. A warning names each table whose items have expired.
+    Missing tables are created. The cluster serves nobody until the restore has finished. A
+    warning names each table whose items have expired.
+
+    `db`: an open connection to the cluster.
+    `directory`: a snapshot's directory, or a backup location.
+    `backup`: a backup's id or number; by default the newest.
+    `key_file`: the key file, if the snapshot or backup is encrypted.
+    `cluster`: a cluster's name or label, if several share the location.
+    `skip_users`: True to leave out the saved users, roles, access keys and limits.
+    `discard_existing`: True to delete the cluster's items. Otherwise a cluster that has items
+      is refused.
+    `map_regions`: places new tables in other regions than the saved ones, as in
+      `{"eu": "west"}`.
+    `at`: the time to restore a continuous backup to, or `latest`; see `list_periods`.
+    `progress`: a function that gets a line of text every few seconds.
     """
     name, keyring = str(directory), load_optional_keyring(key_file)
     if at is None:
@@ -115,7 +136,13 @@ async def restore(
 async def list_periods(
     db: Database, location: str | Path, *, table: str | None = None, cluster: str | None = None
 ) -> list[Period]:
-    """Return the periods to which the cluster, or one table, can be restored; oldest first."""
+    """Return the periods to which the cluster, or one table, can be restored; oldest first.
+
+    `db`: an open connection to the cluster.
+    `location`: the backup location: a directory or `s3://BUCKET/PREFIX`.
+    `table`: a table's name; by default the whole cluster.
+    `cluster`: a cluster's name or label, if several share the location.
+    """
     timeline = await load_timeline(db, str(location), cluster)
     await asyncio.to_thread(timeline.drop_spans_with_missing_chunks)
     return timeline.list_periods(table)
@@ -125,6 +152,9 @@ async def stop_continuous(db: Database, location: str | Path) -> None:
     """Tell the nodes that a continuous backup has ended for good. Its files stay.
 
     Until then they keep log for it, and report it as stalled. Its archivers must be stopped first.
+
+    `db`: an open connection to the cluster.
+    `location`: the backup location: a directory or `s3://BUCKET/PREFIX`.
     """
     await stopping.stop_continuous(db, str(location))
 
@@ -134,6 +164,9 @@ async def abort_restore(db: Database, table: str | None = None) -> bool:
 
     The cluster is left empty. A table is dropped if the restore created it, and otherwise keeps
     what has been written.
+
+    `db`: an open connection to the cluster.
+    `table`: a table's name; by default the whole cluster.
     """
     if table is None:
         return await restorer.abort_restore(db)
@@ -151,6 +184,12 @@ async def restore_users(
     """Add the saved users, roles, access keys and limits that the cluster lacks, and count them.
 
     The cluster may be in service. Those that were removed since the backup come back too.
+
+    `db`: an open connection to the cluster.
+    `directory`: a snapshot's directory, or a backup location.
+    `backup`: a backup's id or number; by default the newest.
+    `key_file`: the key file, if the snapshot or backup is encrypted.
+    `cluster`: a cluster's name or label, if several share the location.
     """
     keyring = load_optional_keyring(key_file)
     backup = await choose_backup(db, str(directory), backup, cluster, is_whole=False)
@@ -175,9 +214,24 @@ async def restore_table(
 ) -> RestoredTable:
     """Restore one table's items as new writes; the cluster may be in service.
 
-    The table, or `as_table`, is created if needed. It must be empty unless `overwrite` is true.
-    `ignore_ttl` restores the items that existed at the backup's time without their expiry. `backup`
-    may be the id or ARN of a DynamoDB gateway's backup. The other arguments are those of `restore`.
+    The target table is created if needed.
+
+    `db`: an open connection to the cluster.
+    `directory`: a snapshot's directory, or a backup location.
+    `table`: the table's name in the backup.
+    `as_table`: the target table's name; by default the same.
+    `overwrite`: True to replace the items that the backup has, and keep the others. Otherwise
+      the target must be empty.
+    `backup`: a backup's id or number, or the id or ARN of a DynamoDB gateway's backup; by
+      default the newest.
+    `key_file`: the key file, if the snapshot or backup is encrypted.
+    `cluster`: a cluster's name or label, if several share the location.
+    `map_regions`: places new tables in other regions than the saved ones, as in
+      `{"eu": "west"}`.
+    `at`: the time to restore a continuous backup to, or `latest`; see `list_periods`.
+    `ignore_ttl`: True to restore the items that existed at the backup's time, without their
+      expiry.
+    `progress`: a function that gets a line of text every few seconds.
     """
     name, keyring = str(directory), load_optional_keyring(key_file)
     options = TableOptions(as_table, overwrite, ignore_ttl, map_regions)
@@ -193,7 +247,10 @@ async def restore_table(
 async def export_table(db: Database, table: str, file: str | Path, *, resume: bool = False) -> int:
     """Write all items to a new file in the format of its extension, and return their number.
 
-    `resume` continues an interrupted export.
+    `db`: an open connection to the cluster.
+    `table`: the table's name.
+    `file`: a path that ends in `.jsonl`, `.json`, `.csv`, `.tsv` or `.parquet`.
+    `resume`: True to continue an interrupted export.
     """
     progress = _count_items()
     await export_file(db, table, str(file), resume, progress)
@@ -214,10 +271,17 @@ async def import_table(
 ) -> int:
     """Write a file's rows over the stored items, and return the number of unexpired rows.
 
-    `skip` omits the first rows. `key` and `sort_key` name fields of your own records; each whole
-    record becomes a value. `encoding` overrides the detected text encoding. `ignore_ttl` drops the
-    file's expiry times. `keep_totals` imports rows that sum up others. Warnings go
-    to the logger `dynamo.inputs`.
+    Warnings go to the logger `dynamo.inputs`.
+
+    `db`: an open connection to the cluster.
+    `table`: the name of an existing table.
+    `file`: the path of an export, or of your own records.
+    `skip`: how many rows to omit at the start, to continue an interrupted import.
+    `key`: the field of your own records that holds the key. Each whole record becomes a value.
+    `sort_key`: the field that holds the sort key.
+    `encoding`: the text encoding; by default it is detected.
+    `ignore_ttl`: True to drop the file's expiry times.
+    `keep_totals`: True to also import rows that sum up others.
     """
     options = ImportOptions(skip, key, sort_key, encoding, ignore_ttl, keep_totals)
     return await import_file(db, table, str(file), options, _count_items())

@@ -235,7 +235,30 @@ def connect(
     tracing: bool = False,
     regions: str | Sequence[str] | None = None,
 ) -> "Database":
-    """Return a database to open with `with`. See `dynamo_client.connect` for the arguments."""
+    """Return a database to open with `with`.
+
+    `seeds`: HOST:PORT addresses, as separate arguments or comma-separated; or one URL, whose
+      options override the arguments; or `dynamo_node.Embedded(directory)`, for a store in this
+      process.
+    `reads`: `"client"` to read the replicas directly, which saves a hop, or `"server"` to let a
+      coordinator read them.
+    `timeout_ms`: the default time limit of an operation, including its retries.
+    `codec`: the codec of tables that record none and are opened without one.
+    `cluster`: connect only to the cluster with this fingerprint, as reported by `status`.
+    `connect_timeout_ms`: how long to wait for the seeds, and for each connection to a node.
+    `session`: True to put all tables in one session, or the token of a session to resume.
+    `tls`: the certificate files, or False for plaintext. By default DYNAMO_TLS_CA,
+      DYNAMO_TLS_CERT and DYNAMO_TLS_KEY name them, if they are set.
+    `access_key`: `ID:SECRET`, by default DYNAMO_ACCESS_KEY. It needs TLS. If it is empty, the
+      client certificate names the user.
+    `tracing`: record reads and writes with the application's OpenTelemetry tracer provider.
+    `regions`: the regions to use, in failover order; by default DYNAMO_REGIONS. Without any,
+      the client prefers the region of the first seed that answers, and fails over to the
+      nearest other.
+
+    Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate,
+    Unauthenticated or, for a bad token or an unknown region, InvalidRequest.
+    """
     return Database(
         asynchronous.connect(
             *seeds,
@@ -254,7 +277,7 @@ def connect(
 
 
 class Database:
-    """A thread-safe connection. `dynamo_client.Database` documents the arguments and errors."""
+    """A thread-safe connection. It is the blocking form of `dynamo_client.Database`."""
 
     def __init__(self, database: asynchronous.Database) -> None:
         self._codec = database.codec
@@ -310,7 +333,16 @@ class Database:
         strict: bool = False,
         merge: BlockingMerge | None = None,
     ) -> "Table[Any, Any]":
-        """Open an eventually consistent table. Raises UnknownTable or InvalidRequest."""
+        """Open an eventually consistent table. Raises UnknownTable or InvalidRequest.
+
+        `name`: the table's name.
+        `codec`: converts values to and from bytes; by default the codec that the table records, or
+          else the connection's.
+        `strict`: True to use no fallback nodes, even if the table has sloppy quorums.
+        `merge`: a function that turns a list of two or more siblings into one value. Every read of
+          the table then returns at most one value, and `update` passes that value or None. Only a
+          table with the conflict rule `siblings` takes it.
+        """
         merge = require_blocking("merge", merge)
         table: PerConnection[Any] = bind_table(
             self._connector, name, lambda db: db.table(name, codec, strict=strict, merge=merge)
@@ -320,14 +352,24 @@ class Database:
         )
 
     def strong(self, name: str, codec: Codec[V, MaybeV] | None = None) -> StrongTable[V, MaybeV]:
-        """Open a strong table. Raises UnknownTable or InvalidRequest."""
+        """Open a strong table. Raises UnknownTable or InvalidRequest.
+
+        `name`: the table's name.
+        `codec`: converts values to and from bytes; by default the codec that the table records, or
+          else the connection's.
+        """
         table = bind_table(self._connector, name, lambda db: db.strong(name, codec))
         return StrongTable(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
         )
 
     def session(self, token: bytes = b"") -> "Session":
-        """Start a session, or resume one from its token. Raises InvalidRequest."""
+        """Start a session, or resume one from its token.
+
+        `token`: the result of an earlier session's `token()`, to resume that session.
+
+        Raises InvalidRequest if the token is malformed.
+        """
         return Session(self._connector, token, self._codec)
 
     @property
@@ -352,7 +394,13 @@ class Database:
     def transact(
         self, fn: Callable[["lazy.Transaction"], T], *, timeout_ms: float | None = None
     ) -> T:
-        """Run `fn` in this thread as a serializable transaction, again after a conflict."""
+        """Run `fn` in this thread as a serializable transaction, again after a conflict.
+
+        `fn`: reads and writes through the `Transaction` that it is given. It runs again after a
+          conflict, so it must have no other side effects.
+        `timeout_ms`: limits each read and commit, and no attempt starts after it. By default it is
+          the connection's, but at least 5 s.
+        """
         return self.transactions.transact(fn, timeout_ms=timeout_ms)
 
     def token(self) -> bytes:
@@ -382,23 +430,50 @@ class Database:
     # Generated below this line by tools/generate_sync.py; do not edit.
 
     def outcome(self, operation_id: str, *, timeout_ms: float | None = None) -> str:
-        """Return a write's outcome: `applied`, `not applied` (final) or `unknown`."""
+        """Return a write's outcome: `applied`, `not applied` (final) or `unknown`.
+
+        It is unknown if an owner is unreachable or the write is too old. Raises Unavailable if no
+        node responds, InvalidRequest for a malformed id.
+
+        `operation_id`: the `operation_id` of the OutcomeUnknown that the write raised.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        """
         return self._connector.wait(
             lambda: self._database.outcome(operation_id, timeout_ms=timeout_ms)
         )
 
     def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
-        """Return the state of the ring, the tables and each node."""
+        """Return the state of the ring, the tables and each node.
+
+        {"cluster": fingerprint, "ring_epoch": …, "partitions": Q, "tables": {name: {"n": …, …}},
+        "nodes": {name: {"address": …, "state": "serving" | "full" | "rebuilding" | "restoring" |
+        "unreachable", …}}}
+
+        `timeout_ms`: how long to wait for each node; by default the connection's timeout.
+        """
         return self._connector.wait(lambda: self._database.status(timeout_ms=timeout_ms))
 
     def active_protocol(self, *, timeout_ms: float | None = None) -> int:
-        """Return the protocol version that the cluster uses, or 0 if no member responds."""
+        """Return the protocol version that the cluster uses, or 0 if no member responds.
+
+        It rises with `dynamo upgrade finalize`.
+
+        `timeout_ms`: how long to wait for each node; by default the connection's timeout.
+        """
         return self._connector.wait(lambda: self._database.active_protocol(timeout_ms=timeout_ms))
 
     def load_report(
         self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0
     ) -> "lazy.LoadReport":
-        """Return the load of the last 2 to 60 `seconds`, by table, key and client."""
+        """Return the load of the last 2 to 60 `seconds`, by table, key and client.
+
+        `table`: a table's name; by default all tables that the user may read.
+        `seconds`: the length of the period to report.
+        `wait_s`: how long the nodes may count their stored items, before they extrapolate. None
+          starts no count.
+
+        Raises UnknownTable, PermissionDenied, or Unavailable if no member answers.
+        """
         return self._connector.wait(
             lambda: self._database.load_report(table, seconds=seconds, wait_s=wait_s)
         )
@@ -406,29 +481,60 @@ class Database:
     def configure_log(
         self, *, level: str | None = None, slow_ms: int | None = None, node: str | None = None
     ) -> "lazy.LoadReport":
-        """Set the log `level`, or the duration from which a request is slow, until a restart."""
+        """Set the log `level`, or the duration from which a request is slow, until a restart.
+
+        The result has only `members` and `missing`.
+
+        `level`: `debug`, `info` or `warning`; by default it is unchanged.
+        `slow_ms`: requests that take this long are listed as slow; by default it is unchanged.
+        `node`: the node to configure, with its workers; by default all nodes.
+
+        Raises InvalidRequest, PermissionDenied, or Unavailable if no member answers.
+        """
         return self._connector.wait(
             lambda: self._database.configure_log(level=level, slow_ms=slow_ms, node=node)
         )
 
     def repair(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
-        """Start anti-entropy on every node, without waiting for it to finish."""
+        """Start anti-entropy on every node, without waiting for it to finish.
+
+        Returns `{node: {"in_sync": {peer: {"trees": …, "in_sync": …}}}}`; poll `status` for
+        progress. An unreachable node has `state` and `reason` instead.
+
+        `timeout_ms`: how long to wait for each node; by default the connection's timeout.
+        """
         return self._connector.wait(lambda: self._database.repair(timeout_ms=timeout_ms))
 
     def init_region(self, name: str, *, timeout_ms: float = 5000) -> str:
-        """Make the nodes of a cluster without regions its first region. No data moves."""
+        """Make the nodes of a cluster without regions its first region. No data moves.
+
+        Like the other region commands, it returns the decision as text. It raises InvalidRequest
+        if the cluster refuses, and Unavailable without a majority.
+
+        `name`: the region's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        """
         return self._connector.wait(lambda: self._database.init_region(name, timeout_ms=timeout_ms))
 
     def add_region(
         self, name: str, nodes: Iterable["lazy.NodeConfig"], *, timeout_ms: float = 5000
     ) -> str:
-        """Add a region of nodes that wait to join. They are members once `target()` is None."""
+        """Add a region of nodes that wait to join. They are members once `target()` is None.
+
+        `name`: the new region's name.
+        `nodes`: the configuration of each of its nodes, as in cluster.yml.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        """
         return self._connector.wait(
             lambda: self._database.add_region(name, as_list("nodes", nodes), timeout_ms=timeout_ms)
         )
 
     def remove_region(self, name: str, *, timeout_ms: float = 5000) -> str:
-        """Remove a region that stores no table. Stop its nodes once `target()` is None."""
+        """Remove a region that stores no table. Stop its nodes once `target()` is None.
+
+        `name`: the region's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        """
         return self._connector.wait(
             lambda: self._database.remove_region(name, timeout_ms=timeout_ms)
         )
@@ -436,7 +542,14 @@ class Database:
     def evict_region(
         self, name: str, force: bool = False, *, accept_loss: bool = False, timeout_ms: float = 5000
     ) -> str:
-        """Permanently remove a lost region, with its members and its replicas of every table."""
+        """Permanently remove a lost region, with its members and its replicas of every table.
+
+        `name`: the region's name.
+        `force`: True to allow evicting the older of two regions, and to drop the tables that no
+          other region stores.
+        `accept_loss`: True to let a global table lose writes that only this region had.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        """
         return self._connector.wait(
             lambda: self._database.evict_region(
                 name, force, accept_loss=accept_loss, timeout_ms=timeout_ms
@@ -444,19 +557,45 @@ class Database:
         )
 
     def create_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
-        """Create a table; `fields` are the table settings of cluster.yml."""
+        """Create a table; `fields` are the table settings of cluster.yml.
+
+        The defaults are N = 3 and R = W = 2, capped at the number of nodes. Without `regions`, it
+        is kept in the region of the node that receives the command. Raises InvalidRequest
+        if the cluster rejects the table, Unavailable without a majority. A strong or global table
+        always uses a majority, so another `r` or `w`, or `sloppy=True`, warns with IgnoredSetting.
+
+        `name`: the table's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        `fields`: settings such as `conflict_rule`, `n`, `r`, `w`, `sloppy`, `ttl` and `regions`.
+        """
         self._connector.wait(
             lambda: self._database.create_table(name, timeout_ms=timeout_ms, **fields)
         )
 
     def alter_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
-        """Change a table's settings. Raises like `create_table`."""
+        """Change a table's settings. Raises like `create_table`.
+
+        Until the owners are in sync, the stricter of the old and new N, R, W and `sloppy` apply.
+        `n` of a transactional table changes its items and its indexes, and `regions` begins a move.
+
+        `name`: the table's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        `fields`: the settings to change, as for `create_table`, except `conflict_rule`.
+        """
         self._connector.wait(
             lambda: self._database.alter_table(name, timeout_ms=timeout_ms, **fields)
         )
 
     def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
-        """Drop a table of any kind and delete its items in the background."""
+        """Drop a table of any kind and delete its items in the background.
+
+        If a plain and a transactional table share the name, it drops the plain one and never the
+        other, so a retry is safe. A large transactional table may need a longer timeout. Raises
+        UnknownTable, and like `create_table`.
+
+        `name`: the table's name.
+        `timeout_ms`: how long to wait for the cluster's decision.
+        """
         self._connector.wait(lambda: self._database.drop_table(name, timeout_ms=timeout_ms))
 
     def tables(self) -> dict[str, dict[str, Any]]:
@@ -464,11 +603,17 @@ class Database:
         return self._connector.wait(lambda: self._database.tables())
 
     def wait_for_restore(self) -> None:
-        """Return when the next restore of the cluster has replaced its tables."""
+        """Return when the next restore of the cluster has replaced its tables.
+
+        The data has then gone back to a backup, so discard whatever you remember of it.
+        """
         self._connector.wait(lambda: self._database.wait_for_restore())
 
     def time_ms(self) -> int:
-        """Return the cluster time in ms since 1970, which no single wrong clock affects."""
+        """Return the cluster time in ms since 1970, which no single wrong clock affects.
+
+        Use it to compute an absolute expiry time. It is this machine's clock while the two agree.
+        """
         return self._database.time_ms()
 
     def ring(self) -> Ring:

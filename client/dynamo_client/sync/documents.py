@@ -47,7 +47,11 @@ class Counter(Part[documents.Counter]):
     # Generated below this line by tools/generate_sync.py; do not edit.
 
     def add(self, amount: int = 1) -> None:
-        """Add `amount`, which may be negative."""
+        """Add `amount`, which may be negative.
+
+        Raises Unavailable if it was not applied. After OutcomeUnknown, check `db.outcome` instead
+        of calling `add` again.
+        """
         self._connector.wait(lambda: self._part.add(amount))
 
 
@@ -157,7 +161,11 @@ class Map(Part[documents.Map[V]]):
         return self._connector.wait(lambda: self._part.get())
 
     def remove(self, name: str) -> None:
-        """Remove a field and its current content."""
+        """Remove a field and its current content.
+
+        Concurrent changes survive. A concurrent increment preserves its coordinator's whole share
+        of the counter.
+        """
         self._connector.wait(lambda: self._part.remove(name))
 
     def clear(self) -> None:

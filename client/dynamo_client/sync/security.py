@@ -56,13 +56,20 @@ class Security:
         return self._connector.wait(lambda: self._security.revoke_key(key))
 
     def derive_signing_key(self, key_id: str, scope: str) -> dict[str, Any] | None:
-        """Return what a gateway needs to verify an AWS Signature Version 4, without the secret."""
+        """Return what a gateway needs to verify an AWS Signature Version 4, without the secret.
+
+        `scope` is `DATE/REGION/SERVICE`. The result has the `signing_key`, and the `owner` of the
+        access key with its `grants` and `per_second` limit. It is None for an unknown key.
+        """
         return self._connector.wait(lambda: self._security.derive_signing_key(key_id, scope))
 
     def report_denials(
         self, denials: Sequence[tuple[str, str, str, str]], *, omitted: int = 0
     ) -> None:
-        """Add a gateway's denials, each (user, address, operation, cause), to an audit log."""
+        """Add a gateway's denials, each (user, address, operation, cause), to an audit log.
+
+        `omitted` counts further denials that the gateway did not keep.
+        """
         self._connector.wait(lambda: self._security.report_denials(denials, omitted=omitted))
 
     def create_role(self, role: str) -> Unconfirmed:
@@ -76,7 +83,10 @@ class Security:
     def grant(
         self, role: str, access: AccessLevel, table: str, *, prefix: str | bytes = b""
     ) -> Unconfirmed:
-        """Grant access to a table, or `*` for all, where the partition key starts with `prefix`."""
+        """Grant access to a table, or `*` for all, where the partition key starts with `prefix`.
+
+        `write` includes `read`, and `admin` both. The table need not exist yet.
+        """
         return self._connector.wait(
             lambda: self._security.grant(role, access, table, prefix=prefix)
         )
@@ -102,7 +112,10 @@ class Security:
         return self._connector.wait(lambda: self._security.read_audit(node, log, last=last))
 
     def verify_audit(self, anchors: Iterable[str] = ()) -> list[AuditReport]:
-        """Check the hash chains of all members' logs. An unreachable member is a problem."""
+        """Check the hash chains of all members' logs. An unreachable member is a problem.
+
+        `anchors` come from an earlier call; each log must still contain its anchor.
+        """
         return self._connector.wait(
             lambda: self._security.verify_audit(as_list("anchors", anchors))
         )

@@ -23,7 +23,7 @@ from dynamo_client.unsupported import STRONG, explain_missing_calls
 
 @explain_missing_calls(STRONG)
 class StrongTable(Generic[V, MaybeV]):
-    """A strong table. `dynamo_client.StrongTable` documents the arguments and errors."""
+    """A strong table. It is the blocking form of `dynamo_client.StrongTable`."""
 
     def __init__(
         self,
@@ -49,7 +49,19 @@ class StrongTable(Generic[V, MaybeV]):
         ttl: Ttl = None,
         **unsupported: Never,
     ) -> StrongItem[V, MaybeV]:
-        """Atomically replace the value with `fn(value)`; `fn` runs in the calling thread."""
+        """Atomically replace the value with `fn(value)`; `fn` runs in the calling thread.
+
+        `fn` runs again after a conflict, but never while a write's outcome is unknown. One client's
+        updates of an item are queued, and each starts from the previous result.
+
+        `key`: the partition key, as str or bytes.
+        `fn`: gets the current value, and returns the new one. If it returns KEEP, nothing is
+          written and the item is returned as it was read.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `ttl`: the time to live, as for `put`. By default the table's TTL starts again; in a table
+          without a TTL, the item keeps its expiry.
+        """
         table = self._table
         return run_update(
             self._connector,
@@ -70,7 +82,12 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> StrongItem[V, MaybeV]:
-        """Read an item's latest value and version."""
+        """Read an item's latest value and version.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        """
         connection, table = self._binding.resolve()
         return connection.run(
             table.get(key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported)
@@ -90,7 +107,23 @@ class StrongTable(Generic[V, MaybeV]):
         ttl: Ttl = None,
         **unsupported: Never,
     ) -> int:
-        """Write a value and return its version. Raises Conflict if a condition fails."""
+        """Write a value and return its version. Raises Conflict if a condition fails.
+
+        Expiry is linearizable too: once one client sees the item as expired, all do.
+
+        `key`: the partition key, as str or bytes.
+        `value`: the value, which the table's codec must be able to encode.
+        `if_absent`: True to write only if the item is missing. It excludes `if_version`.
+        `if_version`: proceed only if the item has this version; 0 stands for a missing item.
+        `condition`: proceed only if this function returns true for the current value, which is None
+          for a missing item. It may run several times. With asyncio it may be async. It costs a
+          read.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `ttl`: the time to live: a duration such as `"90s"`, `"15m"`, `"12h"` or `"30d"`, a
+          timedelta or `"never"`; by default the table's TTL. `"keep"` keeps an existing item's
+          expiry.
+        """
         connection, table = self._binding.resolve()
         return connection.run(
             table.put(
@@ -117,7 +150,15 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> None:
-        """Delete an item if it exists. Raises Conflict if a condition fails."""
+        """Delete an item if it exists. Raises Conflict if a condition fails.
+
+        `key`: the partition key, as str or bytes.
+        `if_version`: proceed only if the item has this version; 0 stands for a missing item.
+        `condition`: proceed only if this function returns true for the current value, which is None
+          for a missing item. It may run several times. With asyncio it may be async.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        """
         connection, table = self._binding.resolve()
         connection.run(
             table.delete(
@@ -139,7 +180,12 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> datetime | None:
-        """Return when an item expires, or None if it never does. Raises NotFound."""
+        """Return when an item expires, or None if it never does. Raises NotFound.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        """
         return self._connector.wait(
             lambda: self._table.expires_at(
                 key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported
@@ -157,7 +203,17 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> bool:
-        """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
+        """Extend an item's expiry to at least `ttl` from now; return whether it exists.
+
+        The version does not change. After Unavailable, the expiry may or may not have been
+        extended.
+
+        `key`: the partition key, as str or bytes.
+        `ttl`: a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `if_version`: raise Conflict if the item has another version than this, or has expired.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        """
         connection, table = self._binding.resolve()
         return connection.run(
             table.touch(
@@ -171,7 +227,13 @@ class StrongTable(Generic[V, MaybeV]):
         )
 
     def prepare(self, key: Key, *, sort_key: Key = b"") -> None:
-        """Announce a write of an item, so that it takes one round trip between regions, not two."""
+        """Announce a write of an item, so that it takes one round trip between regions, not two.
+
+        This returns at once and changes nothing. It does nothing for a table in one region.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        """
         self._connector.wait(lambda: self._table.prepare(key, sort_key=sort_key))
 
     def compare_and_set(
@@ -186,7 +248,17 @@ class StrongTable(Generic[V, MaybeV]):
         ttl: Ttl = None,
         **unsupported: Never,
     ) -> int:
-        """Write `new` if the value equals `old` (None: missing), and return the new version."""
+        """Write `new` if the value equals `old` (None: missing), and return the new version.
+
+        `key`: the partition key, as str or bytes.
+        `old`: the expected value, or None to expect a missing item.
+        `new`: the value to write.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `ttl`: the time to live, as for `put`.
+
+        Raises Conflict otherwise.
+        """
         connection, table = self._binding.resolve()
         return connection.run(
             table.compare_and_set(
@@ -202,7 +274,13 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> list[StrongItem[V, MaybeV] | DynamoError]:
-        """Read many items independently; return an item or an error for each."""
+        """Read many items independently; return an item or an error for each.
+
+        The result is not a snapshot. The limits are those of `Table.batch_get`.
+
+        `keys`: up to 1,000 keys or (key, sort key) pairs. The results have the same order.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        """
         return self._connector.wait(
             lambda: self._table.batch_get(
                 as_list("keys", keys), timeout_ms=timeout_ms, **unsupported
@@ -217,7 +295,16 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> list[int | DynamoError]:
-        """Write many items independently; return a version or an error for each."""
+        """Write many items independently; return a version or an error for each.
+
+        The batch is not a transaction.
+
+        `writes`: each is a `StrongWrite(key, value, if_version, sort_key, ttl)`, or a tuple of at
+          least its first two fields. The results have the same order.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+
+        Raises InvalidRequest like `Table.batch_put`.
+        """
         return self._connector.wait(
             lambda: self._table.batch_put(
                 as_list("writes", writes), timeout_ms=timeout_ms, **unsupported
@@ -242,7 +329,20 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> "lazy.StrongEntries[V]":
-        """Like `Table.query`; each item is read linearizably and has a `version`."""
+        """Like `Table.query`; each item is read linearizably and has a `version`.
+
+        `key`: the partition key, as str or bytes.
+        `start`, `ge`: the lowest sort key to return. The two names mean the same.
+        `stop`, `lt`: return only sort keys below this one. The two names mean the same.
+        `prefix`: return only sort keys that begin with this.
+        `gt`: return only sort keys above this one.
+        `le`: the highest sort key to return.
+        `reverse`: True for descending order.
+        `limit`: the most items to return in all; by default there is no limit.
+        `after`: the `cursor` of an earlier iterator with the same arguments, to continue from
+          there.
+        `timeout_ms`: the time limit of each page; by default the connection's.
+        """
         from dynamo_client.sync.iterators import StrongEntries
 
         return StrongEntries(
@@ -273,7 +373,13 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> "lazy.StrongEntries[V]":
-        """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
+        """Iterate over all items, grouped by partition key.
+
+        `limit`: the most items to return in all; by default there is no limit.
+        `after`: the `cursor` of an earlier iterator with the same arguments, to continue from
+          there.
+        `timeout_ms`: the time limit of each page; by default the connection's.
+        """
         from dynamo_client.sync.iterators import StrongEntries
 
         return StrongEntries(
@@ -289,7 +395,13 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
     ) -> "lazy.StrongChanges[V]":
-        """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
+        """Like `Table.watch`, but delivers every version and deletion of an item, in order.
+
+        `cursor`: the `cursor` of an earlier watch, to continue from there; by default start now.
+        `existing`: True to deliver all current items first. It cannot be combined with a cursor.
+        `timeout_ms`: the time limit of each read; by default the connection's.
+        `patience_ms`: how long to retry while the cluster is unavailable, before raising.
+        """
         from dynamo_client.sync.iterators import StrongChanges
 
         return StrongChanges(
@@ -302,7 +414,14 @@ class StrongTable(Generic[V, MaybeV]):
     def group(
         self, name: str, leases: "StrongTable", **options: "Unpack[lazy.GroupOptions]"
     ) -> "lazy.Group[lazy.StrongChange[V]]":
-        """Return a member of a consumer group, like `Table.group`."""
+        """Return a member of a consumer group, like `Table.group`.
+
+        `name`: the group's name. Consumers with the same name divide the table's changes.
+        `leases`: the strong table that stores the group's assignments and cursors.
+        `options`: `existing=True` first delivers all current items, and does so again if a cursor
+          becomes too old. `slices` (4) is the most consumers that can be active; the first consumer
+          fixes it. `lease_ms` (10,000) is how long a consumer may be silent before it is replaced.
+        """
         from dynamo_client.sync.group import Group, unwrap_leases
 
         return Group(
@@ -318,7 +437,18 @@ class StrongTable(Generic[V, MaybeV]):
         holder: V | None = None,
         sort_key: Key = b"",
     ) -> "lazy.Lock":
-        """Return a context manager that holds an item as a lock, and renews its lease."""
+        """Return a context manager that holds an item as a lock, and renews its lease.
+
+        The lock is not reentrant.
+
+        `key`: the partition key of the item that serves as the lock.
+        `ttl`: how long a crashed holder keeps the lock; at least 1 s.
+        `wait_ms`: how long entering waits for the lock; 0 tries once.
+        `holder`: the item's value, which tells others who holds the lock; by default `HOST:PID`.
+        `sort_key`: selects one of the items that share the key; empty by default.
+
+        Entering raises LockHeld or Unavailable if the wait ends without the lock.
+        """
         from dynamo_client.sync.locks import Lock
 
         return Lock(

@@ -71,7 +71,14 @@ class Session:
         strict: bool = False,
         merge: BlockingMerge | None = None,
     ) -> "Table[Any, Any]":
-        """Open a table in this session, like `Database.table`."""
+        """Open a table in this session, like `Database.table`.
+
+        `name`: the table's name.
+        `codec`: converts values to and from bytes; by default the codec that the table records, or
+          else the connection's.
+        `strict`: True to use no fallback nodes.
+        `merge`: a function that turns a list of two or more siblings into one value.
+        """
         merge = require_blocking("merge", merge)
         table: PerConnection[Any] = bind_table(
             self._connector,
@@ -93,7 +100,7 @@ class Session:
 
 @explain_missing_calls(EVENTUAL)
 class Table(Generic[V, Current]):
-    """An eventually consistent table. `dynamo_client.Table` documents the arguments and errors."""
+    """An eventually consistent table. It is the blocking form of `dynamo_client.Table`."""
 
     def __init__(
         self,
@@ -121,7 +128,23 @@ class Table(Generic[V, Current]):
         ttl: Ttl = None,
         **unsupported: Never,
     ) -> Item[V]:
-        """Replace an item's siblings with the result of `fn`, which runs in the calling thread."""
+        """Replace an item's siblings with the result of `fn`, which runs in the calling thread.
+
+        This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
+        `fn` runs again only if the previous write was certainly not applied. A write with an
+        unknown outcome is resent until the deadline, and then raises OutcomeUnknown.
+
+        `key`: the partition key, as str or bytes.
+        `fn`: gets the list of siblings, which is empty for a missing item, and returns the new
+          value. If the table has a merge function, it gets one value or None instead. If it returns
+          KEEP, nothing is written and the item is returned as it was read.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `r`: how many replicas must answer; by default the table's R.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `ttl`: the time to live, as for `put`. By default the table's TTL starts again; in a table
+          without a TTL, the item keeps its expiry.
+        """
         connection, table = self._binding.resolve()
         return run_update_in_steps(
             connection,
@@ -152,7 +175,19 @@ class Table(Generic[V, Current]):
         session: Session | None = None,
         **unsupported: Never,
     ) -> Item[V]:
-        """Read an item's siblings from R replicas."""
+        """Read an item's siblings from R replicas.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `blocking_repair`: True to wait until W owners have stored the result. With R + W > N, no
+          later read with this option then returns anything older.
+        `session`: a session from `db.session`. The result is then no older than what that session
+          has read or written.
+
+        Raises Unavailable, InvalidRequest or CannotDecode.
+        """
         connection, table = self._binding.resolve()
         return connection.run(
             table.get(
@@ -180,7 +215,24 @@ class Table(Generic[V, Current]):
         session: Session | None = None,
         **unsupported: Never,
     ) -> bytes:
-        """Write a value, replacing the siblings that `context` covers; return the new context."""
+        """Write a value, replacing the siblings that `context` covers; return the new context.
+
+        The new context covers this value, but no sibling that the writer has not seen.
+
+        `key`: the partition key, as str or bytes.
+        `value`: the value, which the table's codec must be able to encode.
+        `context`: from an earlier read or write of the item. Without it, a `siblings` table keeps
+          the existing values beside the new one.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `ttl`: the time to live: a duration such as `"90s"`, `"15m"`, `"12h"` or `"30d"`, a
+          timedelta or `"never"`; by default the table's TTL. `"keep"` keeps an existing item's
+          expiry, and costs a read.
+        `session`: a session from `db.session`, whose later reads will see this write.
+
+        Raises Unavailable if the write was not applied, OutcomeUnknown or InvalidRequest.
+        """
         connection, table = self._binding.resolve()
         return connection.run(
             table.put(
@@ -206,7 +258,15 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> datetime | None:
-        """Return when an item's last value expires, or None if it never does."""
+        """Return when an item's last value expires, or None if it never does.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+
+        Raises NotFound for a missing item, and otherwise like `get`.
+        """
         return self._connector.wait(
             lambda: self._table.expires_at(
                 key, sort_key=sort_key, r=r, timeout_ms=timeout_ms, **unsupported
@@ -224,7 +284,19 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> bool:
-        """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
+        """Extend an item's expiry to at least `ttl` from now; return whether it exists.
+
+        An expired item is never revived.
+
+        `key`: the partition key, as str or bytes.
+        `ttl`: a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+
+        Raises InvalidRequest, or Unavailable, after which the expiry may or may not have been
+        extended.
+        """
         connection, table = self._binding.resolve()
         return connection.run(
             table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms, **unsupported)
@@ -242,7 +314,17 @@ class Table(Generic[V, Current]):
         session: Session | None = None,
         **unsupported: Never,
     ) -> bytes:
-        """Delete what `context` covers (default: read first); return the new context."""
+        """Delete what `context` covers (default: read first); return the new context.
+
+        Deleting a missing item writes nothing. Raises like `put`.
+
+        `key`: the partition key, as str or bytes.
+        `context`: from an earlier read or write of the item. Values written since then survive.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `session`: a session from `db.session`, whose later reads will see this write.
+        """
         connection, table = self._binding.resolve()
         return connection.run(
             table.delete(
@@ -275,7 +357,23 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> "lazy.Entries[V]":
-        """Iterate over one partition key's items in sort key order."""
+        """Iterate over one partition key's items in sort key order.
+
+        `key`: the partition key, as str or bytes.
+        `start`, `ge`: the lowest sort key to return. The two names mean the same.
+        `stop`, `lt`: return only sort keys below this one. The two names mean the same.
+        `prefix`: return only sort keys that begin with this.
+        `gt`: return only sort keys above this one.
+        `le`: the highest sort key to return.
+        `reverse`: True for descending order.
+        `limit`: the most items to return in all; by default there is no limit.
+        `after`: the `cursor` of an earlier iterator with the same arguments, to continue from
+          there.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit of each page; by default the connection's.
+
+        Raises InvalidRequest; the iterator raises like `get`.
+        """
         from dynamo_client.sync.iterators import Entries
 
         return Entries(
@@ -308,7 +406,16 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> "lazy.Entries[V]":
-        """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
+        """Iterate over all items, grouped by partition key.
+
+        A scan is not a snapshot: each item is read at some time during the scan.
+
+        `limit`: the most items to return in all; by default there is no limit.
+        `after`: the `cursor` of an earlier iterator with the same arguments, to continue from
+          there.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit of each page; by default the connection's.
+        """
         from dynamo_client.sync.iterators import Entries
 
         return Entries(
@@ -324,7 +431,18 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
     ) -> "lazy.Changes[V]":
-        """Iterate over changes, starting now or after the `cursor` of an earlier watch."""
+        """Iterate over changes, starting now or after the `cursor` of an earlier watch.
+
+        Every acknowledged write, or one that supersedes it, is delivered at least once, and an
+        item's versions never go backwards. A deleted item has no values.
+
+        `cursor`: the `cursor` of an earlier watch, to continue from there; by default start now.
+        `existing`: True to deliver all current items first. It cannot be combined with a cursor.
+        `timeout_ms`: the time limit of each read; by default the connection's.
+        `patience_ms`: how long to retry while the cluster is unavailable, before raising.
+
+        The iterator raises CursorTooOld, Unavailable or CannotDecode.
+        """
         from dynamo_client.sync.iterators import Changes
 
         return Changes(
@@ -337,7 +455,16 @@ class Table(Generic[V, Current]):
     def group(
         self, name: str, leases: "StrongTable", **options: "Unpack[lazy.GroupOptions]"
     ) -> "lazy.Group[lazy.Change[V]]":
-        """Return a consumer group member, which is a context manager and an iterator."""
+        """Return a consumer group member, which is a context manager and an iterator.
+
+        `name`: the group's name. Consumers with the same name divide the table's changes.
+        `leases`: the strong table that stores the group's assignments and cursors.
+        `options`: `existing=True` first delivers all current items, and does so again if a cursor
+          becomes too old. `slices` (4) is the most consumers that can be active; the first consumer
+          fixes it. `lease_ms` (10,000) is how long a consumer may be silent before it is replaced.
+
+        Raises InvalidRequest.
+        """
         from dynamo_client.sync.group import Group, unwrap_leases
 
         return Group(
@@ -345,19 +472,34 @@ class Table(Generic[V, Current]):
         )
 
     def counter(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Counter":
-        """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
+        """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`.
+
+        `key`: the partition key, as str or bytes.
+        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
+          to every operation on the result. Each change renews the whole document's TTL.
+        """
         from dynamo_client.sync.documents import Counter
 
         return Counter(self._connector, lambda: self._table.counter(key, **options))
 
     def set(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Set[V]":
-        """Return a CRDT set. Raises like `counter`."""
+        """Return a CRDT set. Raises like `counter`.
+
+        `key`: the partition key, as str or bytes.
+        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
+          to every operation on the result. Each change renews the whole document's TTL.
+        """
         from dynamo_client.sync.documents import Set
 
         return Set(self._connector, lambda: self._table.set(key, **options))
 
     def map(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Map[V]":
-        """Return a CRDT map. Raises like `counter`."""
+        """Return a CRDT map. Raises like `counter`.
+
+        `key`: the partition key, as str or bytes.
+        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
+          to every operation on the result. Each change renews the whole document's TTL.
+        """
         from dynamo_client.sync.documents import Map
 
         return Map(self._connector, lambda: self._table.map(key, **options))
@@ -372,7 +514,16 @@ class Table(Generic[V, Current]):
         blocking_repair: bool = False,
         **unsupported: Never,
     ) -> list[Item[V] | DynamoError]:
-        """Read up to 1,000 keys or (key, sort key) pairs; return an item or an error for each."""
+        """Read up to 1,000 keys or (key, sort key) pairs; return an item or an error for each.
+
+        Items beyond 16 MiB in total yield ValueTooLarge. Raises InvalidRequest for too many or
+        invalid keys before anything is sent.
+
+        `keys`: up to 1,000 keys or (key, sort key) pairs. The results have the same order.
+        `r`: how many replicas must answer; by default the table's R.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `blocking_repair`: True to wait until W owners have stored each result, as for `get`.
+        """
         return self._connector.wait(
             lambda: self._table.batch_get(
                 as_list("keys", keys),
@@ -392,7 +543,16 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> list[bytes | DynamoError]:
-        """Write up to 1,000 items independently; return a new context or an error for each."""
+        """Write up to 1,000 items independently; return a new context or an error for each.
+
+        `writes`: each is a `Write(key, value, context, sort_key, ttl)`, or a tuple of at least its
+          first two fields. The results have the same order.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+
+        Raises InvalidRequest, and writes nothing, if a write is invalid or repeats an item, or the
+        batch exceeds 1,000 items or 16 MiB.
+        """
         return self._connector.wait(
             lambda: self._table.batch_put(
                 as_list("writes", writes), w=w, timeout_ms=timeout_ms, **unsupported

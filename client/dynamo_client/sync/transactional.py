@@ -72,7 +72,12 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> MaybeV:
-        """Return an item's latest value, or None if it is missing."""
+        """Return an item's latest value, or None if it is missing.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         return self._connector.wait(
             lambda: self._items.get(key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported)
         )
@@ -86,7 +91,16 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> list[MaybeV | Any]:
-        """Read up to 1,000 items independently; return a value, None or a DynamoError for each."""
+        """Read up to 1,000 items independently; return a value, None or a DynamoError for each.
+
+        The result is not a snapshot. Items are read 100 at a time, and once they exceed 16 MiB the
+        rest yield ValueTooLarge.
+
+        `keys`: up to 1,000 keys or (key, sort key) pairs. The results have the same order.
+        `allow_stale`: True to let one replica answer for an item that this connection has read with
+          this option before. The result is a committed value that was the latest at most 5 s ago.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         return self._connector.wait(
             lambda: self._items.batch_get(
                 as_list("keys", keys), allow_stale=allow_stale, timeout_ms=timeout_ms, **unsupported
@@ -105,7 +119,16 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Written[V, MaybeV]:
-        """Write a value other than None. Raises ConditionFailed if a condition fails."""
+        """Write a value other than None. Raises ConditionFailed if a condition fails.
+
+        `key`: the partition key, as str or bytes.
+        `value`: the value, which the table's codec must be able to encode.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `if_absent`: True to write only if the item is missing.
+        `condition`: proceed only if this function returns true for the current value, which is None
+          for a missing item. It may run several times. With asyncio it may be async.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         return self._connector.wait(
             lambda: self._items.put(
                 key,
@@ -126,7 +149,16 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> list[Written[V, MaybeV] | DynamoError]:
-        """Write up to 1,000 items independently; return a `Written` or an error for each."""
+        """Write up to 1,000 items independently; return a `Written` or an error for each.
+
+        The batch is not a transaction.
+
+        `writes`: each is `(key, value[, if_version[, sort_key]])`, as for `StrongTable.batch_put`
+          but without `ttl`. The only `if_version` other than None is 0, for a missing item.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+
+        Raises InvalidRequest like `Table.batch_put`.
+        """
         return self._connector.wait(
             lambda: self._items.batch_put(
                 as_list("writes", writes), timeout_ms=timeout_ms, **unsupported
@@ -142,7 +174,12 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> datetime | None:
-        """Return the time in an item's `expiry` field, or None if it stays. Raises NotFound."""
+        """Return the time in an item's `expiry` field, or None if it stays. Raises NotFound.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         return self._connector.wait(
             lambda: self._items.expires_at(
                 key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported
@@ -159,7 +196,14 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Written[V, MaybeV]:
-        """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`."""
+        """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `condition`: proceed only if this function returns true for the current value, which is None
+          for a missing item. It may run several times. With asyncio it may be async.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         return self._connector.wait(
             lambda: self._items.delete(
                 key,
@@ -181,7 +225,14 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Written[V, MaybeV]:
-        """Write `new` if the value equals `old` (None: missing), or raise ConditionFailed."""
+        """Write `new` if the value equals `old` (None: missing), or raise ConditionFailed.
+
+        `key`: the partition key, as str or bytes.
+        `old`: the expected value, or None to expect a missing item.
+        `new`: the value to write.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         return self._connector.wait(
             lambda: self._items.compare_and_set(
                 key, old, new, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported
@@ -198,7 +249,18 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Written[V, MaybeV]:
-        """Atomically replace the value with `fn(value)`, where None means missing."""
+        """Atomically replace the value with `fn(value)`, where None means missing.
+
+        `fn` runs on the event loop, perhaps several times and on outdated values, so it must be
+        quick and have no side effects. With asyncio it may be async. It then costs further reads,
+        and runs again if the item changes while it is awaited.
+
+        `key`: the partition key, as str or bytes.
+        `fn`: gets the current value, and returns the new one, None to delete the item, or KEEP to
+          write nothing. It may raise to refuse the current value.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         return self._connector.wait(
             lambda: self._items.update(
                 key,
@@ -221,7 +283,19 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **bounds: Unpack[Bounds],
     ) -> Records[V]:
-        """Iterate over the items of one key, in the order of their sort keys' bytes."""
+        """Iterate over the items of one key, in the order of their sort keys' bytes.
+
+        `key`: the partition key, as str or bytes.
+        `start`: the lowest sort key to return.
+        `stop`: return only sort keys below this one.
+        `reverse`: True for descending order.
+        `after`: the `cursor` of an earlier iterator with the same arguments, or a Record that it
+          returned, to continue from there.
+        `limit`: the most items to return in all; by default there is no limit.
+        `timeout_ms`: the time limit of each page; by default the connection's, but at least 5 s.
+        `bounds`: `ge` is the same as `start`, and `lt` as `stop`. `gt` is an exclusive lower bound,
+          `le` an inclusive upper bound, and `prefix` selects by the beginning.
+        """
         return Records(
             self._connector.connection(),
             self._items.query(
@@ -249,7 +323,25 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **bounds: Unpack[Bounds],
     ) -> Records[V]:
-        """Iterate over the items whose partition field is `key`, in the order of the sort field."""
+        """Iterate over the items whose partition field is `key`, in the order of the sort field.
+
+        `key` and the bounds are values of those fields, or bytes in the fields' encoding. For a
+        `Composite`, `key` lists all its values, and a bound lists the first ones.
+
+        `index`: the index's name.
+        `key`: the value of the index's partition field.
+        `start`: the lowest value of the sort field to return.
+        `stop`: return only items whose sort field is below this.
+        `reverse`: True for descending order.
+        `after`: the `cursor` of an earlier iterator with the same arguments, or a Record that it
+          returned, to continue from there.
+        `limit`: the most items to return in all; by default there is no limit.
+        `timeout_ms`: the time limit of each page; by default the connection's, but at least 5 s.
+        `bounds`: `ge` is the same as `start`, and `lt` as `stop`. `gt` is an exclusive lower bound,
+          `le` an inclusive upper bound, and `prefix` selects by the beginning.
+
+        Raises UnknownIndex, or TableNotReady while the index is being built.
+        """
         return Records(
             self._connector.connection(),
             self._items.query_index(
@@ -277,7 +369,16 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Records[V]:
-        """Iterate over one of `segments` disjoint parts of the table, grouped by key."""
+        """Iterate over one of `segments` disjoint parts of the table, grouped by key.
+
+        `segment`: the part to read, counted from 0.
+        `segments`: the number of parts, for that many parallel readers.
+        `index`: the name of an index. Only its items are read, grouped by its partition field.
+        `after`: the `cursor` of an earlier iterator with the same arguments, or a Record that it
+          returned, to continue from there.
+        `limit`: the most items to return in all; by default there is no limit.
+        `timeout_ms`: the time limit of each page; by default the connection's, but at least 5 s.
+        """
         return Records(
             self._connector.connection(),
             self._items.scan(
@@ -299,7 +400,17 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
     ) -> TransactionalChanges[V]:
-        """Like `Table.watch`, but delivers each change of an item in order, with its old value."""
+        """Like `Table.watch`, but delivers each change of an item in order, with its old value.
+
+        The table needs `change_log=True`. After `existing` items, the changes since the start of
+        the scan follow, so an item may return to an older value before it reaches its latest.
+        Once the log is switched off and read to its end, the iterator raises CursorTooOld.
+
+        `cursor`: the `cursor` of an earlier watch, to continue from there; by default start now.
+        `existing`: True to deliver all current items first. It cannot be combined with a cursor.
+        `timeout_ms`: the time limit of each page; by default the connection's, but at least 5 s.
+        `patience_ms`: how long to retry while the cluster is unavailable, before raising.
+        """
         return TransactionalChanges(
             self._connector.connection(),
             self._items.watch(
@@ -310,7 +421,14 @@ class TransactionalTable(Generic[V, MaybeV]):
     def group(
         self, name: str, leases: "StrongTable", **options: Unpack[GroupOptions]
     ) -> Group[TransactionalChange[V]]:
-        """Return a member of a consumer group, like `Table.group`. It needs a change log."""
+        """Return a member of a consumer group, like `Table.group`. It needs a change log.
+
+        `name`: the group's name. Consumers with the same name divide the table's changes.
+        `leases`: the strong table that stores the group's assignments and cursors.
+        `options`: `existing=True` first delivers all current items, and does so again if a cursor
+          becomes too old. `slices` (4) is the most consumers that can be active; the first consumer
+          fixes it. `lease_ms` (10,000) is how long a consumer may be silent before it is replaced.
+        """
         return Group(
             self._connector.connection(), self._items.group(name, unwrap_leases(leases), **options)
         )

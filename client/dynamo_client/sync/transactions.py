@@ -62,18 +62,34 @@ class Transaction:
         self._connector, self._buffer = connector, optimistic.Transaction(timeout_ms)
 
     def get(self, table: TransactionalTable[V, MaybeV], key: Key, *, sort_key: Key = b"") -> MaybeV:
-        """Return an item's value, or None if it is missing."""
+        """Return an item's value, or None if it is missing.
+
+        `table`: a table from `db.transactions.table`.
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        """
         items: asynchronous.TransactionalTable[V, MaybeV] = _unwrap(table)
         return self._connector.wait(lambda: self._buffer.get(items, key, sort_key=sort_key))
 
     def put(
         self, table: TransactionalTable[V, MaybeV], key: Key, value: V, *, sort_key: Key = b""
     ) -> None:
-        """Write a value at the commit."""
+        """Write a value at the commit.
+
+        `table`: a table from `db.transactions.table`.
+        `key`: the partition key, as str or bytes.
+        `value`: any value but None that the table's codec can encode.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        """
         self._buffer.put(_unwrap(table), key, value, sort_key=sort_key)
 
     def delete(self, table: TransactionalTable, key: Key, *, sort_key: Key = b"") -> None:
-        """Delete an item at the commit."""
+        """Delete an item at the commit.
+
+        `table`: a table from `db.transactions.table`.
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        """
         self._buffer.delete(_unwrap(table), key, sort_key=sort_key)
 
 
@@ -90,7 +106,13 @@ class Transactions:
     def table(
         self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None
     ) -> TransactionalTable[V, MaybeV]:
-        """Open a table without I/O. Given a TableInfo, it excludes a later table of that name."""
+        """Open a table without I/O. Given a TableInfo, it excludes a later table of that name.
+
+        `table`: the table's name, or its TableInfo.
+        `codec`: by default MSGPACK, whatever the connection's is. Indexes and expiry can read the
+          fields of MSGPACK, JSON and typed values; other codecs cannot write to a table with
+          either.
+        """
         return TransactionalTable(self._connector, table, codec)
 
     def write(
@@ -101,7 +123,16 @@ class Transactions:
         fingerprint: bytes = b"",
         timeout_ms: float | None = None,
     ) -> list[Written] | None:
-        """Apply up to 100 updates of distinct items, all or none. Raises TransactionCancelled."""
+        """Apply up to 100 updates of distinct items, all or none. Raises TransactionCancelled.
+
+        `actions`: an `Action(table, key, fn, sort_key)` for each item, with a function as for
+          `TransactionalTable.update`.
+        `token`: an idempotency key. For ten minutes after a commit, a call with the same token
+          changes nothing and returns None. Repeat a call with its token after OutcomeUnknown.
+        `fingerprint`: bytes that identify the request's content. Reusing a token with another
+          fingerprint raises TokenMismatch.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         unwrapped = [optimistic.Action(_unwrap(each[0]), *each[1:]) for each in actions]
         unwrapped = [each._replace(fn=require_blocking("fn", each.fn)) for each in unwrapped]
         return self._connector.wait(
@@ -111,12 +142,27 @@ class Transactions:
         )
 
     def read(self, items: Iterable[ItemName], *, timeout_ms: float | None = None) -> list[Any]:
-        """Return the values that up to 100 (table, key[, sort key]) had at one moment."""
+        """Return the values that up to 100 (table, key[, sort key]) had at one moment.
+
+        `items`: the items to read, with tables from `db.transactions.table`. The results have the
+          same order, and None stands for a missing item.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+
+        Raises TransactionCancelled if they do not stop changing.
+        """
         unwrapped: list[Any] = [(_unwrap(each[0]), *each[1:]) for each in items]
         return self._connector.wait(lambda: self._manager.read(unwrapped, timeout_ms=timeout_ms))
 
     def transact(self, fn: Callable[[Transaction], T], *, timeout_ms: float | None = None) -> T:
-        """Run `fn` as a serializable transaction, again after a conflict, and return its result."""
+        """Run `fn` as a serializable transaction, again after a conflict, and return its result.
+
+        `fn`: reads and writes through the `Transaction` that it is given. It runs again after a
+          conflict, so it must have no other side effects.
+        `timeout_ms`: limits each read and commit, and no attempt starts after it. By default it is
+          the connection's, but at least 5 s.
+
+        Raises what `fn` raises, or TransactionConflict at the timeout; then nothing was written.
+        """
         fn = require_blocking("fn", fn)
         wait, backoff = self._connector.wait, self._manager._start_backoff(timeout_ms)
         while True:
@@ -144,7 +190,16 @@ class Transactions:
         metadata: Any = None,
         regions: Mapping[str, int] | str | None = None,
     ) -> TableInfo:
-        """Create a table that is ready for use; see `TableSpec`. Raises TableExists."""
+        """Create a table that is ready for use; see `TableSpec`. Raises TableExists.
+
+        `name`: the table's name.
+        `indexes`: the secondary indexes.
+        `change_log`: True to log the old and new value of every change, which `watch` needs.
+        `expiry`: the field that holds each item's expiry time, in seconds since 1970.
+        `metadata`: any value that the default codec can store. It is kept with the definition.
+        `regions`: the number of replicas in each region, home first, such as
+          `{"eu": 2, "us": 2, "ap": 1}`. By default, the table is kept in this connection's region.
+        """
         return self._connector.wait(
             lambda: self._manager.create_table(
                 name,
@@ -159,45 +214,95 @@ class Transactions:
     def move_table(
         self, name: str, regions: Mapping[str, int] | str, *, wait: bool = True
     ) -> TableRegions:
-        """Change a table's regions while it is in use, with its indexes and its change log."""
+        """Change a table's regions while it is in use, with its indexes and its change log.
+
+        The nodes complete the move, while all of them are up.
+
+        `name`: the table's name.
+        `regions`: the number of replicas in each region, home first, such as
+          `{"eu": 2, "us": 2, "ap": 1}`.
+        `wait`: False to return as soon as the move has begun.
+
+        Raises InvalidRequest if the cluster cannot hold the table there.
+        """
         return self._connector.wait(lambda: self._manager.move_table(name, regions, wait=wait))
 
     def describe_regions(self, name: str) -> TableRegions:
-        """Return where a table is kept, and whether it is moving. Raises UnknownTable."""
+        """Return where a table is kept, and whether it is moving. Raises UnknownTable.
+
+        `name`: the table's name.
+        """
         return self._connector.wait(lambda: self._manager.describe_regions(name))
 
     def describe_table(self, name: str, *, cached: bool = False) -> TableInfo:
-        """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable."""
+        """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable.
+
+        `name`: the table's name.
+        `cached`: True to accept a recently read entry, which can save a request.
+        """
         return self._connector.wait(lambda: self._manager.describe_table(name, cached=cached))
 
     def list_tables(self) -> list[str]:
-        """Return the names of the transactional tables on which the user has a grant, sorted."""
+        """Return the names of the transactional tables on which the user has a grant, sorted.
+
+        While the cluster is being restored, they are those of the tables that it is to have.
+        """
         return self._connector.wait(lambda: self._manager.list_tables())
 
     def alter_table(
         self, name: str, change: Callable[[TableSpec], TableSpec], *, wait: bool = True
     ) -> TableInfo:
-        """Atomically replace a table's spec with `change(spec)`, which may run several times."""
+        """Atomically replace a table's spec with `change(spec)`, which may run several times.
+
+        A new index, or switching the change log, needs a pass over the table. If a full disk or an
+        outage stops the pass, waiting raises Unavailable; the change stays, and the nodes resume
+        the pass when they can.
+
+        `name`: the table's name.
+        `change`: gets the current `TableSpec`, and returns the new one.
+        `wait`: False to return while the pass over the table still runs.
+        """
         return self._connector.wait(
             lambda: self._manager.alter_table(name, require_blocking("change", change), wait=wait)
         )
 
     def measure_backfill(self, name: str) -> BackfillProgress | None:
-        """Return the progress of the pass that a new index or log needs. Raises UnknownTable."""
+        """Return the progress of the pass that a new index or log needs. Raises UnknownTable.
+
+        It is None if the table needs no pass, or if no node has reported yet.
+
+        `name`: the table's name.
+        """
         return self._connector.wait(lambda: self._manager.measure_backfill(name))
 
     def create_index(self, table: str, index: Index, *, wait: bool = True) -> TableInfo:
-        """Add an index while the table is in use, as `alter_table` does."""
+        """Add an index while the table is in use, as `alter_table` does.
+
+        `table`: the table's name.
+        `index`: the new index's name and fields.
+        `wait`: False to return while the index is still being built.
+        """
         return self._connector.wait(lambda: self._manager.create_index(table, index, wait=wait))
 
     def drop_index(self, table: str, index: str) -> TableInfo:
-        """Remove an index; its rows are deleted in the background. Raises UnknownIndex."""
+        """Remove an index; its rows are deleted in the background. Raises UnknownIndex.
+
+        `table`: the table's name.
+        `index`: the index's name.
+        """
         return self._connector.wait(lambda: self._manager.drop_index(table, index))
 
     def drop_table(
         self, name: str, *, check: Callable[[TableInfo], None] | None = None, readers: bytes = b""
     ) -> TableInfo:
-        """Drop a table unless `check` raises. Its change log stays readable for a day."""
+        """Drop a table unless `check` raises. Its change log stays readable for a day.
+
+        `name`: the table's name.
+        `check`: gets the table's `TableInfo`, and may raise to prevent the drop.
+        `readers`: kept in `LogInfo.readers`, for a service that controls access to the log.
+
+        Raises InvalidRequest if a DynamoDB table has deletion protection or recovery on.
+        """
         return self._connector.wait(
             lambda: self._manager.drop_table(
                 name, check=require_blocking("check", check), readers=readers
@@ -205,7 +310,10 @@ class Transactions:
         )
 
     def list_logs(self, table: str | None = None) -> list[LogInfo]:
-        """Return the change logs of one or all tables, including those closed within a day."""
+        """Return the change logs of one or all tables, including those closed within a day.
+
+        `table`: a table's name; by default all tables.
+        """
         return self._connector.wait(lambda: self._manager.list_logs(table))
 
     def read_log(
@@ -217,7 +325,16 @@ class Transactions:
         limit: int = 1000,
         timeout_ms: float | None = None,
     ) -> LogPage:
-        """Read a shard's records behind the sequence number `after`, or from the oldest."""
+        """Read a shard's records behind the sequence number `after`, or from the oldest.
+
+        `log`: a change log, from `TableInfo.log` or `list_logs`.
+        `shard`: the shard's number, from 0 to `log.shards` - 1.
+        `after`: the previous page's `position`, to continue from there.
+        `limit`: the most records to return.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+
+        Raises CursorTooOld if the next record has expired, and UnknownTable if the log has.
+        """
         return self._connector.wait(
             lambda: self._manager.read_log(
                 log, shard, after=after, limit=limit, timeout_ms=timeout_ms
@@ -225,15 +342,27 @@ class Transactions:
         )
 
     def log_position(self, log: LogInfo, shard: int) -> int:
-        """Return the sequence number of a shard's newest record, or 0."""
+        """Return the sequence number of a shard's newest record, or 0.
+
+        `log`: a change log, from `TableInfo.log` or `list_logs`.
+        `shard`: the shard's number, from 0 to `log.shards` - 1.
+        """
         return self._connector.wait(lambda: self._manager.log_position(log, shard))
 
     def maintain(self, *, interval_ms: float = 30000) -> None:
-        """Sweep all tables and finish interrupted table changes, until cancelled."""
+        """Sweep all tables and finish interrupted table changes, until cancelled.
+
+        Only a cluster below protocol 11 needs this.
+
+        `interval_ms`: the time between sweeps. Lowering it makes expiry faster.
+        """
         self._connector.wait(lambda: self._manager.maintain(interval_ms=interval_ms))
 
     def sweep(self, table: str) -> None:
-        """Do all of one table's background work at once."""
+        """Do all of one table's background work at once.
+
+        `table`: the table's name.
+        """
         self._connector.wait(lambda: self._manager.sweep(table))
 
     def flush(self) -> None:
@@ -241,11 +370,24 @@ class Transactions:
         self._connector.wait(lambda: self._manager.flush())
 
     def grant(self, role: str, table: str, access: AccessLevel) -> None:
-        """Let a role read, write or administer a table, but no plain table of the same name."""
+        """Let a role read, write or administer a table, but no plain table of the same name.
+
+        Until an upgrade from 0.2.0 is finalized, it adds the direct grants that those clients need.
+        If the role is new to this name, the logs of dropped tables of the name are erased first.
+
+        `role`: the name of an existing role.
+        `table`: the table's name.
+        `access`: `read`, `write` or `admin`. Each includes the ones before it.
+        """
         self._connector.wait(lambda: self._manager.grant(role, table, access))
 
     def convert_grants(self, *, dry_run: bool = False) -> list[Conversion]:
-        """Replace all grants on `tx` tables with grants on the transactional tables' own names."""
+        """Replace all grants on `tx` tables with grants on the transactional tables' own names.
+
+        Afterwards these roles' clients must be newer than 0.2.0. Repeat it if it is interrupted.
+
+        `dry_run`: True to return the planned conversions without applying them.
+        """
         return self._connector.wait(lambda: self._manager.convert_grants(dry_run=dry_run))
 
     def use_nodes(self) -> None:

@@ -121,8 +121,10 @@ class Transactions:
     ) -> TransactionalTable[V, MaybeV]:
         """Open a table without I/O. Given a TableInfo, it excludes a later table of that name.
 
-        `codec` defaults to MSGPACK, whatever the connection's is. Indexes and expiry can read the
-        fields of MSGPACK, JSON and typed values; other codecs cannot write to a table with either.
+        `table`: the table's name, or its TableInfo.
+        `codec`: by default MSGPACK, whatever the connection's is. Indexes and expiry can read the
+          fields of MSGPACK, JSON and typed values; other codecs cannot write to a table with
+          either.
         """
         ref = TableRef(table.name, table.id) if isinstance(table, TableInfo) else TableRef(table)
         check_name(ref.name)
@@ -140,8 +142,13 @@ class Transactions:
     ) -> TableInfo:
         """Create a table that is ready for use; see `TableSpec`. Raises TableExists.
 
-        `regions` gives the replicas by region, home first, such as `{"eu": 2, "us": 2, "ap": 1}`.
-        By default, the table is kept in this connection's region.
+        `name`: the table's name.
+        `indexes`: the secondary indexes.
+        `change_log`: True to log the old and new value of every change, which `watch` needs.
+        `expiry`: the field that holds each item's expiry time, in seconds since 1970.
+        `metadata`: any value that the default codec can store. It is kept with the definition.
+        `regions`: the number of replicas in each region, home first, such as
+          `{"eu": 2, "us": 2, "ap": 1}`. By default, the table is kept in this connection's region.
         """
         spec = TableSpec(tuple(indexes), change_log, expiry, metadata)
         placed = () if regions is None else normalize_regions(regions)
@@ -152,8 +159,14 @@ class Transactions:
     ) -> TableRegions:
         """Change a table's regions while it is in use, with its indexes and its change log.
 
-        The nodes complete the move, while all of them are up. Without `wait`, the call returns
-        when it has begun. Raises InvalidRequest if the cluster cannot hold the table there.
+        The nodes complete the move, while all of them are up.
+
+        `name`: the table's name.
+        `regions`: the number of replicas in each region, home first, such as
+          `{"eu": 2, "us": 2, "ap": 1}`.
+        `wait`: False to return as soon as the move has begun.
+
+        Raises InvalidRequest if the cluster cannot hold the table there.
         """
         check_name(name)
         await (await self._choose_tables()).move(name, normalize_regions(regions))
@@ -162,12 +175,19 @@ class Transactions:
         return found
 
     async def describe_regions(self, name: str) -> TableRegions:
-        """Return where a table is kept, and whether it is moving. Raises UnknownTable."""
+        """Return where a table is kept, and whether it is moving. Raises UnknownTable.
+
+        `name`: the table's name.
+        """
         check_name(name)
         return await (await self._choose_tables()).describe_regions(name, self._start())
 
     async def describe_table(self, name: str, *, cached: bool = False) -> TableInfo:
-        """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable."""
+        """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable.
+
+        `name`: the table's name.
+        `cached`: True to accept a recently read entry, which can save a request.
+        """
         if cached and isinstance(name, str) and (info := self._recall_table(name)):
             return info
         return await (await self._choose_tables()).describe(name, cached, self._start())
@@ -188,9 +208,13 @@ class Transactions:
     ) -> TableInfo:
         """Atomically replace a table's spec with `change(spec)`, which may run several times.
 
-        A new index, or switching the change log, needs a pass over the table. Without `wait`
-        the call returns while that pass runs. If a full disk or an outage stops the pass, waiting
-        raises Unavailable; the change stays, and the nodes resume the pass when they can.
+        A new index, or switching the change log, needs a pass over the table. If a full disk or an
+        outage stops the pass, waiting raises Unavailable; the change stays, and the nodes resume
+        the pass when they can.
+
+        `name`: the table's name.
+        `change`: gets the current `TableSpec`, and returns the new one.
+        `wait`: False to return while the pass over the table still runs.
         """
         tables = await self._choose_tables()
         info = await self._run_deferred(partial(tables.alter, name, Deferred(change)))
@@ -203,17 +227,28 @@ class Transactions:
         """Return the progress of the pass that a new index or log needs. Raises UnknownTable.
 
         It is None if the table needs no pass, or if no node has reported yet.
+
+        `name`: the table's name.
         """
         return await (await self._choose_tables()).measure_backfill(name, self._start())
 
     async def create_index(self, table: str, index: Index, *, wait: bool = True) -> TableInfo:
-        """Add an index while the table is in use, as `alter_table` does."""
+        """Add an index while the table is in use, as `alter_table` does.
+
+        `table`: the table's name.
+        `index`: the new index's name and fields.
+        `wait`: False to return while the index is still being built.
+        """
         return await self.alter_table(
             table, lambda spec: spec._replace(indexes=(*spec.indexes, index)), wait=wait
         )
 
     async def drop_index(self, table: str, index: str) -> TableInfo:
-        """Remove an index; its rows are deleted in the background. Raises UnknownIndex."""
+        """Remove an index; its rows are deleted in the background. Raises UnknownIndex.
+
+        `table`: the table's name.
+        `index`: the index's name.
+        """
 
         def remove(spec: TableSpec) -> TableSpec:
             kept = tuple(each for each in spec.indexes if each.name != index)
@@ -232,7 +267,10 @@ class Transactions:
     ) -> TableInfo:
         """Drop a table unless `check` raises. Its change log stays readable for a day.
 
-        `readers` is kept in `LogInfo.readers`, for a service that controls access to the log.
+        `name`: the table's name.
+        `check`: gets the table's `TableInfo`, and may raise to prevent the drop.
+        `readers`: kept in `LogInfo.readers`, for a service that controls access to the log.
+
         Raises InvalidRequest if a DynamoDB table has deletion protection or recovery on.
         """
         if type(readers) is not bytes:
@@ -253,8 +291,13 @@ class Transactions:
     ) -> list[Written] | None:
         """Apply up to 100 updates of distinct items, all or none. Raises TransactionCancelled.
 
-        For ten minutes after a commit, the same `token` changes nothing and returns None, or raises
-        TokenMismatch if `fingerprint` differs. Repeat a call with its token after OutcomeUnknown.
+        `actions`: an `Action(table, key, fn, sort_key)` for each item, with a function as for
+          `TransactionalTable.update`.
+        `token`: an idempotency key. For ten minutes after a commit, a call with the same token
+          changes nothing and returns None. Repeat a call with its token after OutcomeUnknown.
+        `fingerprint`: bytes that identify the request's content. Reusing a token with another
+          fingerprint raises TokenMismatch.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
         actions = list(actions)
         if not all(isinstance(action, Action) for action in actions):
@@ -286,6 +329,10 @@ class Transactions:
     ) -> list[Any]:
         """Return the values that up to 100 (table, key[, sort key]) had at one moment.
 
+        `items`: the items to read, with tables from `db.transactions.table`. The results have the
+          same order, and None stands for a missing item.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+
         Raises TransactionCancelled if they do not stop changing.
         """
         opened, targets = self._parse_items(list(items))
@@ -297,8 +344,12 @@ class Transactions:
     ) -> T:
         """Run `fn` as a serializable transaction, again after a conflict, and return its result.
 
+        `fn`: reads and writes through the `Transaction` that it is given. It runs again after a
+          conflict, so it must have no other side effects.
+        `timeout_ms`: limits each read and commit, and no attempt starts after it. By default it is
+          the connection's, but at least 5 s.
+
         Raises what `fn` raises, or TransactionConflict at the timeout; then nothing was written.
-        `timeout_ms` limits each read and commit, and no attempt starts after it.
         """
         backoff = self._start_backoff(timeout_ms)
         while True:
@@ -315,7 +366,10 @@ class Transactions:
                 raise TransactionConflict()
 
     async def list_logs(self, table: str | None = None) -> list[LogInfo]:
-        """Return the change logs of one or all tables, including those closed within a day."""
+        """Return the change logs of one or all tables, including those closed within a day.
+
+        `table`: a table's name; by default all tables.
+        """
         return await (await self._choose_tables()).list_logs(table, self._start())
 
     async def read_log(
@@ -329,6 +383,12 @@ class Transactions:
     ) -> LogPage:
         """Read a shard's records behind the sequence number `after`, or from the oldest.
 
+        `log`: a change log, from `TableInfo.log` or `list_logs`.
+        `shard`: the shard's number, from 0 to `log.shards` - 1.
+        `after`: the previous page's `position`, to continue from there.
+        `limit`: the most records to return.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+
         Raises CursorTooOld if the next record has expired, and UnknownTable if the log has.
         """
         if type(limit) is not int or limit < 1:
@@ -337,13 +397,19 @@ class Transactions:
         return await (await self._choose_tables()).read_log(log, shard, after, limit, deadline_ms)
 
     async def log_position(self, log: LogInfo, shard: int) -> int:
-        """Return the sequence number of a shard's newest record, or 0."""
+        """Return the sequence number of a shard's newest record, or 0.
+
+        `log`: a change log, from `TableInfo.log` or `list_logs`.
+        `shard`: the shard's number, from 0 to `log.shards` - 1.
+        """
         return await (await self._choose_tables()).find_log_end(log, shard, self._start())
 
     async def maintain(self, *, interval_ms: float = 30_000) -> None:
         """Sweep all tables and finish interrupted table changes, until cancelled.
 
-        Only a cluster below protocol 11 needs this. Lowering `interval_ms` makes expiry faster.
+        Only a cluster below protocol 11 needs this.
+
+        `interval_ms`: the time between sweeps. Lowering it makes expiry faster.
         """
         if not isinstance(interval_ms, int | float) or not interval_ms > 0:
             raise InvalidRequest(f"interval_ms must be above 0, not {interval_ms!r}")
@@ -351,7 +417,10 @@ class Transactions:
             await Maintainer(self._engine, interval_ms).run()
 
     async def sweep(self, table: str) -> None:
-        """Do all of one table's background work at once."""
+        """Do all of one table's background work at once.
+
+        `table`: the table's name.
+        """
         check_name(table)
         await (await self._choose_tables()).sweep(table)
 
@@ -366,6 +435,10 @@ class Transactions:
 
         Until an upgrade from 0.2.0 is finalized, it adds the direct grants that those clients need.
         If the role is new to this name, the logs of dropped tables of the name are erased first.
+
+        `role`: the name of an existing role.
+        `table`: the table's name.
+        `access`: `read`, `write` or `admin`. Each includes the ones before it.
         """
         check_name(table)
         assert self._security is not None, "a connection has a security interface"
@@ -389,6 +462,8 @@ class Transactions:
         """Replace all grants on `tx` tables with grants on the transactional tables' own names.
 
         Afterwards these roles' clients must be newer than 0.2.0. Repeat it if it is interrupted.
+
+        `dry_run`: True to return the planned conversions without applying them.
         """
         assert self._security is not None, "a connection has a security interface"
         security, store = self._security, self._engine.store

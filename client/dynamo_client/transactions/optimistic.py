@@ -71,7 +71,12 @@ class Transaction:
         self._written: dict[_Name, bytes] = {}
 
     async def get(self, table: AnyTable[V, MaybeV], key: Key, *, sort_key: Key = b"") -> MaybeV:
-        """Return an item's value, or None if it is missing."""
+        """Return an item's value, or None if it is missing.
+
+        `table`: a table from `db.transactions.table`.
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        """
         table = require_table(table, self._transactions)
         name = self._add(table, key, sort_key)
         if name not in self._written and name not in self._read:
@@ -84,7 +89,13 @@ class Transaction:
         return found
 
     def put(self, table: AnyTable[V, MaybeV], key: Key, value: V, *, sort_key: Key = b"") -> None:
-        """Write a value at the commit."""
+        """Write a value at the commit.
+
+        `table`: a table from `db.transactions.table`.
+        `key`: the partition key, as str or bytes.
+        `value`: any value but None that the table's codec can encode.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        """
         table = require_table(table, self._transactions)
         payload = _encode(table._conversion.store(require_value(value)))
         if table._conversion.hides_fields:
@@ -92,7 +103,12 @@ class Transaction:
         self._written[self._add(table, key, sort_key)] = payload
 
     def delete(self, table: AnyTable, key: Key, *, sort_key: Key = b"") -> None:
-        """Delete an item at the commit."""
+        """Delete an item at the commit.
+
+        `table`: a table from `db.transactions.table`.
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        """
         table = require_table(table, self._transactions)
         self._written[self._add(table, key, sort_key)] = _encode(None)
 

@@ -81,7 +81,12 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> MaybeV:
-        """Return an item's latest value, or None if it is missing."""
+        """Return an item's latest value, or None if it is missing.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
         target = new_tuple(Target, (self._ref, *parse_keys(key, sort_key)))
@@ -102,10 +107,13 @@ class TransactionalTable(Generic[V, MaybeV]):
     ) -> list[MaybeV | Any]:
         """Read up to 1,000 items independently; return a value, None or a DynamoError for each.
 
-        A key may be a (key, sort key) pair. The result is not a snapshot. With `allow_stale`, an
-        item that this connection has read so before may come from one replica, and is then a
-        committed value that was the latest at most 5 s ago. Items are read 100 at a time, and once
-        they exceed 16 MiB the rest yield ValueTooLarge.
+        The result is not a snapshot. Items are read 100 at a time, and once they exceed 16 MiB the
+        rest yield ValueTooLarge.
+
+        `keys`: up to 1,000 keys or (key, sort key) pairs. The results have the same order.
+        `allow_stale`: True to let one replica answer for an item that this connection has read with
+          this option before. The result is a committed value that was the latest at most 5 s ago.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
@@ -154,7 +162,16 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Written[V, MaybeV]:
-        """Write a value other than None. Raises ConditionFailed if a condition fails."""
+        """Write a value other than None. Raises ConditionFailed if a condition fails.
+
+        `key`: the partition key, as str or bytes.
+        `value`: the value, which the table's codec must be able to encode.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `if_absent`: True to write only if the item is missing.
+        `condition`: proceed only if this function returns true for the current value, which is None
+          for a missing item. It may run several times. With asyncio it may be async.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
         stored = self._conversion.store(require_value(value))
@@ -171,8 +188,13 @@ class TransactionalTable(Generic[V, MaybeV]):
     ) -> list[Written[V, MaybeV] | DynamoError]:
         """Write up to 1,000 items independently; return a `Written` or an error for each.
 
-        Writes are as for `StrongTable.batch_put`, without `ttl`; the only `if_version` is 0, for a
-        missing item. The batch is not a transaction. Raises InvalidRequest like `Table.batch_put`.
+        The batch is not a transaction.
+
+        `writes`: each is `(key, value[, if_version[, sort_key]])`, as for `StrongTable.batch_put`
+          but without `ttl`. The only `if_version` other than None is 0, for a missing item.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+
+        Raises InvalidRequest like `Table.batch_put`.
         """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
@@ -205,7 +227,12 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> datetime | None:
-        """Return the time in an item's `expiry` field, or None if it stays. Raises NotFound."""
+        """Return the time in an item's `expiry` field, or None if it stays. Raises NotFound.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
         target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
@@ -225,7 +252,14 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Written[V, MaybeV]:
-        """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`."""
+        """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`.
+
+        `key`: the partition key, as str or bytes.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `condition`: proceed only if this function returns true for the current value, which is None
+          for a missing item. It may run several times. With asyncio it may be async.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
         fn = self._replace_if(None, condition)
@@ -242,7 +276,14 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Written[V, MaybeV]:
-        """Write `new` if the value equals `old` (None: missing), or raise ConditionFailed."""
+        """Write `new` if the value equals `old` (None: missing), or raise ConditionFailed.
+
+        `key`: the partition key, as str or bytes.
+        `old`: the expected value, or None to expect a missing item.
+        `new`: the value to write.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
+        """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
         return await self.put(
@@ -262,8 +303,14 @@ class TransactionalTable(Generic[V, MaybeV]):
         """Atomically replace the value with `fn(value)`, where None means missing.
 
         `fn` runs on the event loop, perhaps several times and on outdated values, so it must be
-        quick and have no side effects. It may return KEEP, or raise to refuse the current value.
-        An async `fn` costs further reads, and runs again if the item changes while it is awaited.
+        quick and have no side effects. With asyncio it may be async. It then costs further reads,
+        and runs again if the item changes while it is awaited.
+
+        `key`: the partition key, as str or bytes.
+        `fn`: gets the current value, and returns the new one, None to delete the item, or KEEP to
+          write nothing. It may raise to refuse the current value.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
@@ -285,7 +332,16 @@ class TransactionalTable(Generic[V, MaybeV]):
     ) -> Records[V]:
         """Iterate over the items of one key, in the order of their sort keys' bytes.
 
-        The arguments are as for `Table.query`; `after` may also be a Record.
+        `key`: the partition key, as str or bytes.
+        `start`: the lowest sort key to return.
+        `stop`: return only sort keys below this one.
+        `reverse`: True for descending order.
+        `after`: the `cursor` of an earlier iterator with the same arguments, or a Record that it
+          returned, to continue from there.
+        `limit`: the most items to return in all; by default there is no limit.
+        `timeout_ms`: the time limit of each page; by default the connection's, but at least 5 s.
+        `bounds`: `ge` is the same as `start`, and `lt` as `stop`. `gt` is an exclusive lower bound,
+          `le` an inclusive upper bound, and `prefix` selects by the beginning.
         """
         merged = self._merge_bounds(start, stop, bounds)
         find_range(merged, as_key)  # reports a bad bound at once
@@ -309,8 +365,21 @@ class TransactionalTable(Generic[V, MaybeV]):
         """Iterate over the items whose partition field is `key`, in the order of the sort field.
 
         `key` and the bounds are values of those fields, or bytes in the fields' encoding. For a
-        `Composite`, `key` lists all its values, and a bound the first ones. Raises
-        UnknownIndex, or TableNotReady while the index is being built.
+        `Composite`, `key` lists all its values, and a bound lists the first ones.
+
+        `index`: the index's name.
+        `key`: the value of the index's partition field.
+        `start`: the lowest value of the sort field to return.
+        `stop`: return only items whose sort field is below this.
+        `reverse`: True for descending order.
+        `after`: the `cursor` of an earlier iterator with the same arguments, or a Record that it
+          returned, to continue from there.
+        `limit`: the most items to return in all; by default there is no limit.
+        `timeout_ms`: the time limit of each page; by default the connection's, but at least 5 s.
+        `bounds`: `ge` is the same as `start`, and `lt` as `stop`. `gt` is an exclusive lower bound,
+          `le` an inclusive upper bound, and `prefix` selects by the beginning.
+
+        Raises UnknownIndex, or TableNotReady while the index is being built.
         """
         if index is None:
             raise InvalidRequest("index must be the name of an index, not None")
@@ -333,7 +402,13 @@ class TransactionalTable(Generic[V, MaybeV]):
     ) -> Records[V]:
         """Iterate over one of `segments` disjoint parts of the table, grouped by key.
 
-        With `index`, only the items in that index are read, grouped by its partition field.
+        `segment`: the part to read, counted from 0.
+        `segments`: the number of parts, for that many parallel readers.
+        `index`: the name of an index. Only its items are read, grouped by its partition field.
+        `after`: the `cursor` of an earlier iterator with the same arguments, or a Record that it
+          returned, to continue from there.
+        `limit`: the most items to return in all; by default there is no limit.
+        `timeout_ms`: the time limit of each page; by default the connection's, but at least 5 s.
         """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
@@ -353,6 +428,11 @@ class TransactionalTable(Generic[V, MaybeV]):
         The table needs `change_log=True`. After `existing` items, the changes since the start of
         the scan follow, so an item may return to an older value before it reaches its latest.
         Once the log is switched off and read to its end, the iterator raises CursorTooOld.
+
+        `cursor`: the `cursor` of an earlier watch, to continue from there; by default start now.
+        `existing`: True to deliver all current items first. It cannot be combined with a cursor.
+        `timeout_ms`: the time limit of each page; by default the connection's, but at least 5 s.
+        `patience_ms`: how long to retry while the cluster is unavailable, before raising.
         """
         check_watch_cursor(cursor, existing)
         self._start(timeout_ms)  # reports a bad timeout at once
@@ -371,7 +451,14 @@ class TransactionalTable(Generic[V, MaybeV]):
     def group(
         self, name: str, leases: Leases, **options: Unpack[GroupOptions]
     ) -> Group[TransactionalChange[V]]:
-        """Return a member of a consumer group, like `Table.group`. It needs a change log."""
+        """Return a member of a consumer group, like `Table.group`. It needs a change log.
+
+        `name`: the group's name. Consumers with the same name divide the table's changes.
+        `leases`: the strong table that stores the group's assignments and cursors.
+        `options`: `existing=True` first delivers all current items, and does so again if a cursor
+          becomes too old. `slices` (4) is the most consumers that can be active; the first consumer
+          fixes it. `lease_ms` (10,000) is how long a consumer may be silent before it is replaced.
+        """
         return Group(QUALIFIER + self.name, name, leases, self.watch, **options)
 
     def _show_expired(self) -> "TransactionalTable[V, MaybeV]":
