@@ -116,8 +116,8 @@ class StrongTable(Generic[V, MaybeV]):
         `if_absent`: True to write only if the item is missing. It excludes `if_version`.
         `if_version`: proceed only if the item has this version; 0 stands for a missing item.
         `condition`: proceed only if this function returns true for the current value, which is None
-          for a missing item. It may run several times. With asyncio it may be async. It costs a
-          read.
+          for a missing item. It costs a read, and may run several times. With asyncio it may be
+          async.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `ttl`: the time to live: a duration such as `"90s"`, `"15m"`, `"12h"` or `"30d"`, a
