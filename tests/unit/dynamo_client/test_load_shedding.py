@@ -111,6 +111,19 @@ def test_a_burst_that_fits_its_timeout_is_not_shed() -> None:
     assert {each.outcome for each in run_virtually(scenario())} == {"ok"}
 
 
+def test_a_short_stall_is_not_taken_for_the_capacity() -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+        server.free_ms = server.calls.now_ms() + 150
+        server.send()
+        server.free_ms += 200
+        await server.offer(0.5, 1500)
+        await passing(1)
+        return server.results
+
+    assert {each.outcome for each in run_virtually(scenario())} == {"ok"}
+
+
 @pytest.mark.parametrize(("callers", "stall_ms"), [(1000, 0), (1600, 0), (800, 400)])
 def test_many_callers_that_wait_for_their_responses_are_not_shed(callers, stall_ms) -> None:
     async def scenario() -> list[Result]:
