@@ -25,17 +25,16 @@ from dynamo.model.causal_history import COUNTER_INFINITY, NO_GAPS, History
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import ItemKey, OperationId
 from dynamo.records.expiry import align_expiries, evaluation_time_ms, live_values
-from dynamo.records.expiry_times import NEVER, NO_EXPIRIES, Expiries, are_valid_expiries
+from dynamo.records.expiry_times import NEVER, NO_EXPIRIES, Expiries
 from dynamo.records.record import (
     EMPTY_CONTEXT,
-    FENCED,
     OPERATION_BYTES,
-    OVERWRITTEN,
     CausalContext,
     Record,
     Value,
     siblings,
 )
+from dynamo.records.shapes import decode_expiring, decode_plain, decode_retried
 from dynamo.util.tuples import has_types, new_tuple
 
 RECORD_FORMAT: Final = 2
@@ -105,65 +104,36 @@ def hash_version(fields: tuple[object, ...]) -> bytes:
 
 def decode_record(data: bytes) -> Record:
     """Decode and validate a record. Raises CorruptData."""
+    body = data[DIGEST_BYTES:] if len(data) < VIEWED_FROM_BYTES else memoryview(data)[DIGEST_BYTES:]
+    retried: tuple[OperationId, ...] = ()
+    expiries: Expiries = NO_EXPIRIES
     try:
-        parts = _unpack(memoryview(data)[DIGEST_BYTES:], use_list=False, strict_map_key=False)
-        retried: tuple[OperationId, ...] = ()
-        expiries: Expiries = NO_EXPIRIES
-        if parts[0] == RECORD_FORMAT:
-            _, mark, vector, gaps, floor, operations, values = parts
-        elif parts[0] == RETRIED_FORMAT:
-            _, mark, vector, gaps, floor, operations, retried, values = parts
-        elif parts[0] == EXPIRING_FORMAT:
-            _, mark, vector, gaps, floor, operations, retried, expiries, values = parts
+        form = data[DIGEST_BYTES + 1]
+        if form == RECORD_FORMAT:
+            _, mark, vector, gaps, floor, operations, values = decode_plain(body)
+        elif form == RETRIED_FORMAT:
+            _, mark, vector, gaps, floor, operations, retried, values = decode_retried(body)
+        elif form == EXPIRING_FORMAT:
+            fields = decode_expiring(body)
+            _, mark, vector, gaps, floor, operations, retried, expiries, values = fields
         else:
-            raise CorruptData(f"record of unknown format {parts[0]!r}")
-        if data[MARK_AT : MARK_AT + MARK_BYTES] != mark:
-            raise CorruptData("the record's version mark is at the wrong offset")
-        history = new_tuple(History, (vector, gaps or NO_GAPS))
-        live = tuple([new_tuple(Value, value) for value in values])
-        record = new_tuple(Record, (history, floor, operations, live, retried, expiries))
-        if not _is_valid(record):
-            raise CorruptData("the record has invalid or inconsistent fields")
+            raise CorruptData(f"record of unknown format {form}")
     except CorruptData:
         raise
     except Exception as error:
         raise CorruptData(f"record cannot be decoded: {error}") from error
-    return record
-
-
-def _is_valid(record: Record) -> bool:
-    """Check the types and bounds that merging relies on.
-
-    `join` and `sum` serve as fast bulk type checks: they raise on a wrong type.
-    """
-    (vector, gaps), floor, operations, values, retried, expiries = record
-    if type(vector) is not dict or type(operations) is not dict:
-        return False
-    if vector and (min(vector.values()) < 1 or type(sum(vector.values())) is not int):
-        return False
-    "".join(vector)
-    if gaps and not (gaps.keys() <= vector.keys() and _has_valid_gaps(History(vector, gaps))):
-        return False
-    if type(floor) is not int or len(b"".join(operations)) != OPERATION_BYTES * len(operations):
-        return False
-    if operations and not _STATES.issuperset(operations.values()):
-        return False
-    if retried != () and not _are_ids(retried):
-        return False
-    if expiries is not NO_EXPIRIES and not are_valid_expiries(
-        expiries, {value.operation for value in values}
-    ):
-        return False
+    if data[MARK_AT : MARK_AT + MARK_BYTES] != mark:
+        raise CorruptData("the record's version mark is at the wrong offset")
+    history, live = new_tuple(History, (vector, gaps or NO_GAPS)), []
+    is_valid = not gaps or (gaps.keys() <= vector.keys() and _has_valid_gaps(history))
     for value in values:
-        actor, counter, _, operation, _ = value
-        if not has_types(value, _VALUE, _TOMBSTONE) or len(operation) != OPERATION_BYTES:
-            return False
-        if not 0 < counter <= vector.get(actor, 0):
-            return False
-    return True
+        is_valid = is_valid and value[1] <= vector.get(value[0], 0)
+        live.append(new_tuple(Value, value))
+    if not is_valid or (expiries and not expiries.keys() <= {value[3] for value in values}):
+        raise CorruptData("the record has invalid or inconsistent fields")
+    return new_tuple(Record, (history, floor, operations, tuple(live), retried, expiries))
 
 
-_STATES: Final = frozenset({OVERWRITTEN, FENCED})
 _VALUE: Final = (str, int, int, bytes, bytes)
 _TOMBSTONE: Final = (str, int, int, bytes, type(None))
 

@@ -24,6 +24,7 @@ from dynamo.records.record import (
     highest_stamp,
     siblings,
 )
+from dynamo.util.tuples import new_tuple
 
 
 def live_values(record: Record, now_ms: int) -> list[Value]:
@@ -54,7 +55,7 @@ def extend_expiries(record: Record, after_ms: int, until_ms: int) -> Record:
 
 def expired_operations(record: Record, now_ms: int) -> frozenset[OperationId]:
     """Return the ids of the expired values."""
-    return frozenset(operation for operation, end in record.expiries.items() if end <= now_ms)
+    return frozenset([operation for operation, end in record.expiries.items() if end <= now_ms])
 
 
 def align_expiries(record: Record) -> Record:
@@ -115,8 +116,7 @@ def delete_expired(
     dots = [
         Dot(value.actor, value.counter) for value in record.values if value.operation not in expired
     ]
-    seen = CausalContext(
-        record.history.without(dots), highest_stamp(record), tuple(sorted(expired))
-    )
-    tombstone = Value(dot.actor, dot.counter, highest_stamp(record), operation, None)
+    stamp = highest_stamp(record)
+    seen = new_tuple(CausalContext, (record.history.without(dots), stamp, tuple(sorted(expired))))
+    tombstone = new_tuple(Value, (dot.actor, dot.counter, stamp, operation, None))
     return apply_write(record, seen, tombstone, rule, window, forgotten_up_to)

@@ -48,12 +48,3 @@ def expires_no_earlier(one: LiveExpiries, other: LiveExpiries) -> bool:
 def filter_expiries(expiries: Expiries, live: AbstractSet[OperationId]) -> Expiries:
     """Return the expiries of the `live` operations only."""
     return {operation: expiries[operation] for operation in sorted(expiries) if operation in live}
-
-
-def are_valid_expiries(expiries: Expiries, live: AbstractSet[OperationId]) -> bool:
-    """Validate a decoded expiry map."""
-    return (
-        type(expiries) is dict
-        and expiries.keys() <= live
-        and all(type(end) is int and 0 < end < NEVER for end in expiries.values())
-    )

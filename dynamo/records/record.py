@@ -225,8 +225,8 @@ def apply_write(
         marked = _with(marked, value.operation)
     if expires_ms:
         expiries = {**expiries, value.operation: expires_ms}
-    if expiries:
-        expiries = filter_expiries(expiries, _operation_ids(kept))
+    if expiries and not (len(kept) == len(expiries) == 1 and kept[0].operation in expiries):
+        expiries = filter_expiries(expiries, _operation_ids(kept)) if kept else NO_EXPIRIES
     return _prune_ids(history, floor, retired, tuple(kept), window, marked, expiries)
 
 
@@ -420,7 +420,7 @@ def _drop_replaced_attempts(
 
 def _keep_latest(values: list[Value], retired: dict[OperationId, int]) -> list[Value]:
     """Return the dots of the `lww` winner and add the losers to `retired`."""
-    if not values:
+    if len(values) < 2:
         return values
     latest = max(values, key=_lww_order).operation
     for value in values:

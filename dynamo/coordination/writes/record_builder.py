@@ -161,13 +161,13 @@ class BatchPutLimits:
         self._stamp = latest_ms << LOGICAL_BITS
 
     def covers(self, put: Put) -> bool:
-        """Return whether the put is within all limits and has no TTL of its own."""
+        """Return whether the put is within all limits."""
         _, _, _, _, _, key, sort_key, _, payload, operation, _, _, _, ttl_ms = put
         return (
             0 < len(key) <= self._key_bytes
             and len(sort_key) <= self._sort_key_bytes
             and (payload is None or len(payload) <= self._value_bytes)
-            and ttl_ms == 0
+            and (ttl_ms == 0 or validate_put_ttl(ttl_ms) is None)
             and len(operation) == OPERATION_BYTES
             and operation_stamp(operation) <= self._stamp
         )
