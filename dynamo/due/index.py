@@ -65,12 +65,15 @@ class DueIndex:
         stage, time_ms = after
         if before is None or before[0] != stage or before[1] > time_ms:
             self.added[stage] += 1
-            self.add(stage, max(time_ms, self.entry_ms_min[stage]), key)
+            earliest_ms = self.entry_ms_min[stage]
+            self.add(stage, time_ms if time_ms > earliest_ms else earliest_ms, key)
 
     def add(self, stage: int, time_ms: int, key: ItemKey, is_retry: bool = False) -> None:
         prefix = key[:PREFIX_BYTES]
         queue = self.queues[stage].get(prefix) or self._create_queue(stage, prefix)
-        queue.add(min(max(time_ms, 0), NEVER_MS - 1), key[PREFIX_BYTES:], is_retry, self.page_bytes)
+        if not 0 <= time_ms < NEVER_MS:
+            time_ms = 0 if time_ms < 0 else NEVER_MS - 1
+        queue.add(time_ms, key[PREFIX_BYTES:], is_retry, self.page_bytes)
 
     def audit(self, key: ItemKey, due: Due | None) -> None:
         """Add an item that is overdue although its queue is not, as after an offline change."""

@@ -26,7 +26,8 @@ _ARRAY: Final = b"\xdd"
 
 
 def build_entry(time_ms: int, key: bytes, is_retry: bool = False) -> bytes:
-    return (min(time_ms, NEVER_MS - 1) << 1 | is_retry).to_bytes(TIME_BYTES, "big") + key
+    bounded_ms = time_ms if time_ms < NEVER_MS else NEVER_MS - 1
+    return (bounded_ms << 1 | is_retry).to_bytes(TIME_BYTES, "big") + key
 
 
 def read_time_ms(entry: bytes) -> int:
@@ -107,7 +108,9 @@ class DueQueue:
         return entries
 
     def _set_buffer(self, entries: list[bytes]) -> None:
-        self._buffer, self._count = bytearray().join(map(_pack, entries)), len(entries)
+        self._count = count = len(entries)
+        array_header_bytes = 1 if count < 16 else 3 if count < 1 << 16 else 5
+        self._buffer = bytearray(_pack(entries)[array_header_bytes:])
         self._buffer_ms = read_time_ms(min(entries)) if entries else NEVER_MS
 
     def _store(self, entries: list[bytes], page_bytes: int) -> None:

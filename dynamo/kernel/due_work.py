@@ -1,16 +1,18 @@
 """Feeds the due items of each stage to its job, at least as fast as writes add them (decision 028).
 
 A few times per exchange interval, a survey lists the queues that have due entries. They then take
-turns, a batch at a time. Each write that adds an entry enlarges the next step, so a busy node
-spends its time on removal before it takes more writes.
+turns, a batch at a time. `VisitBudget` sets the size of each step.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+import mmh3
+
 from dynamo.component import Component, Decision, NeedsRepair
 from dynamo.coordination.state import CoordinatorState
+from dynamo.due.budget import VisitBudget
 from dynamo.due.index import DELETED_RECORD, DELETED_REGISTER, EXPIRING_RECORD, EXPIRING_REGISTER
 from dynamo.due.queue import NEVER_MS, TIME_BYTES, DueQueue, is_retry_entry
 from dynamo.due_job import DueJob, Place
@@ -19,7 +21,7 @@ from dynamo.messages.batch import BYTES_AT_ONCE_TARGET
 from dynamo.model.keys import partition_of_key, register_key, table_bounds, table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import MEMORY_FULL
-from dynamo.repair.gc.due_times import find_record_due
+from dynamo.repair.gc.due_times import find_deletion_due, find_expiry_due
 from dynamo.strong.gc.due_times import find_acceptor_due
 
 SURVEYS_PER_INTERVAL = 4
@@ -32,13 +34,14 @@ PROBE_ITEMS = 8
 """The batch of a queue whose last batch was blocked."""
 VISIT_ITEMS = 2
 """The fixed cost of a batch, in entries."""
-VISITS_PER_WRITE = 4
-"""An item takes up to three visits in a stage. The rest reduces a backlog."""
+QUEUED_OPERATIONS = 48
+"""With this many client operations in flight, work is deferred as far as the budget allows."""
 STEP_ITEMS_MAX = 1024
 """The most entries that a stage visits in a step, or has in flight."""
-CREDIT_MAX = 16 * STEP_ITEMS_MAX
 BYTES_PER_ITEM = 16 << 10
 """A large value counts as one more entry for each this many bytes."""
+
+_RECORD_READERS = {EXPIRING_RECORD: find_expiry_due, DELETED_RECORD: find_deletion_due}
 
 
 @dataclass(slots=True)
@@ -60,22 +63,29 @@ class _Stage:
         self._store, self._index = state.store, state.store.due_index
         self._queues = self._index.queues[stage]
         self._has_registers = stage >= EXPIRING_REGISTER
-        self._find_due = find_acceptor_due if self._has_registers else find_record_due
+        self._find_due = _RECORD_READERS.get(stage, find_acceptor_due)
         self._interval_ms = state.timing.exchange_interval_ms
-        self._cutoff_ms = self._credit = 0
+        self._cutoff_ms, self._budget = 0, VisitBudget()
+        self._order_seed = mmh3.hash(state.me, signed=False)
         self.turns: dict[bytes, None] = {}
         """The prefixes of the queues to visit, in order."""
         self.backlogs: dict[bytes, _Backlog] = {}
         self.owned: set[bytes] = set()
 
     def survey(self, up: set[NodeId], now_ms: float) -> None:
-        """Give each queue with due entries a turn. Those of which this node is in charge lead."""
+        """Give each queue with due entries a turn.
+
+        Their order differs between nodes, and mixes the costly queues, of which this node is in
+        charge, with the others.
+        """
         self._cutoff_ms = self._index.reached_ms[self._stage] = self._job.find_cutoff_ms()
         # A bare promise has no time of its own, and a mark would compete with its round.
         idle_ms = self._interval_ms if self._stage == DELETED_REGISTER else 0
         self._index.entry_ms_min[self._stage] = self._cutoff_ms + idle_ms
         if not self.turns:
-            self._credit = self._index.added[self._stage] = 0
+            self._budget.writes += self._take_writes()
+            self._budget.credit = 0.0
+        self._budget.begin_period()
         before, self.backlogs = self.backlogs, {}
         found: list[tuple[int, bytes]] = []
         for prefix, queue in list(self._queues.items()) if self._cutoff_ms > 0 else ():
@@ -89,21 +99,24 @@ class _Stage:
             if delay_ms is None or overdue_ms >= delay_ms:
                 self.backlogs[prefix] = before.get(prefix) or _Backlog(now_ms)
                 if delay_ms is not None:
-                    found.append((delay_ms, prefix))
+                    found.append((mmh3.hash(prefix, self._order_seed), prefix))
         self.turns |= {prefix: None for _, prefix in sorted(found)}
 
     def step(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        added, in_flight = self._index.added, self._job.count_in_flight(now_ms)
-        self._credit = min(self._credit + VISITS_PER_WRITE * added[self._stage], CREDIT_MAX)
-        added[self._stage] = 0
+        budget, in_flight = self._budget, self._job.count_in_flight(now_ms)
+        is_loaded = self._state.admission.inside >= QUEUED_OPERATIONS
+        allowed = budget.begin_step(self._take_writes(), max(BATCH_ITEMS - in_flight, 0), is_loaded)
         self._cutoff_ms = min(self._cutoff_ms, self._job.find_cutoff_ms())
-        left = min(max(BATCH_ITEMS - in_flight, self._credit), STEP_ITEMS_MAX - in_flight)
+        left = min(allowed, float(STEP_ITEMS_MAX - in_flight))
         decisions: list[Decision] = []
         while left > 0 and self.turns and self._store.refusal() != MEMORY_FULL:
             prefix = next(iter(self.turns))
             del self.turns[prefix]
-            cost = VISIT_ITEMS + self._visit(prefix, up, now_ms, decisions)
-            left, self._credit = left - cost, max(self._credit - cost, 0)
+            if (cost := self._visit(prefix, up, now_ms, decisions)) is None:
+                left -= BATCH_ITEMS
+            else:
+                left -= VISIT_ITEMS + cost
+                budget.credit -= VISIT_ITEMS + cost
         return decisions
 
     def measure_lag_ms(self, now_ms: float) -> int:
@@ -115,6 +128,10 @@ class _Stage:
                 oldest_ms = min(queue.find_earliest_ms(), retried_ms) + backlog.delay_ms
                 lag_ms = max(lag_ms, min(self._cutoff_ms - oldest_ms, now_ms - backlog.since_ms))
         return round(lag_ms)
+
+    def _take_writes(self) -> int:
+        writes, self._index.added[self._stage] = self._index.added[self._stage], 0
+        return writes
 
     def _check_ownership(self, prefix: bytes) -> bool:
         """Drop the queue of another owner, or of a dropped table, once its items are gone."""
@@ -131,8 +148,10 @@ class _Stage:
     def _find_stored_key(self, key: ItemKey) -> ItemKey:
         return register_key(key) if self._has_registers else key
 
-    def _visit(self, prefix: bytes, up: set[NodeId], now_ms: float, out: list[Decision]) -> int:
-        """Process a queue's next batch, and return its cost in entries."""
+    def _visit(
+        self, prefix: bytes, up: set[NodeId], now_ms: float, out: list[Decision]
+    ) -> int | None:
+        """Process a queue's next batch, and return its cost in entries; None if it is loading."""
         index, place = self._index, _find_place(prefix)
         queue, backlog = self._queues.get(prefix), self.backlogs.get(prefix)
         if queue is None or backlog is None or place.table not in self._state.tables:
@@ -150,14 +169,15 @@ class _Stage:
         prefetcher = self._store.prefetcher
         if prefetcher.is_active and not prefetcher.load_keys((*map(self._find_stored_key, keys),)):
             self.turns[prefix] = None
-            return BATCH_ITEMS
+            return None
         found, size = self._take_batch(queue, entries, keys, out)
-        retries = {key for key, entry in zip(keys, entries, strict=True) if is_retry_entry(entry)}
         times = self._select_due(place, found, until_ms)
         backlog.blocked = 0
         if times:
             progress = self._job.process(place, [(key, found[key]) for key in times], up, now_ms)
             out += progress.effects
+            self._budget.refiled += len(progress.started)
+            retries = {keys[at] for at, entry in enumerate(entries) if is_retry_entry(entry)}
             for key in progress.started:
                 index.add(self._stage, self._cutoff_ms + self._interval_ms, key, True)
             for key in progress.blocked:
@@ -181,7 +201,7 @@ class _Stage:
         for key in keys:
             count += 1
             try:
-                data = self._store.get(self._find_stored_key(key))
+                data = self._store.get(register_key(key) if self._has_registers else key)
             except CorruptData:
                 out.append(NeedsRepair(self._find_stored_key(key)))  # which adds a new entry
                 continue
@@ -204,6 +224,7 @@ class _Stage:
                 times[key] = time_ms
             elif time_ms < NEVER_MS:
                 self._index.add(self._stage, time_ms, key)
+                self._budget.refiled += 1
         return times
 
     def _record_retry(self, backlog: _Backlog, time_ms: int, now_ms: float) -> None:

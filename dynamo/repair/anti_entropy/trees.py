@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import Any, Final, Protocol
 
 from dynamo.config import TableConfig
-from dynamo.due.index import DueIndex
+from dynamo.due.index import DELETED_RECORD, DueIndex
 from dynamo.errors import CorruptData
 from dynamo.merkle.forest import Forest, Layout
 from dynamo.merkle.sketch import KeySketch
@@ -40,7 +40,7 @@ from dynamo.ports import (
 from dynamo.records.codec import MARK_AT, MARK_BYTES, compute_mark, decode_record
 from dynamo.records.fingerprint import fingerprint
 from dynamo.repair.gc.absences import Absences
-from dynamo.repair.gc.due_times import find_record_due
+from dynamo.repair.gc.due_times import find_deletion_due, find_expiry_due, find_record_due
 from dynamo.ring.ring import Ring
 
 ROWS_MAX: Final = 256
@@ -487,7 +487,8 @@ class MerkleStore(MerkleTrees):
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
         if (due := find_record_due(record)) is not None:
             before = self._last_record if key == self._last_key else self.held(key)
-            self.due_index.record_write(key, find_record_due(before), due)
+            was = find_deletion_due(before) if due[0] == DELETED_RECORD else find_expiry_due(before)
+            self.due_index.record_write(key, was, due)
         self._update_tree(key, record)
         if self.tombstone_runs.firsts:
             self.tombstone_runs.split(key)

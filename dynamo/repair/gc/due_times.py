@@ -17,17 +17,28 @@ def find_record_due(data: bytes | None) -> Due | None:
     """Return a tombstone's newest operation or a value's first expiry; otherwise None."""
     if data is None or len(data) <= _FORMAT_AT:
         return None
-    has_expiry, has_value = data[_FORMAT_AT] == EXPIRING_FORMAT, ends_with_payload(data)
-    if has_value and not has_expiry:
+    if data[_FORMAT_AT] != EXPIRING_FORMAT and ends_with_payload(data):
         return None
     try:
         fields = _unpack(data[DIGEST_BYTES:])
-        values = fields[-1]
-        if has_value or any(value[-1] is not None for value in values):
-            return (EXPIRING_RECORD, int(min(fields[-2].values()))) if has_expiry else None
-        floor, operations = fields[4:6]
-        newest = max([b"", *operations, *[value[3] for value in values]])
-        stamp = max([floor, int.from_bytes(newest[:8], "big"), *[value[2] for value in values]])
-        return DELETED_RECORD, stamp >> LOGICAL_BITS
+        stamp, newest = fields[4], max(fields[5]) if fields[5] else b""
+        for value in fields[-1]:
+            if value[4] is not None:
+                has_expiry = fields[0] == EXPIRING_FORMAT
+                return (EXPIRING_RECORD, int(min(fields[-2].values()))) if has_expiry else None
+            stamp, newest = max(stamp, value[2]), max(newest, value[3])
+        return DELETED_RECORD, max(stamp, int.from_bytes(newest[:8], "big")) >> LOGICAL_BITS
     except (DecodeError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
         return None  # the next read reports it
+
+
+def find_expiry_due(data: bytes | None) -> Due | None:
+    """Like `find_record_due`, but return None without decoding if there is no expiry."""
+    if data is None or len(data) <= _FORMAT_AT or data[_FORMAT_AT] != EXPIRING_FORMAT:
+        return None
+    return find_record_due(data)
+
+
+def find_deletion_due(data: bytes | None) -> Due | None:
+    """Like `find_record_due`, but return None without decoding if there is clearly a value."""
+    return None if data is None or ends_with_payload(data) else find_record_due(data)

@@ -19,7 +19,7 @@ from dynamo.messages.events import Broadcast, Effect
 from dynamo.metrics import Metrics
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import LOGICAL_BITS
-from dynamo.model.keys import partition_of_key, table_of_key
+from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import Actor, ItemKey, NodeId, OperationId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
@@ -112,10 +112,17 @@ class TtlReaper(DueJob):
         if self._trees.refusal() == MEMORY_FULL:
             return []  # deletes need memtable space too
         deletes: list[tuple[ItemKey, bytes, bytes]] = []
-        size = 0
+        size, rule = 0, self._tables[place.table].conflict_rule
+        delete = partial(self._delete, place.partition, rule, self._over_ms() << LOGICAL_BITS)
         for key, others in items.items():
-            data = self._trees.held(key)
-            if data is not None and (after := self._reap_item(key, data, others, over_ms)):
+            try:
+                if (data := self._trees.get(key)) is None:
+                    continue
+                record, expired = self._find_expired(rule, data, others, over_ms)
+            except CorruptData:
+                continue
+            if expired:
+                after = delete(key, record, expired)
                 deletes.append((key, after, data[:DIGEST_BYTES]))
                 if (size := size + len(after)) >= BYTES_AT_ONCE_TARGET:
                     break
@@ -123,37 +130,38 @@ class TtlReaper(DueJob):
             return []
         return [Broadcast(co_owners, ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(deletes)))]
 
-    def _reap_item(
-        self, key: ItemKey, data: bytes, others: list[bytes], over_ms: int
-    ) -> bytes | None:
-        """Return the new record, if any. A live value that this node lacks is left to repair."""
-        rule = self._tables[table_of_key(key)].conflict_rule
-        try:
-            local = record = decode_record(data)
-            for other in others:
-                record = merge(record, decode_record(other), rule, self._window)
-        except CorruptData:
-            return None
-        record = self._align(key, record)
-        if not (expired := expired_operations(record, over_ms)):
-            return None
+    def _find_expired(
+        self, rule: ConflictRule, data: bytes, others: list[bytes], over_ms: int
+    ) -> tuple[Record, frozenset[OperationId]]:
+        """Return the owners' merged record, and the values to delete. Raises CorruptData.
+
+        An item with a live value that this node lacks is left to repair.
+        """
+        local = record = decode_record(data)
+        for other in others:
+            record = merge(record, decode_record(other), rule, self._window)
+        if rule == "crdt":
+            record = align_expiries(record)
+        expired = expired_operations(record, over_ms)
         if others:
             kept = tuple([value for value in record.values if value.operation not in expired])
             if adds_values(local, record._replace(values=kept)):
-                return None
-        return self._delete(key, record, expired)
+                return record, frozenset()
+        return record, expired
 
-    def _align(self, key: ItemKey, record: Record) -> Record:
-        is_document = self._tables[table_of_key(key)].conflict_rule == "crdt"
-        return align_expiries(record) if is_document else record
-
-    def _delete(self, key: ItemKey, record: Record, expired: frozenset[OperationId]) -> bytes:
+    def _delete(
+        self,
+        partition: PartitionId,
+        rule: ConflictRule,
+        stamp: int,
+        key: ItemKey,
+        record: Record,
+        expired: frozenset[OperationId],
+    ) -> bytes:
         """Store and return the record without the expired values."""
-        partition, issuer = partition_of_key(key), self._issuer
+        issuer = self._issuer
         dot = issuer.next_dot(partition, record.history.vector.get(issuer.actor, 0))
-        stamp = self._over_ms() << LOGICAL_BITS
         operation = operation_id(stamp, NO_SESSION, dot.counter & 0xFFFFFFFF)
-        rule = self._tables[table_of_key(key)].conflict_rule
         forgotten = issuer.forgotten_up_to(partition)
         after = encode_record(
             delete_expired(record, expired, dot, operation, rule, self._window, forgotten)

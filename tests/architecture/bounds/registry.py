@@ -105,7 +105,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "expired or deleted items per step and in flight, and the steps that writes can earn",
-        ("dynamo.kernel.due_work:STEP_ITEMS_MAX", "dynamo.kernel.due_work:CREDIT_MAX"),
+        ("dynamo.kernel.due_work:STEP_ITEMS_MAX", "dynamo.due.budget:CREDIT_MAX"),
         "the others wait in the due index",
         "dynamo_expiry_lag_seconds",
         "guarantees/permanent_deletes/test_removal_keeps_pace.py::test_a_step_is_bounded",
