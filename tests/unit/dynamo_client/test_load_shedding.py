@@ -114,9 +114,10 @@ def test_a_burst_that_fits_its_timeout_is_not_shed() -> None:
 def test_a_short_stall_is_not_taken_for_the_capacity() -> None:
     async def scenario() -> list[Result]:
         server = Server()
-        server.free_ms = server.calls.now_ms() + 150
-        server.send()
-        server.free_ms += 200
+        server.free_ms = server.calls.now_ms()
+        for _ in range(3):
+            server.free_ms += 140
+            server.send()
         await server.offer(0.5, 1500)
         await passing(1)
         return server.results
