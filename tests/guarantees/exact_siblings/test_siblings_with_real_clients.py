@@ -130,3 +130,20 @@ async def test_the_last_of_many_blind_writes_wins() -> None:
         for number in range(50):
             await session.put("alice", number)
         assert (await session.get("alice", r=3)).value == 49
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reads", ["client", "server"])
+@pytest.mark.parametrize("method", ["get", "batch_get"])
+async def test_a_blind_write_wins_over_a_value_that_its_client_has_read(reads, method) -> None:
+    async with (
+        LocalCluster() as cluster,
+        connect(cluster.seeds) as ahead,
+        connect(cluster.seeds, reads=reads) as db,
+    ):
+        session = db.table("session")
+        ahead._operations._clock._offset_ms += 200
+        await ahead.table("session").put("alice", "earlier", w=3)
+        await (session.get("alice") if method == "get" else session.batch_get(["alice"]))
+        await session.put("alice", "later")
+        assert (await session.get("alice", r=3)).value == "later"
