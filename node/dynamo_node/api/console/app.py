@@ -164,13 +164,12 @@ class Console:
             self._long_names.find(TransactionReader(connect, self._node.status.me), viewer.session),
             self._direct_roles.find(connect, viewer),
         )
-        now_ms = read_wall_ms()
         return {
             "cluster": cluster._replace(long_names=long_names, direct_roles=roles),
             "tables": TableList(cluster.tables, long_names),
             "shows_internal": "internal" in query,
-            "traffic": self._monitor.traffic.points(now_ms),
-            "now_ms": now_ms,
+            "traffic": self._monitor.traffic.points(read_wall_ms()),
+            "now_ms": self._node.wall_ms(),
         }
 
     async def _load_failures(self, connect: Connect, viewer: Viewer, query: Query) -> Context:

@@ -26,6 +26,7 @@ from dynamo_node import LocalCluster
 from dynamo_node.api.console import app
 from dynamo_node.api.console.data import grants, transactions
 from dynamo_node.api.console.data.items import PAGE_ITEMS
+from dynamo_node.transactions.store import NodeStore
 
 pytestmark = [
     pytest.mark.slow,
@@ -301,3 +302,17 @@ async def test_tables_stay_listed_without_a_majority() -> None:
         assert (page.status, "people" in page.text("definitions")) == (200, True)
         page = await console.request("GET", "/console/keys?table=people&key=bob")
         assert (page.status, "Not found" in page.text()) == (503, False)
+
+
+async def test_replicas_mark_values_that_have_expired_by_the_cluster_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(NodeStore, "deletion_ms", lambda _: 0)
+    async with LocalCluster(1) as one, connect(one.seeds) as db, serve_console(one, "n1") as http:
+        monkeypatch.setattr(app, "read_wall_ms", lambda: db.time_ms() + 86_400_000)
+        await db.transactions.create_table("tokens", expiry=Field("until", "number"))
+        for key, left_s in ("old", -60), ("new", 3600):
+            await db.transactions.table("tokens").put(key, {"until": db.time_ms() / 1000 + left_s})
+            page = await http.get(f"/console/keys?table=tokens&key={key}")
+            assert "until" in page.text("replicas")
+            assert ("expired" in page.text("replicas")) == (key == "old")

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from dynamo.errors import CannotDecode, DynamoError
 from dynamo.table_model import DynamoDBModel, TableModel
+from dynamo.transactions.expiry import find_expiry_ms
 from dynamo.transactions.service.requests import decode
 from dynamo.transactions.storage.envelope import decode_envelope, decode_image
 from dynamo_node.api.console.views.values import (
@@ -23,6 +24,7 @@ class RegisterText(NamedTuple):
     preview: str
     has_intent: bool
     """Whether a transaction holds the item."""
+    has_expired: bool = False
 
 
 def name_item(model: TableModel, key: bytes, sort_key: bytes) -> tuple[bytes, bytes]:
@@ -55,8 +57,9 @@ def preview_record(model: TableModel, payload: bytes) -> str:
     return _preview(model, decode(payload))
 
 
-def preview_register(model: TableModel, payload: bytes) -> RegisterText:
+def preview_register(model: TableModel, payload: bytes, now_ms: int) -> RegisterText:
     """Describe the envelope that a replica has accepted."""
+    has_expired = False
     try:
         envelope = decode_envelope(payload)
         if envelope.image is None:
@@ -64,10 +67,12 @@ def preview_register(model: TableModel, payload: bytes) -> RegisterText:
         elif len(envelope.image) > DECODED_BYTES:
             text = "(too large for a preview)"
         else:
-            text = _preview(model, decode_image(envelope.image))
+            value = decode_image(envelope.image)
+            text = _preview(model, value)
+            has_expired = find_expiry_ms(model.info.spec, value, now_ms) <= now_ms
     except CannotDecode as error:
         return RegisterText(str(error), False)
-    return RegisterText(text, envelope.intent is not None)
+    return RegisterText(text, envelope.intent is not None, has_expired)
 
 
 def _preview(model: TableModel, value: Any) -> str:

@@ -96,7 +96,8 @@ def _compare_register(copy: ReplicaCopy, item: ItemCopies) -> ReplicaState:
         register = decode_register(copy.record or b"")
     except CorruptData as error:
         return ReplicaState(copy._replace(problem=str(error)), "unreadable", [], [])
-    accepted = [] if register.payload is None else [Sibling("", 0, None, register.payload)]
+    expires_ms = register.expires_ms or None
+    accepted = [] if register.payload is None else [Sibling("", 0, expires_ms, register.payload)]
     label = str(register.version)
     replica = ReplicaState(copy, "read", [(label, f"accepted version {label}")], accepted)
     if item.problem:
