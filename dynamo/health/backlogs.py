@@ -108,7 +108,7 @@ def _find_cause(cluster: ClusterReport, name: str, nodes: Sequence[str]) -> tupl
         unlinked = {peer: f"no link to {at}" for at, peer, state in links if state != "up"}
         rebuilding = {at: "rebuilding" for at, each in statuses.items() if each.partitions_missing}
         faults = unlinked | rebuilding | faults
-    if name in (*EXPIRY_JOBS, "tombstone"):
+    if name in (*EXPIRY_JOBS, "tombstone", "register_gc"):
         clocks = {at: statuses[at].clock.source for at in nodes}
         faults |= {at: "unchecked clock" for at in nodes if clocks[at] == "unchecked"}
     if faults:

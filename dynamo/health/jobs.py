@@ -25,7 +25,8 @@ class Job(NamedTuple):
 JOBS: dict[str, Job] = {
     "expiry": Job("Expiry", needs="all owners"),
     "tombstone": Job("Tombstone GC", needs="all owners"),
-    "register": Job("Expiry and GC of strong items", needs="all owners"),
+    "register": Job("Expiry of strong items"),
+    "register_gc": Job("GC of deleted strong items", needs="all owners"),
     "transactional_expiry": Job("Expiry of transactional items", remedy=_SEE_LOG),
     "change_log": Job("Change log publishing", remedy=_SEE_LOG),
     "index_garbage": Job("Removal of dead index rows and commit marks", 3600, remedy=_SEE_LOG),

@@ -13,7 +13,13 @@ import mmh3
 from dynamo.component import Component, Decision, NeedsRepair
 from dynamo.coordination.state import CoordinatorState
 from dynamo.due.budget import VisitBudget
-from dynamo.due.index import DELETED_RECORD, DELETED_REGISTER, EXPIRING_RECORD, EXPIRING_REGISTER
+from dynamo.due.index import (
+    DELETED_RECORD,
+    DELETED_REGISTER,
+    EXPIRING_RECORD,
+    EXPIRING_REGISTER,
+    MARKED_REGISTER,
+)
 from dynamo.due.queue import NEVER_MS, TIME_BYTES, DueQueue, is_retry_entry
 from dynamo.due_job import DueJob, Place
 from dynamo.errors import CorruptData
@@ -240,6 +246,7 @@ class DueWork(Component):
         """`jobs` are by stage."""
         self._stages = [_Stage(state, stage, job) for stage, job in sorted(jobs.items())]
         self._period_ms = state.timing.exchange_interval_ms / SURVEYS_PER_INTERVAL
+        self._tombstone_age_ms = state.timing.tombstone_age_ms
         self._survey_ms = self._step_ms = 0.0
         self._pause_ms = PAUSE_MS
 
@@ -270,10 +277,13 @@ class DueWork(Component):
     def status(self, now_ms: float) -> dict[str, Any]:
         lags_ms = [stage.measure_lag_ms(now_ms) for stage in self._stages]
         waiting = self._stages[DELETED_RECORD].backlogs.values()
+        # Most unmarked entries are promises that a value followed. None is removable any sooner.
+        unmarked_ms = lags_ms[DELETED_REGISTER] - self._tombstone_age_ms
         return {
             "expiry_lag_ms": lags_ms[EXPIRING_RECORD],
             "tombstone_lag_ms": lags_ms[DELETED_RECORD],
-            "register_lag_ms": max(lags_ms[EXPIRING_REGISTER:]),
+            "register_lag_ms": lags_ms[EXPIRING_REGISTER],
+            "register_gc_lag_ms": max(unmarked_ms, lags_ms[MARKED_REGISTER]),
             "tombstones_waiting": sum([backlog.blocked for backlog in waiting]),
         }
 

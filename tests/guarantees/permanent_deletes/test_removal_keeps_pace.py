@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 INTERVAL_MS = 100
 TABLES = {table.conflict_rule: table.id for table in builtin(3).tables}
 RULES = ("siblings", "lww", "strong")
-LAGS = ("expiry_lag_ms", "tombstone_lag_ms", "register_lag_ms")
+LAGS = ("expiry_lag_ms", "tombstone_lag_ms", "register_gc_lag_ms")
 
 
 @pytest.fixture(autouse=True)
@@ -37,7 +37,7 @@ def without_the_sweep(monkeypatch):
 class Cluster(MembershipCluster):
     def __init__(self, nodes=3, **options):
         timing = {"exchange_interval_ms": INTERVAL_MS, "tombstone_age_ms": 50, "skew_ms_max": 10}
-        super().__init__(nodes, repair_delay_ms=10, **timing, **options)
+        super().__init__(nodes, repair_delay_ms=10, **timing | options)
         self._numbers = count()
 
     def write(self, rule, number, *, ttl_ms=50, value=b"v", key=None):
@@ -121,6 +121,20 @@ def test_an_overwrite_moves_the_removal(rule, first_ms):
     assert cluster.count_rows() == 1
     cluster.run(1000)
     assert cluster.count_rows() == 0
+
+
+def test_a_dead_owner_does_not_show_as_lag_in_the_expiry_of_strong_items():
+    cluster = Cluster(tombstone_age_ms=60_000)
+    cluster.stop(N3)
+    cluster.write("strong", 20, ttl_ms=0)
+    cluster.write("strong", 20)
+    cluster.run(1500)
+    assert cluster.cores[N1].kernel.status()["register_lag_ms"] == 0
+    assert cluster.read_lags(N1) == [0, 0, 0]
+    cluster.write("strong", 20)
+    cluster.stop(N2)
+    cluster.run(500)
+    assert cluster.cores[N1].kernel.status()["register_lag_ms"] > 300
 
 
 def test_a_dead_owner_shows_as_lag_until_it_returns():
