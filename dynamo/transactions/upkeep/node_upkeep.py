@@ -16,6 +16,7 @@ from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.port import Segment, Slot
 from dynamo.transactions.upkeep.backfill import SharedBackfill
 from dynamo.transactions.upkeep.directory import Directory, LocalTable
+from dynamo.transactions.upkeep.dropped_rows import remove_dropped_rows
 from dynamo.transactions.upkeep.due_items import POLL_S, AbandonedChanges
 from dynamo.transactions.upkeep.expiries import Expiries
 from dynamo.transactions.upkeep.failures import FailureLog
@@ -76,10 +77,13 @@ class NodeUpkeep:
         )
 
     async def catch_up(self) -> None:
-        """Give expiry some time before a short-lived node stops.
+        """Give expiry and the cleanup of dropped indexes some time before the node stops."""
+        await self._wait_for_expiry()
+        with self._failures.catch("dropped indexes"):
+            await remove_dropped_rows(self._engine, self._directory.tables.values(), CATCH_UP_MS)
 
-        It gets longer if it has yet to delete as many items as were written, and makes progress.
-        """
+    async def _wait_for_expiry(self) -> None:
+        """Wait longer if it has yet to delete as many items as were written, and makes progress."""
         expiries, now_ms = self._expiries, self._store.now_ms
         started_ms = advanced_ms = now_ms()
         while now_ms() < min(advanced_ms + CATCH_UP_MS, started_ms + TIMEOUT_MS):
