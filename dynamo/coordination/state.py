@@ -25,7 +25,7 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.watermarks import HeldHints, Watermarks
 from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import RecordStore
-from dynamo.protocol import ProtocolVersions
+from dynamo.protocol import PROTOCOL_13, ProtocolVersions
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings
@@ -204,7 +204,10 @@ class CoordinatorState:
     def choose_ttl_ms(self, table: TableConfig, requested_ms: int) -> int:
         """Return the TTL of a write, counted from the cluster time; 0 or less for none."""
         ttl_ms = requested_ms or table.ttl_ms
-        return ttl_ms + self.peers.clocks.measure_ttl_margin_ms(ttl_ms) if ttl_ms > 0 else ttl_ms
+        if ttl_ms <= 0:
+            return ttl_ms
+        may_roll_back = self.protocol < PROTOCOL_13
+        return ttl_ms + self.peers.clocks.measure_ttl_margin_ms(ttl_ms, may_roll_back=may_roll_back)
 
     def describe_cluster(
         self, id: int, addresses: dict[NodeId, tuple[str, int]], wall_ms: int

@@ -65,6 +65,8 @@ def check_clocks(cluster: ClusterReport) -> Iterator[Finding]:
                 + _CLOCK_EFFECTS.get(clock.source, _CLOCK_EFFECTS["majority"]),
                 name,
             )
+        elif clock.deletion_behind_ms:
+            yield _describe_step(name, clock.deletion_behind_ms)
         elif clock.source == "unchecked":
             yield Finding(
                 "warning",
@@ -73,6 +75,17 @@ def check_clocks(cluster: ClusterReport) -> Iterator[Finding]:
                 "It deletes no expired values until then. Check the other nodes and the network.",
                 name,
             )
+
+
+def _describe_step(name: str, step_ms: int) -> Finding:
+    return Finding(
+        "warning",
+        f"The clock of {name} was stepped ahead by {format_elapsed(step_ms / 1000)}, "
+        "so expired values are hidden but stay stored for an hour",
+        "If the new time is wrong, correct it now, and those values reappear. If it is right, as "
+        "after a pause of a virtual machine, no action is needed.",
+        name,
+    )
 
 
 def check_limits(cluster: ClusterReport) -> Iterator[Finding]:

@@ -66,6 +66,8 @@ class ClockStatus(Struct, frozen=True):
     source: str = ""
     ahead_ms: int = 0
     """How far the system clock is ahead of the time that the node works with."""
+    deletion_behind_ms: int = 0
+    """A step of the clock that the deletion of expired values has yet to follow."""
 
 
 class Versions(Struct, frozen=True):

@@ -39,7 +39,7 @@ from dynamo.membership.reconfiguration.epochs import (
 )
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
-from dynamo.membership.saved_hold import SavedHold
+from dynamo.membership.saved_clock import SavedClock
 from dynamo.membership.topology import Topology, has_same_quorums, initial_topology
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.anti_entropy import STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE
@@ -62,6 +62,7 @@ from dynamo.repair.recovery.boot import Boot
 from dynamo.repair.recovery.progress_marks import ProgressMarks
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
 from dynamo.repair.recovery.witness_wait import WitnessWait
+from dynamo.ring.hosts import is_local_cluster
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
 from dynamo.security.audit.service import AuditService
@@ -180,8 +181,7 @@ class NodeCore:
         self.clock = ClusterTime(
             timing.skew_ms_max, timing.handshake_timeout_ms, timing.probe_interval_ms
         )
-        self._saved_hold = SavedHold(store)
-        self.clock.hold = self._saved_hold.hold
+        self._saved_clock = SavedClock(store, self.clock)
         self.marks = ProgressMarks(store, upgrades.versions.links, timing.exchange_interval_ms)
         self.witness_wait = WitnessWait(timing.handshake_timeout_ms)
         self.reconfiguration.awaited_witnesses = self.witness_wait.awaited
@@ -204,6 +204,13 @@ class NodeCore:
             self.marks.begin(boot)
         if self.kernel.components.readable.unconfirmed:
             self.witness_wait.awaited.update(self._list_witnesses(self.kernel))
+
+    def guard_against_clock_steps(self, host_boot: str) -> None:
+        """Use a deletion clock while the cluster has one machine. Call it before any event."""
+        self._saved_clock.restore_deletion_clock(host_boot)
+        self.clock.is_one_machine = lambda: (
+            self.clock.host_count == 1 or is_local_cluster(at for at, _ in self.members().values())
+        )
 
     def members(self) -> dict[NodeId, tuple[str, int]]:
         """Return the known addresses of the members."""
@@ -242,7 +249,7 @@ class NodeCore:
         elif isinstance(event, PeerDown):
             self.reconfiguration.incarnations.pop(event.node, None)
         if self.clock.has_changed:
-            self._saved_hold.update(self.clock.hold)  # before any write that depends on it
+            self._saved_clock.update()  # before any write that depends on it
         effects = self.kernel.handle(event, now)
         if self.clock.has_changed or (isinstance(event, PeerUp) and self.clock.hold):
             effects = self._announce_clock(local) + effects
@@ -260,7 +267,7 @@ class NodeCore:
     def _announce_clock(self, local: Instant) -> list[Effect]:
         now = self.clock.convert(local)
         self.clock.has_changed = False
-        self._saved_hold.update(self.clock.hold)
+        self._saved_clock.update()
         return self.kernel.swim.compare_clocks(now)
 
     def _filter_requests(self, event: Received, now_ms: float) -> tuple[Received, list[Effect]]:

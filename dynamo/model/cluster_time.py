@@ -24,6 +24,7 @@ from statistics import median_low
 from typing import Any, Final, Literal, NamedTuple
 
 from dynamo.model.clock_hold import Hold, add_step, choose_hold, drop_elapsed, find_behind_ms
+from dynamo.model.deletion_clock import DeletionClock
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import node_of
 from dynamo.util.tuples import new_tuple
@@ -70,14 +71,14 @@ class ClusterTime:
         self, skew_ms_max: int = 500, handshake_ms_max: int = 2000, timer_ms_max: int = 1000
     ) -> None:
         """`timer_ms_max` is the longest time between two events of an idle node."""
-        self._timer_ms_max = timer_ms_max
+        self._timer_ms_max, self._has_timers = timer_ms_max, False
         self._gap_ms = max(UNTIMED_GAP_MS_MIN, 2 * timer_ms_max)
         self._last_ms, self._resumed_ms = inf, -inf
         """The monotonic times of the latest event, and of the first one after the latest gap."""
         self._tolerance_ms = max(skew_ms_max, TOLERANCE_MS_MIN)
         self._handshake_ms_max = handshake_ms_max
         self._hosts: Mapping[NodeId, str] = {}
-        self._host, self._host_count = "", 1
+        self._host, self.host_count = "", 1
         self._samples: dict[NodeId, _Sample] = {}
         """The newest comes last."""
         self._own_ms = inf
@@ -92,9 +93,12 @@ class ClusterTime:
         """The local clock's offset at the latest decision, plus any sleep since."""
         self.hold: Hold = ()
         """The steps that a cluster on one host has yet to follow. A restart sets the saved one."""
+        self.is_one_machine: Callable[[], bool] = bool
+        """Returns whether all members share this clock. Only then is there a `deletion` clock."""
+        self.deletion: DeletionClock | None = None
         self.has_changed = False
-        """Set when the local clock or the cluster time jumps ahead, or the hold changes. The
-        caller clears it, saves the hold and compares clocks with its peers."""
+        """Set when a clock may have jumped ahead, or `hold` or `deletion` changes. The caller
+        clears it, saves both and compares clocks with its peers."""
         self._suspended_ms = 0.0
         self.source: TimeSource = "local"
         self._ttl_margin_ms = 0
@@ -104,22 +108,22 @@ class ClusterTime:
 
     def expect_timers(self) -> None:
         """Declare that every timer fires, so that even a short gap between events is suspect."""
-        self._gap_ms = max(GAP_MS_MIN, 2 * self._timer_ms_max)
+        self._gap_ms, self._has_timers = max(GAP_MS_MIN, 2 * self._timer_ms_max), True
 
     def set_hosts(self, me: NodeId, hosts: Mapping[NodeId, str]) -> None:
         """Set the host of each member, and drop the samples of former members."""
         self._hosts, self._host = hosts, hosts.get(me, node_of(me))
-        self._host_count = len({self._host, *hosts.values()})
+        self.host_count = len({self._host, *hosts.values()})
         self._samples = {node: each for node, each in self._samples.items() if node in hosts}
         self._recheck_ms = -inf
-        if self._host_count > 1 and self.source == "local":
+        if self.host_count > 1 and self.source == "local":
             self.source = "holdover" if self._is_confirmed else "unchecked"
 
     def convert(self, local: Instant) -> Instant:
         """Return a reading of the local clocks with the cluster time as its wall time."""
         monotonic_ms, wall_ms = local
         own_ms = wall_ms - monotonic_ms
-        if monotonic_ms - self._last_ms > self._gap_ms and self._host_count > 1:
+        if monotonic_ms - self._last_ms > self._gap_ms and self.host_count > 1:
             self._distrust(monotonic_ms)
         self._last_ms = monotonic_ms
         if abs(own_ms - self._own_ms) > STEP_MS_MIN or monotonic_ms >= self._recheck_ms:
@@ -165,24 +169,36 @@ class ClusterTime:
             self._add(node, reading, now_ms, self._handshake_ms_max, 0.0)
 
     def learn_hold(self, hold: Hold, clock_ms: int, now_ms: float) -> None:
-        """Agree on the hold with a peer on this host, which sent it at the system time `clock_ms`.
+        """Agree on the hold with a peer, which sent it at the system time `clock_ms`.
 
-        It is ignored if the clock was stepped since then.
+        It is ignored if the clock was stepped since then. A host that has joined during the hold
+        takes it only if the majority confirms the step.
         """
-        mine_ms = now_ms + self._own_ms
-        if self._host_count == 1 and abs(mine_ms - clock_ms) <= self._handshake_ms_max:
+        offset_ms = self._reference_ms + self._held_ms
+        mine_ms, may_follow = now_ms + offset_ms, self.host_count == 1 or self.source == "majority"
+        if may_follow and abs(mine_ms - clock_ms) <= self._handshake_ms_max:
             chosen = choose_hold(self.hold, drop_elapsed(hold, mine_ms), self._tolerance_ms)
             if chosen != self.hold:
                 self.hold, self.has_changed = chosen, True
-                self._reference_ms = self._own_ms - self._held_ms
+                self._reference_ms = offset_ms - self._held_ms
                 self._decide(now_ms)
 
-    def measure_ttl_margin_ms(self, ttl_ms: int) -> int:
-        """Return how far the cluster time may jump ahead during a TTL that starts now."""
+    def measure_ttl_margin_ms(self, ttl_ms: int, *, may_roll_back: bool = False) -> int:
+        """Return how far the cluster time may jump ahead during a TTL that starts now.
+
+        A rollback can end the hold at any time, because older releases do not load it.
+        """
         if not self.hold:
             return self._ttl_margin_ms
-        end_ms = self._last_ms + self._own_ms + ttl_ms
-        return max(self.hold[0].behind_ms - find_behind_ms(self.hold, end_ms), 0)
+        end_ms = self._last_ms + self._reference_ms + self._held_ms + ttl_ms
+        return max(self._held_ms - find_behind_ms(self.hold, inf if may_roll_back else end_ms), 0)
+
+    def limit_deletion_ms(self, wall_ms: int) -> int:
+        """Return the time by which background jobs delete at a cluster time, on any thread."""
+        deletion, uptime_ms = self.deletion, self._last_ms + self._suspended_ms
+        if deletion is None or uptime_ms == inf:
+            return wall_ms if deletion is None else 0
+        return deletion.limit_ms(wall_ms, int(uptime_ms))
 
     def forget(self, node: NodeId) -> None:
         """Drop the sample of a peer whose link has closed."""
@@ -195,7 +211,7 @@ class ClusterTime:
 
     def is_checked_at(self, monotonic_ms: float) -> bool:
         """Like `is_checked`, for a time from `peek_ms`, which may be the first after a gap."""
-        has_gap = monotonic_ms - self._last_ms > self._gap_ms and self._host_count > 1
+        has_gap = monotonic_ms - self._last_ms > self._gap_ms and self.host_count > 1
         return not has_gap and self.is_checked()
 
     def latest_ms(self, wall_ms: int) -> int:
@@ -225,7 +241,10 @@ class ClusterTime:
     def status(self) -> dict[str, Any]:
         """Return the source of the time, and how far the system clock is ahead of that time."""
         ahead_ms = round(self._own_ms - self._reference_ms) if self.is_corrected else 0
-        return {"source": self.source, "ahead_ms": ahead_ms}
+        status = {"source": self.source, "ahead_ms": ahead_ms}
+        if self.deletion is not None and self.deletion.pending_ms:
+            status["deletion_behind_ms"] = self.deletion.pending_ms
+        return status
 
     @property
     def _offset_ms(self) -> float:
@@ -254,7 +273,8 @@ class ClusterTime:
         """Drop every peer's offset, because all would have jumped with the monotonic clock."""
         self._samples.clear()
         self.source, self._is_confirmed = "unchecked", False
-        self._resumed_ms, self._recheck_ms = now_ms, -inf
+        self._resumed_ms, self._recheck_ms = now_ms // 1, -inf  # requests carry whole ms
+        self.has_changed |= self._has_timers
 
     def _skip_suspension(self) -> None:
         slept_ms = self.read_suspended_ms() - self._suspended_ms
@@ -271,14 +291,16 @@ class ClusterTime:
         if self._first_own_ms is None:
             self._first_own_ms = self._decided_own_ms = self._own_ms
             self._check_saved_hold(now_ms + self._own_ms)
+            self._reference_ms = self._own_ms - self._held_ms
         step_ms, self._decided_own_ms = self._own_ms - self._decided_own_ms, self._own_ms
         before_ms, was_confirmed = self._reference_ms, self._is_confirmed
-        if self._host_count == 1:
+        if self.host_count == 1:
             self._follow_local_clock(now_ms + self._own_ms)
         else:
-            self.hold = ()
-            self._follow_hosts()
-        self._recheck_ms = self.hold[0].until_ms - self._own_ms if self.hold else inf
+            self._follow_hosts(now_ms)
+        stepped_ms = self._reference_ms + self._held_ms
+        self._recheck_ms = self.hold[0].until_ms - stepped_ms if self.hold else inf
+        self._move_deletion_clock(now_ms)
         jump_ms = max(step_ms, self._reference_ms - before_ms if was_confirmed else 0)
         self.has_changed |= jump_ms > self._tolerance_ms or self.hold != hold
         # A correct clock is used as it is. The second, lower threshold prevents flapping.
@@ -289,6 +311,19 @@ class ClusterTime:
         self._behind_ms = int(min([mine_ms, *times_ms]) - mine_ms)
         self._ahead_ms = int(max([mine_ms, *times_ms]) - mine_ms)
 
+    def _move_deletion_clock(self, now_ms: float) -> None:
+        """It sees a held step when the hold begins, so that the two delays end together."""
+        before = self.deletion
+        if not self.is_one_machine():
+            self.deletion = None
+        elif self._is_confirmed:
+            offset_ms = int(self._reference_ms + max(self._held_ms, 0) - self._suspended_ms)
+            uptime_ms, last = int(now_ms + self._suspended_ms), before or DeletionClock(offset_ms)
+            self.deletion = after = last.follow(offset_ms, uptime_ms, STEP_HOLD_MS)
+            if after.pending_ms:
+                self._recheck_ms = min(self._recheck_ms, after.until_ms - self._suspended_ms)
+        self.has_changed |= self.deletion != before
+
     def _check_saved_hold(self, clock_ms: float) -> None:
         """Drop the hold if the clock may have been corrected while the node was down."""
         if self.hold:
@@ -297,7 +332,8 @@ class ClusterTime:
                 self.hold = ()
 
     def _follow_local_clock(self, clock_ms: float) -> None:
-        if self._is_confirmed:
+        is_undone = self.deletion and self.deletion.is_undone_by(self._own_ms - self._suspended_ms)
+        if self._is_confirmed and (self.hold or not is_undone):
             step_ms = round(self._own_ms - self._reference_ms - self._held_ms)
             if abs(step_ms) > self._tolerance_ms:
                 until_ms = int(clock_ms) + STEP_HOLD_MS
@@ -305,18 +341,20 @@ class ClusterTime:
         self.hold = drop_elapsed(self.hold, clock_ms)
         self._confirm("holdover" if self.hold else "local", self._own_ms - self._held_ms)
 
-    def _follow_hosts(self) -> None:
+    def _follow_hosts(self, now_ms: float) -> None:
+        stepped_ms = self._reference_ms + self._held_ms
+        self.hold = drop_elapsed(self.hold, now_ms + stepped_ms) if self._held_ms > 0 else ()
         samples, hosts = self._samples, self._hosts
         by_host = {hosts[node]: each.clock_ms for node, each in samples.items() if node in hosts}
         clocks_ms = sorted({**by_host, self._host: self._own_ms}.values())
         count, spread_ms = len(clocks_ms), clocks_ms[-1] - clocks_ms[0]
-        may_decide = not self._is_confirmed or 2 * count > self._host_count
+        may_decide = not self._is_confirmed or 2 * count > self.host_count
         confirmed_ms = [each.time_ms for each in samples.values() if each.is_confirmed]
         times_ms = [each for each in confirmed_ms if each is not None]
         if may_decide and count >= 3:
-            self._confirm("majority", median_low(clocks_ms))
+            self._follow_majority(median_low(clocks_ms), stepped_ms)
         elif may_decide and count == 2 and spread_ms <= self._tolerance_ms:
-            self._confirm("majority", self._own_ms)
+            self._follow_majority(self._own_ms, stepped_ms)
         elif self._is_confirmed:
             self._confirm("holdover", self._reference_ms)
             lead_ms = max(times_ms, default=-inf) - self._reference_ms
@@ -325,10 +363,16 @@ class ClusterTime:
         elif times_ms:
             self._confirm("holdover", median_low(times_ms))
         elif count == 2:
-            self.source, self._reference_ms = "disputed", clocks_ms[0]
+            self.source, self._reference_ms, self.hold = "disputed", clocks_ms[0], ()
             self._ttl_margin_ms = int(spread_ms)
         elif self.source != "disputed" and self._resumed_ms == -inf:  # a gap keeps the last time
-            self.source, self._reference_ms = "unchecked", self._own_ms
+            self.source, self._reference_ms = "unchecked", self._own_ms - self._held_ms
+
+    def _follow_majority(self, offset_ms: float, stepped_ms: float) -> None:
+        """A hold from before the cluster grew runs to its end, because TTLs were set by it."""
+        if abs(offset_ms - stepped_ms) > self._tolerance_ms:
+            self.hold = ()
+        self._confirm("holdover" if self.hold else "majority", offset_ms - self._held_ms)
 
     def _confirm(self, source: TimeSource, offset_ms: float) -> None:
         self.source, self._reference_ms = source, offset_ms

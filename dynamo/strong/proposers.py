@@ -64,7 +64,13 @@ from dynamo.strong.register import (
     merge_absent,
 )
 from dynamo.strong.reinstatement import reinstate
-from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest, read
+from dynamo.strong.requests import (
+    EXPIRY_UNCHECKED,
+    CoordinatorView,
+    RequestTracker,
+    StrongRequest,
+    read,
+)
 from dynamo.strong.reserve import NO_ROOM, adds_data, surely_adds_data
 from dynamo.util.round_trips import RoundTrips
 from dynamo.util.timers import TimerWheel
@@ -432,10 +438,12 @@ class Proposer:
         try:
             value = item.round.value or reduce(merge_absent, item.round.floors.values(), b"")
             register = decode_register(value, item.round.decided)
-            register = apply_expiry(register, self._expiry_clock_ms)
+            expired = apply_expiry(register, self._expiry_clock_ms)
         except CorruptData as error:
             return self._drop(item, Failure(Code.CORRUPT_DATA, str(error)), now_ms)
-        waiting, item.waiting = item.waiting, []
+        if expired is not register and not self._state.peers.clocks.is_checked():
+            return self._drop(item, EXPIRY_UNCHECKED, now_ms)
+        register, waiting, item.waiting = expired, item.waiting, []
         if len(waiting) > 1:
             waiting.sort(key=_batch_order)
         effects: list[Effect] = []

@@ -46,6 +46,10 @@ from dynamo.util.tuples import new_tuple
 OPERATION_BYTES = 20
 INTERNAL_SOURCE = -1
 """The source of repair and expiry rounds, which have no client."""
+EXPIRY_UNCHECKED = Failure(
+    Code.NOT_SERVING,
+    "the item has expired by this node's clock, which no other host has confirmed; retry",
+)
 
 
 ItemMessage: TypeAlias = StrongPut | StrongGet | StrongCount | StrongTouch

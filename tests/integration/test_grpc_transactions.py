@@ -15,6 +15,7 @@ from dynamo.transactions.storage.envelope import pack, unpack
 from dynamo_client import Database, connect
 from dynamo_node import LocalCluster
 from dynamo_node.api.servers import run_servers
+from dynamo_node.transactions.store import NodeStore
 from dynamo_protos import kv_pb2
 from dynamo_protos import transactions_pb2 as pb
 from dynamo_protos.transactions_pb2_grpc import TransactionsStub
@@ -264,3 +265,28 @@ async def test_a_page_token_is_refused_in_another_life_of_its_table(
     await stub.DropTable(pb.TxDropTableRequest(table="people"))
     await stub.CreateTable(pb.TxCreateTableRequest(table="people"))
     assert "start the scan again" in (await refusal(stub.Scan(request)))[1]
+
+
+async def test_an_expired_item_is_missing_before_it_is_deleted(
+    both: tuple[Any, Database], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stub, db = both
+    monkeypatch.setattr(NodeStore, "deletion_ms", lambda _: 0)
+    spec = {"indexes": [BY_AGE], "expiry": {"path": ["age"], "type": "number"}}
+    await stub.CreateTable(pb.TxCreateTableRequest(table="tokens", spec=spec))
+    old, new = ({"table": "tokens", "key": key} for key in (b"old", b"new"))
+    for item, left_s in (old, -60), (new, 3600):
+        value = person(int_value=db.time_ms() // 1000 + left_s)
+        await stub.Write(write({"item": item, "put": value}))
+    assert not (await stub.Get(pb.TxGetRequest(item=old))).HasField("value")
+    read = await stub.Read(pb.TxReadRequest(items=[old, new]))
+    assert [each.HasField("value") for each in read.items] == [False, True]
+    query = pb.TxQueryRequest(table="tokens", key={"string_value": "old"})
+    assert await read_keys(stub.Query, query) == []
+    for index in "", "by-age":
+        assert await read_keys(stub.Scan, pb.TxScanRequest(table="tokens", index=index)) == [b"new"]
+    assert await db.transactions.table("tokens")._show_expired().get("old")
+    assert not (await stub.Write(write({"item": old, "check": True, "if_exists": True}))).committed
+    put = {"item": old, "put": value, "if_exists": False, "return_old": True}
+    response = await stub.Write(write(put))
+    assert (response.committed, response.results[0].HasField("old")) == (True, False)

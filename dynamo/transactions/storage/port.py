@@ -109,6 +109,10 @@ class Store(Protocol):
         """Return False if the time that `wall_ms` has just returned may be ahead after a jump."""
         return True
 
+    def deletion_ms(self) -> int:
+        """Like `wall_ms`, for upkeep that deletes expired items (dynamo.model.deletion_clock)."""
+        return self.wall_ms()
+
     def is_superseded(self) -> bool:
         """Return whether a restore has replaced the catalog. The store then refuses all work."""
         return False

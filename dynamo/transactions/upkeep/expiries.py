@@ -135,6 +135,9 @@ class Expiries(DueItems):
             self.index.add(Entry(slot, now_s + RECHECK_S, is_retry=True))
             self._agenda.add(slot, entry.due_s)
 
+    def _now_s(self) -> int:
+        return min(super()._now_s(), self._store.deletion_ms() // 1000)
+
     def _retry_later(self, slot: Slot) -> None:
         """The item has a retry entry already."""
 

@@ -190,7 +190,7 @@ def _delete_if_expired(engine: Engine, field: Field, value: Any) -> Any:
 
 
 def _has_expired(engine: Engine, field: Field, value: Any) -> bool:
-    return has_expired(field, value, engine.store.wall_ms()) and engine.store.is_time_checked()
+    return has_expired(field, value, engine.store.deletion_ms()) and engine.store.is_time_checked()
 
 
 async def _is_dead(

@@ -247,6 +247,7 @@ async def _open_core(
             place, (*this_boot.history, this_boot.number), identify_host_boot()
         )
         core.guard_against_rollback(this_boot)
+        core.guard_against_clock_steps(identify_host_boot())
         core.transactions.rules = catalog_rules
         return store, this_boot, core, roster
     except BaseException:

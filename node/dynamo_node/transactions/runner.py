@@ -48,6 +48,7 @@ async def run_engine(node: Node) -> AsyncIterator[NodeEngine]:
         lambda: node.kernel.state.protocol,
         lambda: node.kernel.state.ring,
         node.is_time_checked,
+        node.core.clock.limit_deletion_ms,
     )
     task = asyncio.create_task(_maintain(node, engine), name="transactional upkeep")
     task.add_done_callback(node.fail_on_error)

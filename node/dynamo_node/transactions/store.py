@@ -43,6 +43,7 @@ class NodeStore(RetryingStore):
         get_protocol: Callable[[], int],
         get_ring: Callable[[], Ring],
         is_time_checked: Callable[[], bool],
+        limit_deletion_ms: Callable[[int], int],
     ) -> None:
         """`api` must be on a node interface that skips the guard."""
         self._api, self._strong, self._batches = api, StrongService(api), BatchService(api)
@@ -52,13 +53,16 @@ class NodeStore(RetryingStore):
         self.deletions_kept_ms = config.limits.retry_window_ms
         self.sort_key_bytes = config.limits.sort_key_bytes_max
         self._is_supported, self._find_ring = False, get_ring
-        self._is_time_checked = is_time_checked
+        self._is_time_checked, self._limit_deletion_ms = is_time_checked, limit_deletion_ms
 
     def now_ms(self) -> float:
         return ASYNCIO.now_ms()
 
     def wall_ms(self) -> int:
         return self._api.ids.wall_ms()
+
+    def deletion_ms(self) -> int:
+        return self._limit_deletion_ms(self.wall_ms())
 
     def is_time_checked(self) -> bool:
         return self._is_time_checked()
@@ -72,7 +76,13 @@ class NodeStore(RetryingStore):
         return self._get_protocol()
 
     def renew(self) -> "NodeStore":
-        return NodeStore(self._api, self._get_protocol, self._find_ring, self._is_time_checked)
+        return NodeStore(
+            self._api,
+            self._get_protocol,
+            self._find_ring,
+            self._is_time_checked,
+            self._limit_deletion_ms,
+        )
 
     async def require_support(self) -> None:
         if not self._is_supported:
@@ -204,8 +214,11 @@ class NodeEngine:
         get_protocol: Callable[[], int],
         get_ring: Callable[[], Ring],
         is_time_checked: Callable[[], bool],
+        limit_deletion_ms: Callable[[int], int],
     ) -> None:
-        self._engine = Engine(NodeStore(api, get_protocol, get_ring, is_time_checked))
+        self._engine = Engine(
+            NodeStore(api, get_protocol, get_ring, is_time_checked, limit_deletion_ms)
+        )
         self.upkeep: NodeUpkeep | None = None
         """Set while the node maintains transactional tables."""
 

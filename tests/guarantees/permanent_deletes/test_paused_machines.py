@@ -8,8 +8,10 @@ from disk_cluster import SESSION, DiskCluster, done, small
 
 from dynamo.coordination.identity import Identity
 from dynamo.crdt.entries import Entry, Kind, encode_changes
+from dynamo.membership import upgrade
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.model import cluster_time
+from dynamo.protocol import PROTOCOL_12
 from dynamo.strong.register import ANY_VERSION
 
 NIGHT_MS, HOLD_MS = 8 * 3_600_000, 20_000
@@ -28,7 +30,8 @@ class Laptop(DiskCluster):
     def __init__(self, count: int, host: str = "laptop") -> None:
         config = small(count)
         timing = replace(config.timing, probe_interval_ms=2000, exchange_interval_ms=2000)
-        self._host = host
+        self.hosts = {node.name: host or node.name for node in config.nodes}
+        self.host_boot = "first"
         super().__init__(config=replace(config, timing=timing))
         by_rule = {table.conflict_rule: table.id for table in config.tables}
         self._document, self._strong = by_rule["crdt"], by_rule["strong"]
@@ -36,12 +39,23 @@ class Laptop(DiskCluster):
 
     def start_node(self, identity: Identity, *rest: Any, **options: Any) -> None:
         super().start_node(identity, *rest, **options)
-        hosts = {node: self._host or node for node in self.machines}
-        self.cores[identity.node].clock.set_hosts(identity.node, hosts)
+        self.cores[identity.node].clock.set_hosts(identity.node, self.hosts)
+        self.cores[identity.node].guard_against_clock_steps(self.host_boot)
 
     def step(self, ahead_ms: int) -> None:
         for machine in self.machines.values():
             machine.clock_ahead_ms = ahead_ms
+
+    def restart(self, ahead_ms: int) -> None:
+        """Set the clock while all nodes are stopped."""
+        for node in self.machines:
+            self.stop(node)
+        self.step(ahead_ms)
+        for node in self.machines:
+            self.start(node)
+
+    def count_deleted(self) -> int:
+        return max(core.kernel.state.metrics.values_expired for core in self.cores.values())
 
     def write(self, key: bytes, ttl_ms: int) -> None:
         """Write to three kinds of table, as a client that follows the cluster time."""
@@ -119,3 +133,74 @@ def test_hosts_that_were_paused_together_follow_without_waiting_for_gossip() -> 
     assert laptop.count_live(b"old") == 0
     laptop.write(b"k", 5000)
     laptop.check_lifetime(b"k", 5000)
+
+
+def test_a_ttl_from_before_a_pause_ends_once_it_has_passed_by_both_clocks() -> None:
+    laptop = Laptop(1)
+    laptop.write(b"k", 5000)
+    laptop.step(NIGHT_MS)
+    laptop.check_lifetime(b"k", 5000)
+
+
+@pytest.mark.parametrize("correct", [Laptop.step, Laptop.restart])
+@pytest.mark.parametrize(
+    ("nodes", "falsify"), [(1, Laptop.restart), (3, Laptop.restart), (3, Laptop.step)]
+)
+def test_a_step_that_is_followed_at_once_only_hides_values(nodes, falsify, correct) -> None:
+    laptop = Laptop(nodes, host="")
+    laptop.write(b"k", 3_600_000)
+    falsify(laptop, NIGHT_MS)
+    laptop.pass_ms(HOLD_MS // 2)
+    assert laptop.values("n1", b"k", table=SESSION) == []
+    correct(laptop, 0)
+    laptop.pass_ms(HOLD_MS)
+    assert laptop.count_live(b"k") == 3 * nodes
+
+
+@pytest.mark.parametrize(("nodes", "pause"), [(1, Laptop.step), (3, Laptop.restart)])
+def test_deletion_follows_a_step_that_lasts_despite_further_ones(nodes, pause) -> None:
+    laptop = Laptop(nodes, host="")
+    laptop.write(b"k", 3_600_000)
+    laptop.write(b"longer", NIGHT_MS + 3_600_000)
+    for nights in (1, 2):
+        pause(laptop, nights * NIGHT_MS)
+        laptop.pass_ms(HOLD_MS // 2 - 500)
+        assert laptop.count_deleted() == 0
+    laptop.pass_ms(5000)
+    assert 0 < laptop.count_deleted() <= 2
+
+
+def test_a_reboot_does_not_delay_deletion() -> None:
+    laptop = Laptop(1)
+    laptop.write(b"k", 3_600_000)
+    laptop.host_boot = "second"
+    laptop.restart(NIGHT_MS)
+    laptop.pass_ms(3000)
+    assert laptop.count_deleted() == 2
+
+
+def test_a_rollback_during_the_hold_shortens_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(upgrade, "PROTOCOL_MAX", PROTOCOL_12)
+    laptop = Laptop(1)
+    laptop.step(NIGHT_MS)
+    laptop.write(b"k", 5000)
+    monkeypatch.setattr("dynamo.membership.saved_clock.META_NAME", "unknown to 0.4.0")
+    laptop.restart(NIGHT_MS)
+    laptop.check_lifetime(b"k", 5000)
+
+
+@pytest.mark.parametrize("is_step_right", [True, False])
+def test_hosts_that_join_during_the_hold_shorten_no_ttl(is_step_right: bool) -> None:
+    laptop = Laptop(3)
+    laptop.stop("n3")
+    laptop.step(NIGHT_MS)
+    laptop.write(b"k", 9000)
+    laptop.machines["n3"].clock_ahead_ms = NIGHT_MS if is_step_right else 0
+    laptop.hosts["n3"] = "desktop"
+    for node, core in laptop.cores.items():
+        core.clock.set_hosts(node, laptop.hosts)
+    laptop.start("n3")
+    laptop.check_lifetime(b"k", 9000)
+    laptop.pass_ms(HOLD_MS)
+    for node, core in laptop.cores.items():
+        assert core.clock.convert(laptop.now(node)).wall_ms == laptop.now("n3").wall_ms

@@ -11,6 +11,7 @@ from dynamo.crdt.documents import read_as_python
 from dynamo.crdt.entries import Entry, Kind, encode_changes
 from dynamo.errors import Code
 from dynamo.membership import upgrade
+from dynamo.messages.register_reads import REGISTER_GETS, VALUES, RegisterGets
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.model.cluster_time import STEP_HOLD_MS, ClockReading
 from dynamo.model.types import Instant, NodeId
@@ -229,11 +230,12 @@ def test_a_jump_of_the_monotonic_clock_deletes_no_strong_item(
     fields = *item, ANY_VERSION, b"v", cluster.operation(), False
     put = StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, *fields, ttl_ms=TTL_MS)
     assert cluster.ask("n2", put).version
+    cluster.cores["n1"].clock.expect_timers()
     monkeypatch.setattr(cluster, "now", read_clocks)
     assert [get("n1"), get("n2")] == [b"v"] * 2
     cluster.fire_timers()
     cluster.settle()
-    assert read_clock(cluster, "n1") == ("holdover", jump_ms)
+    assert read_clock(cluster, "n1") == ("majority" if nodes == 3 else "holdover", jump_ms)
     assert get("n1") == b"v"
     cluster.now_ms += TTL_MS + 1000
     assert get("n1") is None
@@ -248,8 +250,29 @@ def test_a_jump_of_a_few_seconds_is_noticed_before_and_at_the_next_event() -> No
     clock.expect_timers()
     assert clock.is_checked_at(monotonic_ms + 2000)
     assert not clock.is_checked_at(monotonic_ms + 5000)
-    cluster.now = lambda name: Instant(monotonic_ms + 5000, wall_ms + 5000)
+    jumped = Instant(monotonic_ms + 5000.5, wall_ms + 5000)
+    cluster.now = lambda name: jumped if name == "n1" else Instant(monotonic_ms, wall_ms)
     assert cluster.ask("n1", StrongGet(STRONG_GET, cluster.next_id(), 0, 0, *item)).payload == b"v"
+
+
+def test_an_unchecked_node_neither_returns_nor_deletes_an_item_that_seems_expired() -> None:
+    def put(expected: int) -> Any:
+        fields = *item, expected, b"v", cluster.operation(), False, TTL_MS
+        return cluster.ask("n1", StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, *fields))
+
+    def get() -> Any:
+        return cluster.ask("n1", StrongGet(STRONG_GET, cluster.next_id(), 0, 0, *item))
+
+    cluster = new_cluster()
+    item = next(table.id for table in cluster.config.tables if table.is_strong), KEY, b""
+    assert put(ANY_VERSION).version
+    cluster.now_ms += MINUTE_MS
+    assert [get().code, put(0).code] == [Code.NOT_SERVING] * 2
+    keys = (cluster.place(KEY, item[0])[1],)
+    direct = RegisterGets(REGISTER_GETS, cluster.next_id(), VALUES, keys, 1)
+    assert cluster.ask("n1", direct).payloads == (None,)
+    cluster.pass_ms(3000)
+    assert get().payload is None
 
 
 def test_a_paused_node_does_not_return_to_its_wrong_clock() -> None:
