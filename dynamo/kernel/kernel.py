@@ -22,7 +22,7 @@ from dynamo.coordination.writes.grouped import COALESCED_MIN
 from dynamo.errors import ProtocolViolation
 from dynamo.kernel.wiring import Components, EpochContext
 from dynamo.messages import topics  # noqa: F401 (declares every message)
-from dynamo.messages.batch import ReplicaRecords
+from dynamo.messages.batch import BatchPut, ReplicaRecords
 from dynamo.messages.diagnostics import RegionalStatusRequest
 from dynamo.messages.events import (
     Ack,
@@ -72,6 +72,7 @@ from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_12
 from dynamo.records.record import Record
+from dynamo.regions.write_pacer import WritePacer
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
 from dynamo.strong.requests import split_puts
 from dynamo.util.build import BUILD
@@ -107,6 +108,7 @@ class Kernel:
         self._scheduler = components.scheduler
         self._fence = components.fence
         self._paxos_outbox = components.strong.outbox
+        self._pacer = components.shipping.pacer if components.shipping else None
         self._change_reader = components.change_reader
         self._all: list[Component] = [*components.foreground, components.scheduler]
         self._hot_keys = HotKeys(self.state)
@@ -151,6 +153,8 @@ class Kernel:
             self._repair_corrupt(self._replica.damaged.pop(), now_ms)
         if effects:
             self._scheduler.dirty = True
+        if self._pacer is not None and self._pacer.paused:
+            return self._pacer.hold_responses(effects)
         return effects
 
     def begin(self, now: Instant) -> list[Effect]:
@@ -298,6 +302,8 @@ class Kernel:
             for raw in event.messages:
                 message: Any = parse(raw)
                 kind = type(message)
+                if self._pacer is not None and (kind is Put or kind is BatchPut):
+                    self._pace_write(self._pacer, source, message, now)
                 if puts and not (kind is Put and can_share_group(puts[0], message)):
                     self._start_puts(source, puts, now)
                 if may_coalesce and kind is Put:
@@ -316,6 +322,10 @@ class Kernel:
         except ProtocolViolation as violation:
             self._start_puts(source, puts, now)
             self._effects.append(Disconnect(source, str(violation)))
+
+    def _pace_write(self, pacer: WritePacer, source: Source, message: Any, now: Instant) -> None:
+        if isinstance(source, int) and pacer.begin_pause(source, message, now.monotonic_ms):
+            self._scheduler.wake(pacer)
 
     def _start_puts(self, source: Source, run: list[Put], now: Instant) -> None:
         """Start consecutive puts of a client, as groups where possible, and empty `run`."""

@@ -19,6 +19,7 @@ from dynamo.regions.receiver import ShipmentReceiver
 from dynamo.regions.shipper import Shipper
 from dynamo.regions.state import RegionState
 from dynamo.regions.watermark import NodeFacts, WatermarkService
+from dynamo.regions.write_pacer import WritePacer
 from dynamo.repair.handoff.former_owner import FormerOwnerHandoff
 from dynamo.repair.handoff.hints import HintStore
 from dynamo.repair.passes.service import Passes
@@ -71,6 +72,7 @@ class Shipping:
         receiver = ShipmentReceiver(view, replica, SHARED, next_id)
         passes.is_backlog_arriving = lambda: receiver.is_backlog_arriving(now().monotonic_ms)
         self._shipper = Shipper(view, self.outbox, replica, state.confirmations, SHARED, next_id)
+        self.pacer: WritePacer = WritePacer(self.outbox, state.timeout_ms)
         self.components: list[Component] = [
             self._shipper,
             receiver,
@@ -78,6 +80,7 @@ class Shipping:
                 view, self.outbox, state.watermarks, self.bounds, state.held_hints, facts
             ),
             CatchUpResponder(facts.epoch, passes, self._has_handed_off),
+            self.pacer,
         ]
 
     def attach(self, scheduler: Scheduler) -> None:

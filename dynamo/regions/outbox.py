@@ -25,6 +25,8 @@ outages end without anti-entropy; lowering it: a burst of writes can overflow it
 BACKLOG_AGE_MS_MAX = 60_000.0
 """The longest wait of a record. It must be far below `tombstone_age_ms`, because tombstone GC does
 not consult backlogs."""
+STALLED_MS = 2000.0
+"""A region that has stored no shipment for this long has an outage, and slows no writer."""
 OVERHEAD_BYTES = 300
 """The memory of a queued write besides its key and record."""
 
@@ -75,6 +77,8 @@ class Backlog:
         """A heap of (due time, sequence number, time of the oldest write, writes)."""
         self._sequence = 0
         self._queued_bytes = 0
+        self._stored_ms, self._least_bytes = -inf, 0
+        """When the region last stored a shipment, and the smallest size since its last outage."""
 
     def __len__(self) -> int:
         batches = [each.writes for each in self.in_flight.values()]
@@ -91,9 +95,21 @@ class Backlog:
     def retry(self, writes: list[Write], due_ms: float) -> None:
         """Queue writes again that `pop` has returned."""
         if writes:
+            self._stored_ms = -inf  # a fault explains this growth
             self._sequence += 1
             heappush(self._retries, (due_ms, self._sequence, find_oldest_ms(writes), writes))
             self._queued_bytes += sum(write.size for write in writes)
+
+    def record_progress(self, now_ms: float) -> None:
+        """Note that the region has stored a shipment."""
+        if now_ms - self._stored_ms > STALLED_MS or self._queued_bytes < self._least_bytes:
+            self._least_bytes = self._queued_bytes
+        self._stored_ms = now_ms
+
+    def measure_growth_bytes(self, now_ms: float) -> int:
+        """Return by how much the writers have outrun a region that is storing shipments."""
+        is_stalled = now_ms - self._stored_ms > STALLED_MS
+        return 0 if is_stalled else self._queued_bytes - self._least_bytes
 
     def end_backoffs(self) -> None:
         """Make every retry due."""
@@ -203,6 +219,11 @@ class Outbox:
                 self.on_first_write()
             earlier = backlog.waiting.get(key)
             backlog.put(write if earlier is None else self._combine(earlier, write, table))
+
+    def measure_growth_bytes(self, table: TableId, now_ms: float) -> int:
+        """Return the largest growth among the backlogs of a table's other regions."""
+        route = self._routes.get(table)
+        return 0 if route is None else max([each.measure_growth_bytes(now_ms) for each in route[1]])
 
     def _combine(self, earlier: Write, later: Write, table: TableConfig) -> Write:
         """Return one write that covers both. Acknowledgements need not follow the dots' order."""

@@ -133,6 +133,8 @@ class Shipper(Component):
         (backlog, batch), merged = found, dict(response.merged)
         failed = [write for index, write in enumerate(batch.writes) if index in response.failed]
         self._retry_later(backlog, failed, node, now.monotonic_ms)
+        if not failed:
+            backlog.record_progress(now.monotonic_ms)
         decisions: list[Decision] = []
         for index, write in enumerate(batch.writes):
             if index in response.failed:

@@ -19,6 +19,13 @@ SHIPPING: tuple[Bound, ...] = (
         "",
         f"{_TEST}::test_a_backlog_is_sent_in_several_bounded_shipments",
     ),
+    Bound(
+        "the pause of a put that outruns shipping, and such pauses at once",
+        ("dynamo.regions.write_pacer:PAUSE_MS_MAX", "dynamo.regions.write_pacer:PAUSED_MAX"),
+        "the response is sent, and the backlog may grow to its limit",
+        "",
+        f"{_TEST}::test_writers_that_outrun_shipping_slow_down",
+    ),
 )
 
 SHIPPING_OTHER_LIMITS = {"dynamo.regions.shipper:STEP_WRITES_MAX": "work per step"}

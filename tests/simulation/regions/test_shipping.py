@@ -9,7 +9,7 @@ from simulated_shipping import CART, DOCUMENT, WITH_FALLBACKS, ShippingSimulatio
 from dynamo.crdt.entries import Entry, Kind, encode_change
 from dynamo.limits import SHIPMENT_LINGER_MS, TICK_MS
 from dynamo.records.codec import decode_record
-from dynamo.regions import outbox, shipper
+from dynamo.regions import outbox, shipper, write_pacer
 from dynamo_client import Database
 
 pytestmark = pytest.mark.slow
@@ -128,6 +128,36 @@ def test_a_backlog_at_its_limit_is_left_to_anti_entropy(
         heal()
         await simulation.wait_for_watermark()
         assert simulation.counts["watermark checks"] == 30
+
+    ShippingSimulation().run(scenario)
+
+
+@pytest.mark.parametrize("case", ["puts", "batches", "outage", "PAUSED_MAX", "PAUSE_MS_MAX"])
+def test_writers_that_outrun_shipping_slow_down(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
+    monkeypatch.setattr(shipper, "WINDOW_BYTES_MAX", 1)
+    monkeypatch.setattr(outbox, "BACKLOG_BYTES_MAX", 100 << 10)
+    monkeypatch.setattr(write_pacer, "FREE_BYTES", 4 << 10)
+    monkeypatch.setattr(write_pacer, "RAMP_BYTES", 40 << 10)
+    if case.isupper():
+        monkeypatch.setattr(write_pacer, case, 0)
+
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        await simulation.settle()
+        kernels = [simulation.get_kernel(f"eu{n}") for n in (1, 2, 3)]
+        backlogs = [each.state.outbox.backlogs["us"] for each in kernels]
+        before = sum(each.losses for each in backlogs)
+        heal = simulation.regions.isolate("us") if case == "outage" else lambda: None
+        for number in range(160):
+            if number == 10:  # or this small backlog would be full before the first response
+                await simulation.passing(200)
+            if case == "batches":
+                await eu.table("cart").batch_put([(f"{number} {at}", bytes(1024)) for at in "abc"])
+            else:
+                await simulation.put("eu1", CART, b"%d" % number, bytes(1024))
+        has_overflowed = sum(each.losses for each in backlogs) > before
+        assert has_overflowed == (case not in ("puts", "batches"))
+        heal()
+        await simulation.wait_for_watermark()
 
     ShippingSimulation().run(scenario)
 
