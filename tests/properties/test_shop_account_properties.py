@@ -43,9 +43,9 @@ STEPS = (
     *(("refund", 300), ("dashboard", 400), ("dashboard", 1100), ("dashboard", 10**6)),
     *(("dispute", 1000), ("dispute", 10**6), ("win", 0), ("decline", 0), ("webhook", 0)),
     *(("win", -1), ("close", 0), ("settle", 0), ("refund", -1), ("dispute", -1)),
-    *(("items", 0), ("backup", 0), ("restore", 0), ("restore", 0)),
+    *(("items", 0), ("backup", 0), ("restore", 0), ("restore", 1), ("another", 300)),
 )
-"""A refund or dispute of -1 cents is for the whole payment."""
+"""A refund or dispute of -1 cents is for the whole payment. Restore 1 copies the disks back."""
 
 
 class StripeModel:
@@ -165,17 +165,23 @@ class Story:
             case "restore" if self.backup[1] == self.by_hand:  # cash leaves no trace at Stripe
                 for each in stripe.refunds[self.backed_up :]:
                     each["is_lost"] = True
-                await self.shop.restore(self.backup[0])
+                await self.shop.restore(self.backup[0], is_copy=bool(cents))
                 await passing(12)  # the leases of the event consumers expire
-            case "refund":
+            case "refund" | "another":
                 outside = sum(
-                    r["amount"] for r in stripe.refunds if "metadata" not in r or "is_lost" in r
+                    r["amount"]
+                    for r in stripe.refunds
+                    if "metadata" not in r or ("is_lost" in r and step == "another")
                 )
                 self.separate = max(self.separate, outside + stripe.charged_back)
                 cents = cents if cents > 0 else stripe.intent["amount"]
                 amount = as_message(Money("EUR", cents * CENT_NANOS))
                 await self.call(
-                    "RefundOrder", order_pb2.RefundOrderRequest, request_id=id, amount=amount
+                    "RefundOrder",
+                    order_pb2.RefundOrderRequest,
+                    request_id=id,
+                    amount=amount,
+                    force=step == "another",
                 )
             case "retry":
                 for each in list_open(await self.shop.get_order(self.id)):
@@ -207,7 +213,19 @@ class Story:
         await passing(2)
         await self.check_sent()
 
+    async def resolve_lost_refunds(self) -> None:
+        if any("is_lost" in each for each in self.stripe.refunds):
+            await self.take("webhook", 0)
+            ask = partial(self.shop.ask, "payment")
+            found = await ask("GetReconciliation", payment_pb2.GetReconciliationRequest())
+            for each in found.discrepancies:
+                await ask(
+                    "CloseDiscrepancy",
+                    payment_pb2.CloseDiscrepancyRequest(reference=each.reference),
+                )
+
     async def ship(self, force: bool) -> None:
+        await self.resolve_lost_refunds()
         before = await self.shop.get_order(self.id)
         stripe, unpaid = self.stripe, _cents(derive_account(before).unpaid)
         is_refunded = stripe.refunded + unpaid >= stripe.intent["amount"]
@@ -329,6 +347,7 @@ def run_story(tell: Callable[[Story], Awaitable[None]]) -> None:
 @example([("refund", 300), ("dispute", -1), ("return", 0), ("win", 0), ("return", 0)], True)
 @example([("cancel", 0), ("restore", 0), ("ship", 0), ("cancel", 0)], False)
 @example([("refund", 300), ("restore", 0), ("refund", 300), ("restore", 0), ("items", 0)], False)
+@example([("refund", 300), ("restore", 1), ("another", 300), ("refund", 300)], False)
 @example([("backup", 0), ("return", 0), ("restore", 0), ("return", 0), ("return", 0)], True)
 @example(
     [("decline", 0), ("refund", 300), ("backup", 0), ("decline", 0), ("retry", 0), ("restore", 0)],

@@ -92,11 +92,12 @@ class JourneyScenario(ShopScenario):
         self.front = self.shop.start()
         await passing(15)
 
-    async def restore(self, backup: Any) -> None:
+    async def restore(self, backup: Any, is_copy: bool = False) -> None:
         """Put the store back. The bank and the mailbox keep what they have."""
         self.front.kill()
         await passing(1)
-        self.shop.store.restore(backup)
+        self.shop.store.restore(backup, is_copy)
+        self.shop.flags.restore_id, self.shop.flags.store_heartbeat = "", 0
         self.front = self.shop.start()
 
     async def journey(self, name: str) -> None:

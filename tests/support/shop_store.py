@@ -87,6 +87,7 @@ class _Value(NamedTuple):
 class MemoryStore:
     def __init__(self, fault_hook: FaultHook = no_faults) -> None:
         self.restores = 0
+        self.table_ids = {"shop_stripe": 1, "shop_order": 2, "shop_invoice": 3}
         self.fault_hook, self.isolation = fault_hook, Isolation()
         self.batched_writes = 0
         """Items of batches beyond the first, which the hook does not see."""
@@ -100,18 +101,29 @@ class MemoryStore:
     def strong(self, name: str) -> "MemoryStrongTable":
         return self._strong.setdefault(name, MemoryStrongTable(self, name))
 
-    def get_restore_id(self, name: str) -> str:
+    def get_restore_id(self) -> str:
         return f"R{self.restores}" if self.restores else ""
+
+    def get_table_ids(self) -> dict[str, int]:
+        return dict(self.table_ids)
 
     def back_up(self) -> Any:
         logs = [each.log for each in self._others.values() if hasattr(each, "log")]
         replaced = {id(self): self, **{id(log): ChangeLog() for log in logs}}
         return deepcopy((self._strong, self._others), replaced)
 
-    def restore(self, backup: Any) -> None:
+    def restore(self, backup: Any, is_copy: bool = False) -> None:
         """Services must be built again afterwards, as `run_services` does."""
         self._strong, self._others = deepcopy(backup, {id(self): self})
-        self.restores += 1
+        self.restores += not is_copy
+
+    async def restore_table(self, backup: Any, name: str, overwrite: bool) -> None:
+        """Like `dynamo restore --table`, over the current items or after a drop."""
+        if not overwrite:
+            self.strong(name).items.clear()
+            self.table_ids[name] = max(self.table_ids.values()) + 1
+        for (key, sort_key), (value,) in backup[0][name].dump().items():
+            await self.strong(name).put(key, value, sort_key=sort_key)
 
     def count_replicas(self, name: str) -> int:
         return 3

@@ -64,6 +64,11 @@ class CheckoutServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasResponse.FromString,
                 _registered_method=True)
+        self.ListOpenSagas = channel.unary_unary(
+                '/shop.v1.CheckoutService/ListOpenSagas',
+                request_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListOpenSagasRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListOpenSagasResponse.FromString,
+                _registered_method=True)
         self.RetrySaga = channel.unary_unary(
                 '/shop.v1.CheckoutService/RetrySaga',
                 request_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.RetrySagaRequest.SerializeToString,
@@ -133,6 +138,13 @@ class CheckoutServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListOpenSagas(self, request, context):
+        """Lists the order ids of all unfinished purchases, and of some that have just ended.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RetrySaga(self, request, context):
         """Unparks a purchase and retries its current step without waiting for the backoff.
         """
@@ -188,6 +200,11 @@ def add_CheckoutServiceServicer_to_server(servicer, server):
                     servicer.ListStuckSagas,
                     request_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasResponse.SerializeToString,
+            ),
+            'ListOpenSagas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListOpenSagas,
+                    request_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListOpenSagasRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListOpenSagasResponse.SerializeToString,
             ),
             'RetrySaga': grpc.unary_unary_rpc_method_handler(
                     servicer.RetrySaga,
@@ -367,6 +384,33 @@ class CheckoutService(object):
             '/shop.v1.CheckoutService/ListStuckSagas',
             dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListOpenSagas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CheckoutService/ListOpenSagas',
+            dynamo__protos_dot_shop_dot_checkout__pb2.ListOpenSagasRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_checkout__pb2.ListOpenSagasResponse.FromString,
             options,
             channel_credentials,
             insecure,

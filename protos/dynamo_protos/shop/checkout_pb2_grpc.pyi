@@ -52,6 +52,8 @@ class CheckoutServiceStub:
     """Returns the purchase's step log, in order."""
     ListStuckSagas: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.ListStuckSagasRequest, _checkout_pb2.ListStuckSagasResponse]
     """Lists the purchases that keep failing, are parked, or stopped for an operator, 100 a page."""
+    ListOpenSagas: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.ListOpenSagasRequest, _checkout_pb2.ListOpenSagasResponse]
+    """Lists the order ids of all unfinished purchases, and of some that have just ended."""
     RetrySaga: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.RetrySagaRequest, _checkout_pb2.Saga]
     """Unparks a purchase and retries its current step without waiting for the backoff."""
     ParkSaga: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.ParkSagaRequest, _checkout_pb2.Saga]
@@ -86,6 +88,8 @@ class CheckoutServiceAsyncStub(CheckoutServiceStub):
     """Returns the purchase's step log, in order."""
     ListStuckSagas: _aio.UnaryUnaryMultiCallable[_checkout_pb2.ListStuckSagasRequest, _checkout_pb2.ListStuckSagasResponse]  # type: ignore[assignment]
     """Lists the purchases that keep failing, are parked, or stopped for an operator, 100 a page."""
+    ListOpenSagas: _aio.UnaryUnaryMultiCallable[_checkout_pb2.ListOpenSagasRequest, _checkout_pb2.ListOpenSagasResponse]  # type: ignore[assignment]
+    """Lists the order ids of all unfinished purchases, and of some that have just ended."""
     RetrySaga: _aio.UnaryUnaryMultiCallable[_checkout_pb2.RetrySagaRequest, _checkout_pb2.Saga]  # type: ignore[assignment]
     """Unparks a purchase and retries its current step without waiting for the backoff."""
     ParkSaga: _aio.UnaryUnaryMultiCallable[_checkout_pb2.ParkSagaRequest, _checkout_pb2.Saga]  # type: ignore[assignment]
@@ -153,6 +157,14 @@ class CheckoutServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_checkout_pb2.ListStuckSagasResponse, _abc.Awaitable[_checkout_pb2.ListStuckSagasResponse]]:
         """Lists the purchases that keep failing, are parked, or stopped for an operator, 100 a page."""
+
+    @_abc_1.abstractmethod
+    def ListOpenSagas(
+        self,
+        request: _checkout_pb2.ListOpenSagasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_checkout_pb2.ListOpenSagasResponse, _abc.Awaitable[_checkout_pb2.ListOpenSagasResponse]]:
+        """Lists the order ids of all unfinished purchases, and of some that have just ended."""
 
     @_abc_1.abstractmethod
     def RetrySaga(

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import currency_pb2 as dynamo__protos_dot_shop_dot_currency__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/config.proto\x12\x07shop.v1\x1a!dynamo_protos/shop/currency.proto\"\x12\n\x10GetConfigRequest\"d\n\x11SetSettingRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x1d\n\x10\x65xpected_version\x18\x03 \x01(\x03H\x00\x88\x01\x01\x42\x13\n\x11_expected_version\"Q\n\x06\x43onfig\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\"\n\x08settings\x18\x02 \x03(\x0b\x32\x10.shop.v1.Setting\x12\x12\n\nrestore_id\x18\x03 \x01(\t\"c\n\x07Setting\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x15\n\rdefault_value\x18\x03 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x04 \x01(\t\x12\x0f\n\x07\x63hoices\x18\x05 \x03(\t\"\x17\n\x15GetShopProfileRequest\"\xbc\x02\n\x0bShopProfile\x12\x14\n\x07version\x18\x01 \x01(\x03H\x00\x88\x01\x01\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07tagline\x18\x03 \x01(\t\x12\x15\n\rlogo_media_id\x18\x04 \x01(\t\x12\x12\n\nlegal_name\x18\x05 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x06 \x01(\t\x12\x0e\n\x06tax_id\x18\x07 \x01(\t\x12\x14\n\x0cregistration\x18\x08 \x01(\t\x12\r\n\x05\x65mail\x18\t \x01(\t\x12\r\n\x05phone\x18\n \x01(\t\x12\x39\n\x0blegal_pages\x18\x0b \x03(\x0b\x32$.shop.v1.ShopProfile.LegalPagesEntry\x1a\x31\n\x0fLegalPagesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\n\n\x08_version2\xb0\x03\n\rConfigService\x12\x37\n\tGetConfig\x12\x19.shop.v1.GetConfigRequest\x1a\x0f.shop.v1.Config\x12\x39\n\nSetSetting\x12\x1a.shop.v1.SetSettingRequest\x1a\x0f.shop.v1.Config\x12\x46\n\x0eGetShopProfile\x12\x1e.shop.v1.GetShopProfileRequest\x1a\x14.shop.v1.ShopProfile\x12<\n\x0ePutShopProfile\x12\x14.shop.v1.ShopProfile\x1a\x14.shop.v1.ShopProfile\x12V\n\x14LoadCurrencySettings\x12#.shop.v1.GetCurrencySettingsRequest\x1a\x19.shop.v1.CurrencySettings\x12M\n\x15StoreCurrencySettings\x12\x19.shop.v1.CurrencySettings\x1a\x19.shop.v1.CurrencySettingsB-\n\x07shop.v1B\x10\x43onfigOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/config.proto\x12\x07shop.v1\x1a!dynamo_protos/shop/currency.proto\"*\n\x10GetConfigRequest\x12\x16\n\x0eseen_heartbeat\x18\x01 \x01(\x03\"S\n\x13\x43heckRestoreRequest\x12\x10\n\x08\x65vidence\x18\x01 \x01(\t\x12\x12\n\nrestore_id\x18\x02 \x01(\t\x12\x16\n\x0eseen_heartbeat\x18\x03 \x01(\x03\"C\n\x14\x43heckRestoreResponse\x12\x12\n\nrestore_id\x18\x01 \x01(\t\x12\x17\n\x0fstore_heartbeat\x18\x02 \x01(\x03\"d\n\x11SetSettingRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x1d\n\x10\x65xpected_version\x18\x03 \x01(\x03H\x00\x88\x01\x01\x42\x13\n\x11_expected_version\"j\n\x06\x43onfig\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\"\n\x08settings\x18\x02 \x03(\x0b\x32\x10.shop.v1.Setting\x12\x12\n\nrestore_id\x18\x03 \x01(\t\x12\x17\n\x0fstore_heartbeat\x18\x04 \x01(\x03\"c\n\x07Setting\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x15\n\rdefault_value\x18\x03 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x04 \x01(\t\x12\x0f\n\x07\x63hoices\x18\x05 \x03(\t\"\x17\n\x15GetShopProfileRequest\"\xbc\x02\n\x0bShopProfile\x12\x14\n\x07version\x18\x01 \x01(\x03H\x00\x88\x01\x01\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07tagline\x18\x03 \x01(\t\x12\x15\n\rlogo_media_id\x18\x04 \x01(\t\x12\x12\n\nlegal_name\x18\x05 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x06 \x01(\t\x12\x0e\n\x06tax_id\x18\x07 \x01(\t\x12\x14\n\x0cregistration\x18\x08 \x01(\t\x12\r\n\x05\x65mail\x18\t \x01(\t\x12\r\n\x05phone\x18\n \x01(\t\x12\x39\n\x0blegal_pages\x18\x0b \x03(\x0b\x32$.shop.v1.ShopProfile.LegalPagesEntry\x1a\x31\n\x0fLegalPagesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\n\n\x08_version2\xfd\x03\n\rConfigService\x12\x37\n\tGetConfig\x12\x19.shop.v1.GetConfigRequest\x1a\x0f.shop.v1.Config\x12K\n\x0c\x43heckRestore\x12\x1c.shop.v1.CheckRestoreRequest\x1a\x1d.shop.v1.CheckRestoreResponse\x12\x39\n\nSetSetting\x12\x1a.shop.v1.SetSettingRequest\x1a\x0f.shop.v1.Config\x12\x46\n\x0eGetShopProfile\x12\x1e.shop.v1.GetShopProfileRequest\x1a\x14.shop.v1.ShopProfile\x12<\n\x0ePutShopProfile\x12\x14.shop.v1.ShopProfile\x1a\x14.shop.v1.ShopProfile\x12V\n\x14LoadCurrencySettings\x12#.shop.v1.GetCurrencySettingsRequest\x1a\x19.shop.v1.CurrencySettings\x12M\n\x15StoreCurrencySettings\x12\x19.shop.v1.CurrencySettings\x1a\x19.shop.v1.CurrencySettingsB-\n\x07shop.v1B\x10\x43onfigOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,19 +36,23 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SHOPPROFILE_LEGALPAGESENTRY']._loaded_options = None
   _globals['_SHOPPROFILE_LEGALPAGESENTRY']._serialized_options = b'8\001'
   _globals['_GETCONFIGREQUEST']._serialized_start=79
-  _globals['_GETCONFIGREQUEST']._serialized_end=97
-  _globals['_SETSETTINGREQUEST']._serialized_start=99
-  _globals['_SETSETTINGREQUEST']._serialized_end=199
-  _globals['_CONFIG']._serialized_start=201
-  _globals['_CONFIG']._serialized_end=282
-  _globals['_SETTING']._serialized_start=284
-  _globals['_SETTING']._serialized_end=383
-  _globals['_GETSHOPPROFILEREQUEST']._serialized_start=385
-  _globals['_GETSHOPPROFILEREQUEST']._serialized_end=408
-  _globals['_SHOPPROFILE']._serialized_start=411
-  _globals['_SHOPPROFILE']._serialized_end=727
-  _globals['_SHOPPROFILE_LEGALPAGESENTRY']._serialized_start=666
-  _globals['_SHOPPROFILE_LEGALPAGESENTRY']._serialized_end=715
-  _globals['_CONFIGSERVICE']._serialized_start=730
-  _globals['_CONFIGSERVICE']._serialized_end=1162
+  _globals['_GETCONFIGREQUEST']._serialized_end=121
+  _globals['_CHECKRESTOREREQUEST']._serialized_start=123
+  _globals['_CHECKRESTOREREQUEST']._serialized_end=206
+  _globals['_CHECKRESTORERESPONSE']._serialized_start=208
+  _globals['_CHECKRESTORERESPONSE']._serialized_end=275
+  _globals['_SETSETTINGREQUEST']._serialized_start=277
+  _globals['_SETSETTINGREQUEST']._serialized_end=377
+  _globals['_CONFIG']._serialized_start=379
+  _globals['_CONFIG']._serialized_end=485
+  _globals['_SETTING']._serialized_start=487
+  _globals['_SETTING']._serialized_end=586
+  _globals['_GETSHOPPROFILEREQUEST']._serialized_start=588
+  _globals['_GETSHOPPROFILEREQUEST']._serialized_end=611
+  _globals['_SHOPPROFILE']._serialized_start=614
+  _globals['_SHOPPROFILE']._serialized_end=930
+  _globals['_SHOPPROFILE_LEGALPAGESENTRY']._serialized_start=869
+  _globals['_SHOPPROFILE_LEGALPAGESENTRY']._serialized_end=918
+  _globals['_CONFIGSERVICE']._serialized_start=933
+  _globals['_CONFIGSERVICE']._serialized_end=1442
 # @@protoc_insertion_point(module_scope)

@@ -22,16 +22,72 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class GetConfigRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    SEEN_HEARTBEAT_FIELD_NUMBER: _builtins.int
+    seen_heartbeat: _builtins.int
+    """The highest `store_heartbeat` that the caller has seen. A store with a lower one was restored."""
     def __init__(
         self,
+        *,
+        seen_heartbeat: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["seen_heartbeat", b"seen_heartbeat"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetConfigRequest: _TypeAlias = GetConfigRequest  # noqa: Y015
+
+@_typing.final
+class CheckRestoreRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EVIDENCE_FIELD_NUMBER: _builtins.int
+    RESTORE_ID_FIELD_NUMBER: _builtins.int
+    SEEN_HEARTBEAT_FIELD_NUMBER: _builtins.int
+    evidence: _builtins.str
+    """Optional: what shows that the store was restored, for the log."""
+    restore_id: _builtins.str
+    """The evidence counts only if this is still the restore id, so that a restore is counted once."""
+    seen_heartbeat: _builtins.int
+    """As in GetConfigRequest."""
+    def __init__(
+        self,
+        *,
+        evidence: _builtins.str = ...,
+        restore_id: _builtins.str = ...,
+        seen_heartbeat: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["evidence", b"evidence", "restore_id", b"restore_id", "seen_heartbeat", b"seen_heartbeat"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckRestoreRequest: _TypeAlias = CheckRestoreRequest  # noqa: Y015
+
+@_typing.final
+class CheckRestoreResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESTORE_ID_FIELD_NUMBER: _builtins.int
+    STORE_HEARTBEAT_FIELD_NUMBER: _builtins.int
+    restore_id: _builtins.str
+    """Both as in Config."""
+    store_heartbeat: _builtins.int
+    def __init__(
+        self,
+        *,
+        restore_id: _builtins.str = ...,
+        store_heartbeat: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["restore_id", b"restore_id", "store_heartbeat", b"store_heartbeat"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckRestoreResponse: _TypeAlias = CheckRestoreResponse  # noqa: Y015
 
 @_typing.final
 class SetSettingRequest(_message.Message):
@@ -69,10 +125,13 @@ class Config(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     RESTORE_ID_FIELD_NUMBER: _builtins.int
+    STORE_HEARTBEAT_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Grows with every change; 0 until the first."""
     restore_id: _builtins.str
     """From GetConfig. Changes when the store is restored from a backup; empty until then."""
+    store_heartbeat: _builtins.int
+    """From GetConfig. A stored counter that grows every few seconds."""
     @_builtins.property
     def settings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Setting]: ...
     def __init__(
@@ -81,10 +140,11 @@ class Config(_message.Message):
         version: _builtins.int = ...,
         settings: _abc.Iterable[Global___Setting] | None = ...,
         restore_id: _builtins.str = ...,
+        store_heartbeat: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["restore_id", b"restore_id", "settings", b"settings", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["restore_id", b"restore_id", "settings", b"settings", "store_heartbeat", b"store_heartbeat", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

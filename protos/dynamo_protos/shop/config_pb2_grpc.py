@@ -40,6 +40,11 @@ class ConfigServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_config__pb2.GetConfigRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_config__pb2.Config.FromString,
                 _registered_method=True)
+        self.CheckRestore = channel.unary_unary(
+                '/shop.v1.ConfigService/CheckRestore',
+                request_serializer=dynamo__protos_dot_shop_dot_config__pb2.CheckRestoreRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_config__pb2.CheckRestoreResponse.FromString,
+                _registered_method=True)
         self.SetSetting = channel.unary_unary(
                 '/shop.v1.ConfigService/SetSetting',
                 request_serializer=dynamo__protos_dot_shop_dot_config__pb2.SetSettingRequest.SerializeToString,
@@ -72,6 +77,13 @@ class ConfigServiceServicer(object):
 
     def GetConfig(self, request, context):
         """Returns every setting.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckRestore(self, request, context):
+        """Returns the restore id, a new one if the store was restored, and advances the heartbeat.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -119,6 +131,11 @@ def add_ConfigServiceServicer_to_server(servicer, server):
                     servicer.GetConfig,
                     request_deserializer=dynamo__protos_dot_shop_dot_config__pb2.GetConfigRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_config__pb2.Config.SerializeToString,
+            ),
+            'CheckRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckRestore,
+                    request_deserializer=dynamo__protos_dot_shop_dot_config__pb2.CheckRestoreRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_config__pb2.CheckRestoreResponse.SerializeToString,
             ),
             'SetSetting': grpc.unary_unary_rpc_method_handler(
                     servicer.SetSetting,
@@ -173,6 +190,33 @@ class ConfigService(object):
             '/shop.v1.ConfigService/GetConfig',
             dynamo__protos_dot_shop_dot_config__pb2.GetConfigRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_config__pb2.Config.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.ConfigService/CheckRestore',
+            dynamo__protos_dot_shop_dot_config__pb2.CheckRestoreRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_config__pb2.CheckRestoreResponse.FromString,
             options,
             channel_credentials,
             insecure,

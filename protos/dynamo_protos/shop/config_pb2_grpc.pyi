@@ -34,6 +34,8 @@ class ConfigServiceStub:
     def __new__(cls, channel: _aio.Channel) -> ConfigServiceAsyncStub: ...
     GetConfig: _grpc.UnaryUnaryMultiCallable[_config_pb2.GetConfigRequest, _config_pb2.Config]
     """Returns every setting."""
+    CheckRestore: _grpc.UnaryUnaryMultiCallable[_config_pb2.CheckRestoreRequest, _config_pb2.CheckRestoreResponse]
+    """Returns the restore id, a new one if the store was restored, and advances the heartbeat."""
     SetSetting: _grpc.UnaryUnaryMultiCallable[_config_pb2.SetSettingRequest, _config_pb2.Config]
     """Changes one setting. An unknown name or an invalid value is INVALID_ARGUMENT."""
     GetShopProfile: _grpc.UnaryUnaryMultiCallable[_config_pb2.GetShopProfileRequest, _config_pb2.ShopProfile]
@@ -51,6 +53,8 @@ class ConfigServiceAsyncStub(ConfigServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetConfig: _aio.UnaryUnaryMultiCallable[_config_pb2.GetConfigRequest, _config_pb2.Config]  # type: ignore[assignment]
     """Returns every setting."""
+    CheckRestore: _aio.UnaryUnaryMultiCallable[_config_pb2.CheckRestoreRequest, _config_pb2.CheckRestoreResponse]  # type: ignore[assignment]
+    """Returns the restore id, a new one if the store was restored, and advances the heartbeat."""
     SetSetting: _aio.UnaryUnaryMultiCallable[_config_pb2.SetSettingRequest, _config_pb2.Config]  # type: ignore[assignment]
     """Changes one setting. An unknown name or an invalid value is INVALID_ARGUMENT."""
     GetShopProfile: _aio.UnaryUnaryMultiCallable[_config_pb2.GetShopProfileRequest, _config_pb2.ShopProfile]  # type: ignore[assignment]
@@ -71,6 +75,14 @@ class ConfigServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_config_pb2.Config, _abc.Awaitable[_config_pb2.Config]]:
         """Returns every setting."""
+
+    @_abc_1.abstractmethod
+    def CheckRestore(
+        self,
+        request: _config_pb2.CheckRestoreRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_config_pb2.CheckRestoreResponse, _abc.Awaitable[_config_pb2.CheckRestoreResponse]]:
+        """Returns the restore id, a new one if the store was restored, and advances the heartbeat."""
 
     @_abc_1.abstractmethod
     def SetSetting(

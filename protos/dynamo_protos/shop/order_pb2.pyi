@@ -201,6 +201,7 @@ class Order(_message.Message):
     REINSTATED_FIELD_NUMBER: _builtins.int
     SHIPS_ANYWAY_FIELD_NUMBER: _builtins.int
     CREDITS_FIELD_NUMBER: _builtins.int
+    LOST_REFUNDS_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     user_id: _builtins.str
     email: _builtins.str
@@ -276,6 +277,10 @@ class Order(_message.Message):
     def credits(self) -> _containers.RepeatedCompositeFieldContainer[Global___Credit]:
         """Output only. What a cancellation, returns and refunds have taken off the sale, oldest first."""
 
+    @_builtins.property
+    def lost_refunds(self) -> _containers.RepeatedCompositeFieldContainer[Global___SentRefund]:
+        """Output only. Refunds that the shop has sent, and whose cause a restore of the store has lost."""
+
     def __init__(
         self,
         *,
@@ -308,14 +313,49 @@ class Order(_message.Message):
         reinstated: _abc.Iterable[Global___PaymentShare] | None = ...,
         ships_anyway: _builtins.bool = ...,
         credits: _abc.Iterable[Global___Credit] | None = ...,
+        lost_refunds: _abc.Iterable[Global___SentRefund] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "shipping_cost", b"shipping_cost", "total", b"total", "tracking", b"tracking"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "chargebacks", b"chargebacks", "choreographed", b"choreographed", "credits", b"credits", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "invoice_number", b"invoice_number", "late_failures", b"late_failures", "lines", b"lines", "number", b"number", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "reinstated", b"reinstated", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "ships_anyway", b"ships_anyway", "staff_refunds", b"staff_refunds", "state", b"state", "total", b"total", "tracking", b"tracking", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "chargebacks", b"chargebacks", "choreographed", b"choreographed", "credits", b"credits", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "invoice_number", b"invoice_number", "late_failures", b"late_failures", "lines", b"lines", "lost_refunds", b"lost_refunds", "number", b"number", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "reinstated", b"reinstated", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "ships_anyway", b"ships_anyway", "staff_refunds", b"staff_refunds", "state", b"state", "total", b"total", "tracking", b"tracking", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Order: _TypeAlias = Order  # noqa: Y015
+
+@_typing.final
+class SentRefund(_message.Message):
+    """A request to refund a payment, which the provider has answered."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PAYMENT_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    AMOUNT_FIELD_NUMBER: _builtins.int
+    IS_RESOLVED_FIELD_NUMBER: _builtins.int
+    payment_id: _builtins.str
+    request_id: _builtins.str
+    is_resolved: _builtins.bool
+    """For a lost one: staff have closed its discrepancy."""
+    @_builtins.property
+    def amount(self) -> _common_pb2.Money:
+        """Unset if it was declined."""
+
+    def __init__(
+        self,
+        *,
+        payment_id: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        amount: _common_pb2.Money | None = ...,
+        is_resolved: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "is_resolved", b"is_resolved", "payment_id", b"payment_id", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SentRefund: _TypeAlias = SentRefund  # noqa: Y015
 
 @_typing.final
 class Credit(_message.Message):
@@ -523,7 +563,6 @@ class OrderReturn(_message.Message):
     IS_IN_CREDITS_FIELD_NUMBER: _builtins.int
     REFUNDED_LINES_FIELD_NUMBER: _builtins.int
     BEFORE_SHIPPING_FIELD_NUMBER: _builtins.int
-    RESTORE_ID_FIELD_NUMBER: _builtins.int
     return_id: _builtins.str
     """The request id of RequestReturn or RefundOrder."""
     reason: _builtins.str
@@ -542,8 +581,6 @@ class OrderReturn(_message.Message):
     """The order's `credits` account for this return."""
     before_shipping: _builtins.bool
     """Those units were refunded before the order shipped, so they are not packed."""
-    restore_id: _builtins.str
-    """The latest restore of the store when the refund was sent, if any. Its request ids depend on it."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]: ...
     @_builtins.property
@@ -601,11 +638,10 @@ class OrderReturn(_message.Message):
         is_in_credits: _builtins.bool = ...,
         refunded_lines: _abc.Iterable[_common_pb2.Line] | None = ...,
         before_shipping: _builtins.bool = ...,
-        restore_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["credited", b"credited", "declined", b"declined", "refund", b"refund", "repaid_separately", b"repaid_separately"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_shipping", b"before_shipping", "credited", b"credited", "damaged", b"damaged", "declined", b"declined", "declined_payment_ids", b"declined_payment_ids", "follows_dispute", b"follows_dispute", "is_in_credits", b"is_in_credits", "lines", b"lines", "payments", b"payments", "reason", b"reason", "refund", b"refund", "refund_retries", b"refund_retries", "refunded_lines", b"refunded_lines", "rejection_note", b"rejection_note", "repaid_separately", b"repaid_separately", "restore_id", b"restore_id", "return_id", b"return_id", "settlement_note", b"settlement_note", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_shipping", b"before_shipping", "credited", b"credited", "damaged", b"damaged", "declined", b"declined", "declined_payment_ids", b"declined_payment_ids", "follows_dispute", b"follows_dispute", "is_in_credits", b"is_in_credits", "lines", b"lines", "payments", b"payments", "reason", b"reason", "refund", b"refund", "refund_retries", b"refund_retries", "refunded_lines", b"refunded_lines", "rejection_note", b"rejection_note", "repaid_separately", b"repaid_separately", "return_id", b"return_id", "settlement_note", b"settlement_note", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -926,7 +962,7 @@ class RefundOrderRequest(_message.Message):
     of a form, from making the same refund.
     """
     force: _builtins.bool
-    """Only with `lines`. As in CompleteReturnRequest."""
+    """With `lines`, as in CompleteReturnRequest. With `amount`: it repeats none of `lost_refunds`."""
     @_builtins.property
     def amount(self) -> _common_pb2.Money:
         """In the order's currency. At most what refunds, chargebacks and open returns have left."""
@@ -1018,6 +1054,7 @@ class AdvanceRequest(_message.Message):
     LATE_FAILURE_FIELD_NUMBER: _builtins.int
     REFUND_REQUEST_ID_FIELD_NUMBER: _builtins.int
     PAID_BY_HAND_FIELD_NUMBER: _builtins.int
+    SENT_REFUNDS_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     state: Global___OrderState.ValueType
     """Target states. Unspecified ones are left unchanged."""
@@ -1046,6 +1083,10 @@ class AdvanceRequest(_message.Message):
     def late_failure(self) -> Global___LateFailure:
         """Ignored unless its revision is new. Its `return_id` is derived from `refund_request_id`."""
 
+    @_builtins.property
+    def sent_refunds(self) -> _containers.RepeatedCompositeFieldContainer[Global___SentRefund]:
+        """Those that no return or refund of the order accounts for become its `lost_refunds`."""
+
     def __init__(
         self,
         *,
@@ -1060,10 +1101,11 @@ class AdvanceRequest(_message.Message):
         late_failure: Global___LateFailure | None = ...,
         refund_request_id: _builtins.str = ...,
         paid_by_hand: _builtins.bool = ...,
+        sent_refunds: _abc.Iterable[Global___SentRefund] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["charged_back", b"charged_back", "late_failure", b"late_failure", "refunded", b"refunded", "reinstated", b"reinstated"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["charged_back", b"charged_back", "fulfilment_state", b"fulfilment_state", "late_failure", b"late_failure", "order_id", b"order_id", "paid_by_hand", b"paid_by_hand", "payment_state", b"payment_state", "refund_request_id", b"refund_request_id", "refunded", b"refunded", "reinstated", b"reinstated", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["charged_back", b"charged_back", "fulfilment_state", b"fulfilment_state", "late_failure", b"late_failure", "order_id", b"order_id", "paid_by_hand", b"paid_by_hand", "payment_state", b"payment_state", "refund_request_id", b"refund_request_id", "refunded", b"refunded", "reinstated", b"reinstated", "sent_refunds", b"sent_refunds", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

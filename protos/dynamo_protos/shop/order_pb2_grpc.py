@@ -219,7 +219,7 @@ class OrderServiceServicer(object):
     def RefundOrder(self, request, context):
         """Refunds without a return. Idempotent. After a failure with an unknown outcome, the
         service finishes by itself. A declined refund is stored as REFUND_FAILED. FAILED_PRECONDITION
-        with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED or QUANTITY_EXCEEDED.
+        with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED, QUANTITY_EXCEEDED or ALREADY_REPAID.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -67,7 +67,7 @@ class OrderServiceStub:
     RefundOrder: _grpc.UnaryUnaryMultiCallable[_order_pb2.RefundOrderRequest, _order_pb2.Order]
     """Refunds without a return. Idempotent. After a failure with an unknown outcome, the
     service finishes by itself. A declined refund is stored as REFUND_FAILED. FAILED_PRECONDITION
-    with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED or QUANTITY_EXCEEDED.
+    with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED, QUANTITY_EXCEEDED or ALREADY_REPAID.
     """
     RequestReturn: _grpc.UnaryUnaryMultiCallable[_order_pb2.RequestReturnRequest, _order_pb2.Order]
     """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
@@ -144,7 +144,7 @@ class OrderServiceAsyncStub(OrderServiceStub):
     RefundOrder: _aio.UnaryUnaryMultiCallable[_order_pb2.RefundOrderRequest, _order_pb2.Order]  # type: ignore[assignment]
     """Refunds without a return. Idempotent. After a failure with an unknown outcome, the
     service finishes by itself. A declined refund is stored as REFUND_FAILED. FAILED_PRECONDITION
-    with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED or QUANTITY_EXCEEDED.
+    with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED, QUANTITY_EXCEEDED or ALREADY_REPAID.
     """
     RequestReturn: _aio.UnaryUnaryMultiCallable[_order_pb2.RequestReturnRequest, _order_pb2.Order]  # type: ignore[assignment]
     """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
@@ -278,7 +278,7 @@ class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_order_pb2.Order, _abc.Awaitable[_order_pb2.Order]]:
         """Refunds without a return. Idempotent. After a failure with an unknown outcome, the
         service finishes by itself. A declined refund is stored as REFUND_FAILED. FAILED_PRECONDITION
-        with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED or QUANTITY_EXCEEDED.
+        with reason NOT_PAID, ORDER_CANCELLED, ORDER_CHANGED, QUANTITY_EXCEEDED or ALREADY_REPAID.
         """
 
     @_abc_1.abstractmethod

@@ -602,8 +602,9 @@ class Discrepancy(_message.Message):
     ORDER_ID_FIELD_NUMBER: _builtins.int
     AMOUNT_FIELD_NUMBER: _builtins.int
     IS_CLOSED_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
-    """The provider's id of the payment or refund."""
+    """The provider's id of the payment or refund, or the shop's if only the order was restored."""
     kind: _builtins.str
     """`unknown_payment`, `different_payment` (the shop's record could not be brought in line),
     `adopted_refund` (now booked, but its cause is lost) or `failed_refund` (it may still be owed).
@@ -612,6 +613,8 @@ class Discrepancy(_message.Message):
     order_id: _builtins.str
     """Empty if it is not known."""
     is_closed: _builtins.bool
+    request_id: _builtins.str
+    """For a refund: the request that made it."""
     @_builtins.property
     def amount(self) -> _common_pb2.Money: ...
     def __init__(
@@ -623,10 +626,11 @@ class Discrepancy(_message.Message):
         order_id: _builtins.str = ...,
         amount: _common_pb2.Money | None = ...,
         is_closed: _builtins.bool = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "is_closed", b"is_closed", "kind", b"kind", "order_id", b"order_id", "payment_id", b"payment_id", "reference", b"reference"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "is_closed", b"is_closed", "kind", b"kind", "order_id", b"order_id", "payment_id", b"payment_id", "reference", b"reference", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

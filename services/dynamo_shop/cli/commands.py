@@ -36,6 +36,7 @@ from dynamo_shop.cli.payment import provider, replay, vault
 from dynamo_shop.cli.rates import rates
 from dynamo_shop.cli.rebuild import rebuild
 from dynamo_shop.cli.regions import move_tables
+from dynamo_shop.cli.restores import mark_restored
 from dynamo_shop.cli.up import sink, up
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.runtime.hosting.process import run_server
@@ -65,6 +66,7 @@ app = typer.Typer(
                 "rebuild",
                 "reindex",
                 "move-tables",
+                "mark-restored",
                 "train-fraud",
             ),
         }
@@ -253,6 +255,7 @@ for command in (
     replay,
     rebuild,
     move_tables,
+    mark_restored,
     train_fraud,
 ):
     app.command()(command)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.order_pb2 import Order, OrderReturn, PaymentShare
-from dynamo_shop.domain.money import Money, total
+from dynamo_shop.domain.money import Money, share_of_units, total
 from dynamo_shop.domain.orders import (
     charged_back_total,
     count_refundable,
@@ -19,6 +19,7 @@ from dynamo_shop.domain.orders import (
     is_paid,
     is_shipped,
     list_accepted,
+    list_charges,
     list_received,
     list_refunds,
     owed_for,
@@ -148,6 +149,13 @@ def refundable_total(order: Order) -> Money:
     return _at_least_zero(account.captured - promised - account.surplus)
 
 
+def lost_refunds_total(order: Order, *, only_unresolved: bool = False) -> Money:
+    """Return the refunds whose cause a restore has lost, unless it has been entered again."""
+    lost = (each for each in order.lost_refunds if not (only_unresolved and each.is_resolved))
+    amount = total(order.total.currency_code, (read_amount(order, each.amount) for each in lost))
+    return min(amount, derive_account(order).surplus) if amount.nanos else amount
+
+
 def find_hold(order: Order) -> str:
     """Return why the order must not be packed, or an empty string."""
     if order.ships_anyway or is_shipped(order) or is_cancelled(order):
@@ -167,7 +175,18 @@ def find_hold(order: Order) -> str:
     is_card_refunded = any(each in order.refunds for each in order.payments)
     if is_card_refunded and account.refunded > account.promised:
         return "one card's whole payment was refunded at the provider"
+    if _may_have_lost_items(order):
+        return "a refund from before the restore may have been for items, and is not resolved"
     return ""
+
+
+def _may_have_lost_items(order: Order) -> bool:
+    """Return whether the unresolved lost refunds would pay for one of the order's units."""
+    if not (lost := lost_refunds_total(order, only_unresolved=True)).nanos:
+        return False
+    lines = (each for each in list_charges(order)[:-1] if each.quantity)
+    prices = (share_of_units(read_amount(order, each.total), each.quantity, 0, 1) for each in lines)
+    return any(0 < each.nanos <= lost.nanos for each in prices)
 
 
 def _at_least_zero(amount: Money) -> Money:

@@ -11,7 +11,7 @@ from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.order_pb2 import Order, OrderReturn
 from dynamo_protos.shop.pricing_pb2 import Charge, TaxShare
 from dynamo_shop.domain.money import Money, allocate, as_message
-from dynamo_shop.domain.order_accounts import derive_account
+from dynamo_shop.domain.order_accounts import derive_account, lost_refunds_total
 from dynamo_shop.domain.orders import (
     count_goods,
     has_refund_in_flight,
@@ -32,6 +32,7 @@ def extend_credits(order: Order, now_ms: int) -> None:
     """Add a credit for what has been promised or refunded since the last one.
 
     Returned or refunded units have their own rates. Any other amount is spread over what is left.
+    A lost refund waits until staff have entered its cause or resolved it, if the rates differ.
     """
     if not (order.refunds or order.returns or order.staff_refunds or is_cancelled(order)):
         return
@@ -40,7 +41,8 @@ def extend_credits(order: Order, now_ms: int) -> None:
     left, tax_left = _sum_by_rate(order, _list_sold(order))
     credited, credited_tax = _sum_by_rate(order, (s for c in order.credits for s in c.tax_shares))
     left, tax_left = left - credited, tax_left - credited_tax
-    due_nanos, returned = _count_due_nanos(order) - credited.total(), Counter[str]()
+    waiting = lost_refunds_total(order, only_unresolved=True).times(int(len(left) > 1))
+    due_nanos, returned = _count_due_nanos(order, waiting) - credited.total(), Counter[str]()
     for each in list_credited_goods(order):
         if not each.is_in_credits:
             each.is_in_credits = True
@@ -60,11 +62,12 @@ def extend_credits(order: Order, now_ms: int) -> None:
     )
 
 
-def _count_due_nanos(order: Order) -> int:
+def _count_due_nanos(order: Order, waiting: Money) -> int:
     if is_cancelled(order) or order.payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED:
         return read_amount(order, order.total).nanos
     account = derive_account(order)
-    return max(account.promised, account.refunded + account.paid_by_hand + account.unpaid).nanos
+    repaid = account.refunded + account.paid_by_hand + account.unpaid
+    return max(account.promised, repaid - waiting).nanos
 
 
 def _weigh_return(order: Order, goods: OrderReturn) -> Counter[str]:

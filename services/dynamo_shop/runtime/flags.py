@@ -20,9 +20,11 @@ class Flags:
     def __init__(self, load: LoadMonitor | None = None) -> None:
         self._load = load
         self._values: dict[str, Any] = {}
-        self._restore_id = ""
+        self.restore_id, self.store_heartbeat = "", 0
+        self.outdated = asyncio.Event()
+        """Set once the restore id differs from the first that this process has seen."""
         self.on_restore: list[Callable[[], None]] = []
-        """Called after a restore of the store, for a process that has no connection to it."""
+        """Called when the restore id changes."""
 
     def get(self, setting: Setting[Value]) -> Value:
         value: Value = self._values.get(setting.name, setting.default)
@@ -39,9 +41,14 @@ class Flags:
             name = feature.name.lower().replace("_", " ")
             raise Degraded(f"the shop has temporarily turned off {name}; try again later")
 
-    def note_restore(self, restore_id: str) -> None:
-        if restore_id != self._restore_id:
-            self._restore_id = restore_id
+    def note_restore(self, restore_id: str, heartbeat: int) -> None:
+        if heartbeat < self.store_heartbeat:  # a delayed response, or one from release 0.4.0
+            return
+        is_first, self.store_heartbeat = not self.store_heartbeat, heartbeat
+        if restore_id != self.restore_id:
+            self.restore_id = restore_id
+            if not is_first:
+                self.outdated.set()
             for forget in self.on_restore:
                 forget()
 
@@ -57,11 +64,10 @@ async def refresh_config(flags: Flags, peers: Peers) -> None:
     """Copy the settings from the config service once, if it is reachable."""
     config = peers.stub("config", config_pb2_grpc.ConfigServiceStub)
     with suppress(PeerFailed):
-        current = await call_peer(
-            config.GetConfig, config_pb2.GetConfigRequest(), REFRESH_TIMEOUT_MS
-        )
+        request = config_pb2.GetConfigRequest(seen_heartbeat=flags.store_heartbeat)
+        current = await call_peer(config.GetConfig, request, REFRESH_TIMEOUT_MS)
         flags.apply({setting.name: setting.value for setting in current.settings})
-        flags.note_restore(current.restore_id)
+        flags.note_restore(current.restore_id, current.store_heartbeat)
 
 
 async def follow_config(flags: Flags, peers: Peers) -> None:

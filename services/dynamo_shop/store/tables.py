@@ -28,6 +28,9 @@ ISOLATION_PROBES = 8
 """Keys that must all fail, so that the lost owners of one partition do not look like isolation."""
 CREATE_TIMEOUT_MS = 60_000
 """Creations compete for epochs, so one may wait while another process creates all its tables."""
+TABLE_CHECK_S = 1.0
+"""How often the ids of the open tables are compared with the client's view; it costs no request."""
+_PREFIX = "shop_"
 
 
 class TableSpec(NamedTuple):
@@ -112,20 +115,41 @@ class Tables:
         quorums = self._settings[name]
         return int(quorums["n"]) - int(quorums["w"]) + 1
 
-    def get_restore_id(self, name: str) -> str:
-        """Return a name for the cluster's latest restore, or "" if there has been none.
+    def get_restore_id(self) -> str:
+        """Return a name for the latest restore of the whole cluster, or "" if there has been none.
 
-        It derives from the table's id, which each restore draws at random (decision 194). A stored
-        counter would repeat if one backup were restored twice.
+        It derives from the tables' ids, which each restore draws at random (decision 194).
         """
-        assert self._database is not None, f"no service declares the table {name}"
+        assert self._database is not None, "no service declares a table"
         view = self._database.view()
-        table = view.by_name.get(name)
-        return f"R{table.id:X}" if table and view.restored else ""
+        ids = [t.id for name, t in view.by_name.items() if name.startswith(_PREFIX)]
+        first = min(view.restored.intersection(ids), default=0)
+        return f"R{first:X}" if first else ""
+
+    def get_table_ids(self) -> dict[str, int]:
+        """Return the id of each of the shop's tables, or 0 while it is being restored."""
+        assert self._database is not None, "no service declares a table"
+        view = self._database.view()
+        return {
+            name: 0 if table.id in view.restoring else table.id
+            for name, table in view.by_name.items()
+            if name.startswith(_PREFIX)
+        }
 
     async def wait_for_restore(self) -> None:
-        """Return when the cluster is being restored from a backup; never, without tables."""
-        await (self._database.wait_for_restore() if self._database else asyncio.Event().wait())
+        """Return when the cluster is being restored, or one of these tables was replaced."""
+        if self._database is None:
+            await asyncio.Event().wait()
+            return
+        opened = self.get_table_ids()
+        cluster = asyncio.ensure_future(self._database.wait_for_restore())
+        try:
+            while not (await asyncio.wait([cluster], timeout=TABLE_CHECK_S))[0]:
+                ids = self.get_table_ids()
+                if any(ids.get(name, 0) not in (0, opened.get(name)) for name in self._settings):
+                    return
+        finally:
+            cluster.cancel()
 
     async def is_available(self, timeout_ms: float) -> bool:
         """Probe the store with the strictest kind of read that these tables use in this region.

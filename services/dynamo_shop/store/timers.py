@@ -26,6 +26,7 @@ from dynamo_client import DynamoError, Entry, PermissionDenied, Table
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import for_each
+from dynamo_shop.util.deadline import Deadline
 from dynamo_shop.util.priority import yield_to_foreground
 
 TIMERS = TableSpec("shop_alarm", "lww", must_survive_region=True)
@@ -154,6 +155,20 @@ class DurableTimers:
             await self._delete_marks(open_ms - HOUR_MS)
         self._fired_until_ms = min(ahead.fired_until_ms, swept.fired_until_ms)
         return postponed + ahead.fired + swept.fired
+
+    async def list_ids(self, within_ms: int, deadline: Deadline) -> list[str]:
+        """Return the ids that are overdue, or due within this time. Raises DynamoError.
+
+        Slots are read in order, so a timer that is rescheduled meanwhile is still found.
+        """
+        start_ms, _ = await self._read_start()
+        if start_ms is None:
+            return []
+        ids, stop_ms = list[str](), self._wall_ms() + within_ms + LATE_MS
+        for slot_ms in await self._list_marked_slots(start_ms, stop_ms):
+            entries = self._table.query(self._slot(slot_ms), timeout_ms=deadline.left_ms())
+            ids += [entry.sort_key.decode().partition("/")[2] async for entry in entries]
+        return list(dict.fromkeys(ids))
 
     async def upgrade(self) -> None:
         """Mark an earlier release's timers after a pause, for services that may not scan for them.

@@ -120,11 +120,15 @@ async def _send_order(
     return checkout
 
 
+def _build_no_defaults_error() -> HttpError:
+    message = "one-click orders need a default address and card; save them first"
+    return HttpError(409, "NO_DEFAULTS", message)
+
+
 def _find_default_address(user: user_pb2.User) -> common_pb2.Address:
     addresses = {each.address_id: each.address for each in user.addresses}
-    if user.default_address_id not in addresses or not user.default_card_token:
-        message = "one-click orders need a default address and card; save them first"
-        raise HttpError(409, "NO_DEFAULTS", message)
+    if user.default_address_id not in addresses:
+        raise _build_no_defaults_error()
     return addresses[user.default_address_id]
 
 
@@ -139,6 +143,8 @@ async def _quote_click(visit: Visit, click: gateway_pb2.OneClickRequest) -> chec
         user_id=user.user_id,
         member=_is_member(visit),
     )
+    if (quote.total.units or quote.total.nanos) and not user.default_card_token:
+        raise _build_no_defaults_error()
     return quote
 
 
@@ -165,7 +171,12 @@ async def _buy_now(visit: Visit, click: gateway_pb2.OneClickRequest) -> checkout
         expected_total=click.expected_total if click.HasField("expected_total") else None,
         challenge_answer=click.challenge_answer,
     )
-    return await _place_order(visit, request, user)
+    try:
+        return await _place_order(visit, request, user)
+    except PeerFailed as error:
+        if error.field == "card_token" and not user.default_card_token:  # the order is not free
+            raise _build_no_defaults_error() from None
+        raise
 
 
 CREATE_QUOTE = Route(

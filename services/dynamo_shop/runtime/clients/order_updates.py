@@ -19,19 +19,14 @@ class OrderUpdates:
     def __init__(self, peers: Peers) -> None:
         self._orders = peers.stub("order", order_pb2_grpc.OrderServiceStub)
 
-    async def record_refund(
-        self,
-        order_id: str,
-        refunded: order_pb2.PaymentShare,
-        state: order_pb2.OrderPaymentState.ValueType,
-        deadline: Deadline,
-    ) -> None:
-        """Report a payment's total refunds and its own state."""
-        request = order_pb2.AdvanceRequest(
-            order_id=order_id, refunded=refunded, payment_state=state
-        )
-        with ignore_reasons(*NO_ORDER):
-            await self._advance(request, deadline)
+    async def record_refunds(
+        self, request: order_pb2.AdvanceRequest, deadline: Deadline
+    ) -> list[order_pb2.SentRefund]:
+        """Report a payment's refunds, and return the order's lost ones."""
+        with ignore_reasons(*NO_ORDER, "ILLEGAL_TRANSITION"):
+            order = await call_peer(self._orders.Advance, request, deadline.left_ms())
+            return list(order.lost_refunds)
+        return []
 
     async def record_chargeback(
         self,

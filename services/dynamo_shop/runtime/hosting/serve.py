@@ -75,13 +75,15 @@ async def _serve_until_restore(options: ServeOptions, stop: "asyncio.Future[None
     log = structlog.get_logger()
     async with AsyncExitStack() as stack:
         tables, security = await _open_store(options, stack)
-        restored = asyncio.create_task(tables.wait_for_restore())
+        calls = Calls()
+        flags = Flags(calls.load)
+        watched = list(security.tables.values()) if security else [tables]
+        restored = asyncio.create_task(_wait_for_restore(watched, flags))
         stack.callback(restored.cancel)
         peers = await stack.enter_async_context(
             Peers(others=options.peers, caller=options.services[0].name)
         )
-        calls = Calls()
-        service_host = ServiceHost(calls, tables, peers, flags=Flags(calls.load))
+        service_host = ServiceHost(calls, tables, peers, flags=flags)
         if options.metrics_port is not None:
             stack.enter_context(
                 service_host.calls.metrics.serve_http(options.host, options.metrics_port)
@@ -104,6 +106,16 @@ async def _serve_until_restore(options: ServeOptions, stop: "asyncio.Future[None
             await asyncio.wait([stop, restored], return_when=asyncio.FIRST_COMPLETED)
         log.info("stopping" if stop.done() else "the store is being restored; starting again")
     return server.port
+
+
+async def _wait_for_restore(watched: Sequence[Tables], flags: Flags) -> None:
+    tasks: list[asyncio.Task[object]] = [asyncio.create_task(flags.outdated.wait())]
+    tasks += [asyncio.create_task(each.wait_for_restore()) for each in watched]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
 
 
 @asynccontextmanager

@@ -37,6 +37,7 @@ from dynamo_shop.services.checkout.quote import (
 )
 from dynamo_shop.services.checkout.records import SAGAS
 from dynamo_shop.services.checkout.saga import (
+    SLOWEST_PACKING_CHECK_MS,
     Fulfilled,
     Paid,
     SagaEvent,
@@ -149,6 +150,14 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
         stuck, token = await self._orchestrator.stuck.list_page(request.page_token, deadline)
         sagas = map(_to_saga, stuck)
         return checkout_pb2.ListStuckSagasResponse(sagas=sagas, next_page_token=token)
+
+    @read_rpc
+    async def ListOpenSagas(
+        self, request: checkout_pb2.ListOpenSagasRequest, timeout_ms: float
+    ) -> checkout_pb2.ListOpenSagasResponse:
+        timers = self._orchestrator.timers
+        ids = await timers.list_ids(SLOWEST_PACKING_CHECK_MS, Deadline(timeout_ms))
+        return checkout_pb2.ListOpenSagasResponse(order_ids=ids)
 
     @write_rpc
     async def RetrySaga(

@@ -14,11 +14,11 @@ from dynamo_shop.domain.profile import check_profile
 from dynamo_shop.domain.settings import DEMO_FULFILMENT, SETTINGS, find_setting, format_value
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.service import Service, ServiceHost
+from dynamo_shop.services.config.restores import CONFIG, RestoreDetector
 from dynamo_shop.store.messages import decode_message, encode_message
-from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
 
-CONFIG = TableSpec("shop_config", "strong")
 _KEY, _CURRENCIES_KEY, _PROFILE_KEY = "settings", "currencies", "profile"
 
 Versioned = TypeVar("Versioned", CurrencySettings, config_pb2.ShopProfile)
@@ -26,16 +26,31 @@ Versioned = TypeVar("Versioned", CurrencySettings, config_pb2.ShopProfile)
 
 class ConfigService(config_pb2_grpc.ConfigServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
-        self.calls, self._flags, self._tables = host.calls, host.flags, host.tables
+        self.calls, self._flags = host.calls, host.flags
+        self._restores = RestoreDetector(host.tables, host.wall_ms)
         self._table = host.tables.strong(CONFIG.name)
 
     @read_rpc
     async def GetConfig(
         self, request: config_pb2.GetConfigRequest, timeout_ms: float
     ) -> config_pb2.Config:
-        config = _render(await self._table.get(_KEY, timeout_ms=timeout_ms))
-        config.restore_id = self._tables.get_restore_id(CONFIG.name)
+        check = config_pb2.CheckRestoreRequest(seen_heartbeat=request.seen_heartbeat)
+        item, store = await await_both(
+            self._table.get(_KEY, timeout_ms=timeout_ms),
+            self._restores.check(check, Deadline(timeout_ms)),
+        )
+        config = _render(item)
+        config.restore_id, config.store_heartbeat = store.restore_id, store.heartbeat
         return config
+
+    @write_rpc
+    async def CheckRestore(
+        self, request: config_pb2.CheckRestoreRequest, timeout_ms: float
+    ) -> config_pb2.CheckRestoreResponse:
+        store = await self._restores.check(request, Deadline(timeout_ms), must_beat=True)
+        return config_pb2.CheckRestoreResponse(
+            restore_id=store.restore_id, store_heartbeat=store.heartbeat
+        )
 
     @write_rpc
     async def SetSetting(

@@ -54,7 +54,8 @@ class Fulfilment:
         """Store the tracking before packing, so that the dispatcher books no carrier."""
         id = request.order_id
         track = partial(_set_tracking, _parse_tracking(request.tracking), request.force)
-        order, was_restored = await self._records.load(id, deadline), bool(self._records.restore_id)
+        order = await self._records.load(id, deadline)
+        was_restored = bool(self._records.restores.id)
         await sync_before_packing(self._host.peers, order, deadline, was_restored=was_restored)
         order = await self._records.change(id, track, deadline)
         if is_shipped(order):

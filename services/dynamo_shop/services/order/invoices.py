@@ -9,17 +9,19 @@ can neither skip a number nor give an order two. A credit note is an order's cre
 which is taken and copied in the same way.
 
 The numbers that were issued after a backup are unknown once it is restored. Each restore therefore
-starts a series of its own, whose name is the sort key of both counters.
+starts a series of its own, whose name is the sort key of both counters. `restore seal` names the
+series that was started last.
 """
 
 import asyncio
 from contextlib import suppress
+from typing import Any
 
 from dynamo_client import Conflict, DynamoError
 from dynamo_protos.shop.config_pb2 import ShopProfile
 from dynamo_protos.shop.order_pb2 import Invoice, Order
 from dynamo_shop.domain.addresses import format_address
-from dynamo_shop.domain.errors import FailedPrecondition, ShopError
+from dynamo_shop.domain.errors import FailedPrecondition, NotFound, ShopError
 from dynamo_shop.domain.orders import is_paid
 from dynamo_shop.domain.profile import describe_business
 from dynamo_shop.runtime.clients.profile import load_profile
@@ -27,6 +29,7 @@ from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.order.records import OrderRecords
 from dynamo_shop.services.order.returns import check_is_paid
 from dynamo_shop.store.messages import decode_message, encode_message
+from dynamo_shop.store.seals import read_seal, write_seal
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.deadline import Deadline
 
@@ -35,6 +38,7 @@ _LAST, _LAST_CREDIT = "last issued", "last credited"
 """Cannot collide with an order: ids contain no spaces."""
 RETRY_PERIOD_MS = 7 * 86_400_000
 """How long after its shipment an order still gets its invoice without a request."""
+START_TIMEOUT_MS = 10_000
 
 
 class Invoices:
@@ -119,30 +123,70 @@ class Invoices:
                     timeout_ms=deadline.left_ms(),
                 )
 
+    async def follow_restores(self) -> None:
+        """Start each new series at once, in case the shop is rolled back before it is used."""
+
+        async def start() -> None:
+            if self._records.restores.is_shared:
+                await self._load_series(Deadline(START_TIMEOUT_MS))
+
+        await self._records.restores.follow(start, "check the series of invoices")
+
+    async def _load_series(self, deadline: Deadline) -> str:
+        """Return the current series, after ending the earlier ones."""
+        while True:
+            seal = await read_seal(self._table, deadline)
+            evidence = f"the table {INVOICES.name} was rewritten" if seal.is_broken else ""
+            series = await self._records.restores.check(deadline, evidence, seal.content or "")
+            if series == seal.content and not seal.is_broken:
+                return series
+            with suppress(Conflict):
+                if series or seal.is_broken:
+                    await self._end_series(_LAST, deadline)
+                    await self._end_series(_LAST_CREDIT, deadline)
+                await write_seal(self._table, seal, series, deadline)
+                return series
+
+    async def _end_series(self, key: str, deadline: Deadline) -> None:
+        """Finish the copies that the backup lacks. Raises Conflict.
+
+        Release 0.4.0 knows only the first series. Its count moves to the time in ms, which is above
+        every number that was lost.
+        """
+        first = await self._table.get(key, timeout_ms=deadline.left_ms())
+        async for entry in self._table.query(key, timeout_ms=deadline.left_ms()):
+            await self._copy_latest(key, entry.sort_key.decode(), entry.value, deadline, True)
+        count = max(first.get([0])[0], self._host.wall_ms())
+        value = [count, None] if key == _LAST else [count]
+        await self._table.put(key, value, if_version=first.version, timeout_ms=deadline.left_ms())
+
     async def _load_counter(self, key: str, deadline: Deadline) -> tuple[str, int, int]:
         """Return the current series, its count and its version, once the latest is copied."""
-        series = self._records.restore_id
+        series = await self._load_series(deadline)
         last = await self._table.get(key, sort_key=series, timeout_ms=deadline.left_ms())
-        counters = {series: last.value} if last.found else {}
-        if series and not last.found:  # the backup may have been taken before a copy
-            earlier = self._table.query(key, timeout_ms=deadline.left_ms())
-            counters = {entry.sort_key.decode(): entry.value async for entry in earlier}
-        for name, (count, *latest) in counters.items():
-            if key == _LAST:
-                await self._copy(decode_message(Invoice, *latest), deadline)
-            else:
-                await self._copy_credit(deadline, _format_number("CN", name, count), *latest)
+        await self._copy_latest(key, series, last.get([0]), deadline)
         return series, last.get([0])[0], last.version
 
-    async def _copy_credit(
-        self, deadline: Deadline, number: str, order_id: str, at: int, issued_ms: int
+    async def _copy_latest(
+        self, key: str, series: str, counter: list[Any], deadline: Deadline, is_over: bool = False
     ) -> None:
+        count, *latest = counter
+        if not any(latest):
+            return
+        if key == _LAST:
+            await self._copy(decode_message(Invoice, *latest), deadline)
+            return
+        order_id, at, issued_ms = latest
+
         def note_number(order: Order) -> Order:
             for credit in order.credits[at : at + 1]:  # a cached order may not have it yet
-                credit.number, credit.issued_ms = number, issued_ms
+                # If the order was restored, a later credit may have taken the position.
+                if not (credit.number or (is_over and credit.at_ms > issued_ms)):
+                    credit.number, credit.issued_ms = _format_number("CN", series, count), issued_ms
             return order
 
-        await self._records.change(order_id, note_number, deadline, True)
+        with suppress(NotFound):  # a restore of the orders has lost it
+            await self._records.change(order_id, note_number, deadline, True)
 
     async def _copy(self, invoice: Invoice, deadline: Deadline) -> None:
         id, value = invoice.order.order_id, encode_message(invoice)

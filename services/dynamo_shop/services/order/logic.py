@@ -33,6 +33,7 @@ from dynamo_shop.domain.orders import (
 )
 from dynamo_shop.domain.recipients import check_address_lengths
 from dynamo_shop.services.order.history import extend_history
+from dynamo_shop.services.order.refund_requests import record_lost_refunds
 from dynamo_shop.services.order.returns import record_late_failure, settle_cancellation
 
 LINES_MAX = 500
@@ -86,6 +87,7 @@ def confirm_order(submitted: Order) -> Order:
     order.CopyFrom(submitted)
     del order.refunds[:], order.chargebacks[:], order.returns[:], order.history[:]
     del order.staff_refunds[:], order.late_failures[:], order.reinstated[:], order.credits[:]
+    del order.lost_refunds[:]
     order.ClearField("tracking")
     order.invoice_number, order.ships_anyway = "", False
     order.number = derive_order_number(order.order_id)
@@ -244,6 +246,7 @@ def advance_order(order: Order, request: order_pb2.AdvanceRequest) -> Order:
         after.payment_state = _transition(
             "payment", PAYMENT, order.payment_state, request.payment_state
         )
+    record_lost_refunds(after, request.sent_refunds)
     if request.HasField("charged_back"):
         _record_chargeback(after, request)
     if request.HasField("late_failure"):

@@ -21,11 +21,11 @@ from cachetools import LRUCache
 
 from dynamo_client import Conflict, DynamoError
 from dynamo_protos.shop.events_pb2 import Event
-from dynamo_protos.shop.order_pb2 import RETURN_STATE_RECEIVED, Order, OrderChange, OrderEvent
+from dynamo_protos.shop.order_pb2 import Order, OrderChange, OrderEvent
 from dynamo_shop.domain.errors import InvalidPageToken, NotFound, PeerFailed, ShopError
 from dynamo_shop.domain.order_credits import extend_credits
-from dynamo_shop.domain.orders import list_refunds
 from dynamo_shop.runtime import events
+from dynamo_shop.runtime.clients.restores import RestoreWatch
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.long_poll import Waiters
 from dynamo_shop.runtime.service import ServiceHost
@@ -62,15 +62,11 @@ class OrderRecords:
     def __init__(self, host: ServiceHost) -> None:
         self._table, self._peers = host.tables.strong(ORDERS.name), host.peers
         self.timers = DurableTimers(host.tables.table(TIMERS.name), "order", host.wall_ms)
-        self._tables = host.tables
+        self.restores = RestoreWatch(host)
         self._wall_ms, self.waiters = host.wall_ms, Waiters()
         self._cache: LRUCache[str, StoredOrder] = LRUCache(CACHED_ORDERS_MAX)
         self._deferred: asyncio.Queue[tuple[StoredOrder, list[Event]]] | None = None
         """None unless `publish_deferred` is running."""
-
-    @property
-    def restore_id(self) -> str:
-        return self._tables.get_restore_id(ORDERS.name)
 
     def get_cached(self, id: str) -> Order | None:
         """Return the order as this process last wrote it. It may be stale."""
@@ -90,7 +86,7 @@ class OrderRecords:
     async def create(self, order: Order, deadline: Deadline, will_retry: bool) -> Order:
         """Store the order, or return the one that has its id."""
         extend_history(Order(), order, self._wall_ms())
-        _note_restore(Order(), order, self.restore_id)
+        _note_restore(Order(), order, self.restores.id)
         if not will_retry:
             await self._protect_events(order.order_id, deadline)
         try:
@@ -152,7 +148,7 @@ class OrderRecords:
                 continue
             extend_history(stored.order, after, self._wall_ms())
             extend_credits(after, self._wall_ms())
-            _note_restore(stored.order, after, self.restore_id)
+            _note_restore(stored.order, after, self.restores.id)
             if not is_protected:
                 await self._protect_events(id, deadline)
                 is_protected = True
@@ -205,10 +201,16 @@ class OrderRecords:
         self._cache[id] = latest._replace(published=max(latest.published, len(order.history)))
 
     async def _load(self, id: str, deadline: Deadline) -> StoredOrder:
+        written, restore_id = self.get_cached(id), self.restores.id
         item = await self._table.get(id, timeout_ms=deadline.left_ms())
         if not item.found:
             raise NotFound(f"there is no order {id!r}")
-        return self._decode(item.value, item.version)
+        stored = self._decode(item.value, item.version)
+        if written and len(stored.order.history) < len(written.history):
+            await self.restores.check(deadline, f"order {id} has lost events", restore_id)
+            self._cache.clear()
+            return self._decode(item.value, item.version)
+        return stored
 
     async def _put(self, stored: StoredOrder, deadline: Deadline) -> StoredOrder:
         id = stored.order.order_id
@@ -250,17 +252,9 @@ async def scan_orders(tables: Tables) -> AsyncIterator[Order]:
 
 
 def _note_restore(before: Order, after: Order, restore_id: str) -> None:
-    """Mark new events and refunds. Their ids count positions, which a restore makes free again."""
-    if not restore_id:
-        return
+    """Mark new events. Their ids count positions, which a restore makes free again."""
     for event in after.history[len(before.history) :]:
         event.restore_id = restore_id
-    states = {each.return_id: each.state for each in list_refunds(before)}
-    for each in list_refunds(after):
-        # Without `declined_payment_ids`, only the earlier ids tell which cards a retry must skip.
-        may_change_ids = not each.refund_retries or each.declined_payment_ids
-        if states.get(each.return_id) != each.state == RETURN_STATE_RECEIVED and may_change_ids:
-            each.restore_id = restore_id
 
 
 def _list_unpublished(stored: StoredOrder) -> list[Event]:

@@ -8,7 +8,6 @@ refunds add up to its total. A refund by staff is a return without lines that st
 Invariant: together they never exceed the order's total.
 """
 
-import hashlib
 from collections import Counter
 
 from dynamo_protos.shop import common_pb2, order_pb2
@@ -23,7 +22,12 @@ from dynamo_shop.domain.money import (
     share_of_units,
     total,
 )
-from dynamo_shop.domain.order_accounts import derive_account, refundable_total, sum_promises
+from dynamo_shop.domain.order_accounts import (
+    derive_account,
+    lost_refunds_total,
+    refundable_total,
+    sum_promises,
+)
 from dynamo_shop.domain.orders import (
     count_goods,
     count_refundable,
@@ -37,6 +41,7 @@ from dynamo_shop.domain.orders import (
     list_received,
     list_refunds,
     owed_for,
+    payments_of,
     read_amount,
 )
 from dynamo_shop.services.order.balancing import (
@@ -45,6 +50,7 @@ from dynamo_shop.services.order.balancing import (
     choose_payments,
     find_surplus,
 )
+from dynamo_shop.services.order.refund_requests import find_sender
 
 RETURNS_MAX = 20
 """Returns per order, and refunds by staff. A payment has room for about 50 refunds."""
@@ -160,6 +166,10 @@ def add_staff_refund(order: Order, request: order_pb2.RefundOrderRequest) -> Ord
         order.staff_refunds.append(goods)
         return order
     surplus = find_surplus(order)
+    if (lost := lost_refunds_total(order)).nanos and not request.force:
+        problem = f"{format_money(as_message(lost))} was refunded before the store was restored"
+        remedy = "to pay this as well, confirm that it is another refund (force)"
+        raise FailedPrecondition("ALREADY_REPAID", f"{problem}; {remedy}")
     if amount.nanos > (left := refundable_total(order)).nanos:
         raise InvalidArgument("amount", f"at most {format_money(as_message(left))} can be refunded")
     payments = choose_payments(order, amount)
@@ -180,8 +190,6 @@ def _parse_amount(order: Order, request: order_pb2.RefundOrderRequest) -> Money 
         if request.HasField("amount"):
             raise InvalidArgument("amount", "give either an amount or lines, not both")
         return None
-    if request.force:
-        raise InvalidArgument("force", "force needs lines; an amount is always paid in full")
     amount, currency = from_message("amount", request.amount), order.total.currency_code
     if amount.currency_code != currency:
         raise InvalidArgument("amount", f"amount must be in {currency}, as the order is")
@@ -257,16 +265,8 @@ def record_late_failure(order: Order, report: order_pb2.LateFailure, request_id:
     elif known.revision >= report.revision:
         return
     known.CopyFrom(report)
-    for index, each in enumerate(list_refunds(order)):
-        if f"{request_id}:".startswith(f"{derive_request_id(order, index)}:"):
-            known.return_id = each.return_id
-
-
-def derive_request_id(order: Order, index: int) -> str:
-    """Return how the request ids for an entry of `list_refunds` start."""
-    name = order.order_id + list_refunds(order)[index].restore_id
-    digest, count = hashlib.sha256(name.encode()).hexdigest()[:32], len(order.returns)
-    return f"return:{digest}:{index}" if index < count else f"refund:{digest}:{index - count}"
+    senders = (find_sender(order, each.payment_id, request_id) for each in payments_of(order))
+    known.return_id = next(filter(None, senders), report.return_id)
 
 
 def find_return(order: Order, return_id: str) -> OrderReturn:

@@ -303,7 +303,8 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         timers = self._orders.timers.watch(self._on_timer, TIMER_POLL_S)
         backfills = self._open_returns.backfill(), self._directory.backfill()
         publisher = self._orders.publish_deferred()
-        await run_together(timers, publisher, self._fulfilment.run(), *backfills)
+        series = self._invoices.follow_restores()
+        await run_together(timers, publisher, series, self._fulfilment.run(), *backfills)
 
     async def _on_timer(self, id: str, _: int) -> None:
         deadline = Deadline(TIMER_TIMEOUT_MS)

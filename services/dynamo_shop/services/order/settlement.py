@@ -22,7 +22,8 @@ from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.services.order.balancing import split_refund
 from dynamo_shop.services.order.logic import record_refund
 from dynamo_shop.services.order.records import OrderRecords
-from dynamo_shop.services.order.returns import derive_request_id, find_return
+from dynamo_shop.services.order.refund_requests import REST, derive_request_id, list_request_ids
+from dynamo_shop.services.order.returns import find_return
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
@@ -51,12 +52,12 @@ class ReturnSettlement:
                 id = derive_request_id(seen, index)
                 if index < len(seen.returns) and not each.refund_retries:
                     await self._restock(order, each, id, deadline)
-                ids = [id, *(f"{id}:{retry + 1}" for retry in range(each.refund_retries))]
-                outcomes = [
-                    _Outcome(payment_id, part, await self._refund(payment_id, part, ids, deadline))
-                    for payment_id, part in split_refund(seen, index).items()
-                    if part.nanos and _is_unpaid(each, payment_id)
-                ]
+                outcomes = []
+                for payment_id, part in split_refund(seen, index).items():
+                    if part.nanos:
+                        ids = list_request_ids(seen, index, payment_id)
+                        refunded = await self._refund(payment_id, part, ids, deadline)
+                        outcomes.append(_Outcome(payment_id, part, refunded))
                 finish = partial(_finish_return, each.return_id, each.refund_retries, outcomes)
                 order = await self._records.change(order.order_id, finish, deadline)
         return order
@@ -113,16 +114,11 @@ class ReturnSettlement:
         exact = payment_pb2.RefundRequest(
             payment_id=payment_id, amount=as_message(amount), request_id=id
         )
-        rest = payment_pb2.RefundRequest(payment_id=payment_id, request_id=f"{id}:rest")
+        rest = payment_pb2.RefundRequest(payment_id=payment_id, request_id=id + REST)
         for request in (exact, rest):
             with ignore_reasons("AMOUNT_EXCEEDED"):
                 return await call_peer(self._payments.Refund, request, deadline.left_ms())
         return None
-
-
-def _is_unpaid(refund: order_pb2.OrderReturn, payment_id: str) -> bool:
-    """A retry after a restore has new request ids, so it must skip the cards that were refunded."""
-    return not refund.declined_payment_ids or payment_id in refund.declined_payment_ids
 
 
 def _finish_return(return_id: str, retries: int, outcomes: list[_Outcome], order: Order) -> Order:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TypeAlias
 
 from dynamo_protos.shop import order_pb2, payment_pb2, payment_pb2_grpc, vault_pb2
-from dynamo_shop.domain.errors import FailedPrecondition, NotFound, ShopError
+from dynamo_shop.domain.errors import FailedPrecondition, NotFound, PeerFailed, ShopError
 from dynamo_shop.domain.ids import check_answer, check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.domain.stripe_settings import StripeSettings, read_stripe_settings
@@ -26,10 +26,10 @@ from dynamo_shop.services.payment.events import (
 from dynamo_shop.services.payment.logic import ALL, Payment, PaymentState
 from dynamo_shop.services.payment.processor import PAYMENTS, TIMER_TIMEOUT_MS, PaymentProcessor
 from dynamo_shop.services.payment.provider_client import GrpcProvider, ProviderRouter
-from dynamo_shop.services.payment.reconciliation import ORDER_STATES
+from dynamo_shop.services.payment.refund_reports import RefundReports
 from dynamo_shop.services.payment.restores.discrepancies import Discrepancies
 from dynamo_shop.services.payment.restores.ledger import LedgerSync, build_command
-from dynamo_shop.services.payment.restores.sweep import sweep_payments
+from dynamo_shop.services.payment.restores.sweep import watch_provider
 from dynamo_shop.services.payment.stripe.failed_refunds import FailedRefunds
 from dynamo_shop.services.payment.stripe.records import STRIPE_RECORDS
 from dynamo_shop.services.payment.stripe.servicer import StripeHandlers
@@ -67,7 +67,8 @@ class PaymentService(StripeHandlers):
         self._streams = self._payments.streams
         self._orders, self._capturer = OrderUpdates(host.peers), Capturer(host, self._payments)
         self._failed_refunds = FailedRefunds(self._records, self._payments, self._orders)
-        self._discrepancies = Discrepancies(host.tables, "stripe" if self.stripe else "ledger")
+        self._discrepancies = Discrepancies(host, "stripe" if self.stripe else "ledger")
+        self._refund_reports = RefundReports(self._orders, self._discrepancies)
         self._ledger = LedgerSync(
             self._provider, self._payments, self._discrepancies, self._execute_and_report
         )
@@ -238,7 +239,10 @@ class PaymentService(StripeHandlers):
         self, request: payment_pb2.CloseDiscrepancyRequest, timeout_ms: float
     ) -> payment_pb2.Discrepancy:
         check_id("reference", request.reference)
-        return await self._discrepancies.close(request.reference, Deadline(timeout_ms))
+        deadline = Deadline(timeout_ms)
+        found = await self._discrepancies.load(request.reference, deadline)
+        await self._refund_reports.resolve(found, deadline)  # first, so a failure keeps it listed
+        return await self._discrepancies.close(found, deadline)
 
     async def _sync(self, id: str, deadline: Deadline) -> Payment:
         """Return the payment with the refunds and disputes that its provider has."""
@@ -249,8 +253,12 @@ class PaymentService(StripeHandlers):
         if payment.intent.provider and payment.captured.nanos:
             intent = await self._require_stripe().provider.load_intent(id, deadline)
             await self._build_stripe_sync().sync(id, intent, deadline)
-        elif payment.captured.nanos and self._discrepancies.restore_id:
-            await self._ledger.sync(id, deadline)
+        elif payment.captured.nanos:
+            try:
+                await self._ledger.sync(id, deadline)
+            except PeerFailed:  # this provider has no dashboard, so only a restore hides a refund
+                if (await self._discrepancies.load_progress(deadline)).is_pending:
+                    raise
         else:
             return payment
         return await self._streams.load(id, deadline.left_ms())
@@ -272,10 +280,9 @@ class PaymentService(StripeHandlers):
         """Capture confirmed orders, resolve abandoned requests and expire idle payments."""
         timers = self._payments.timers.watch(self._on_timer, TIMER_POLL_S)
         records = self._build_stripe_sync() if self.stripe else self._ledger
+        sweeps = watch_provider(self._discrepancies, records)
         try:
-            await run_together(
-                timers, self._capturer.run(), sweep_payments(self._discrepancies, records)
-            )
+            await run_together(timers, self._capturer.run(), sweeps)
         finally:
             if self.stripe:
                 await self.stripe.api.close()
@@ -287,17 +294,14 @@ class PaymentService(StripeHandlers):
         await self._update_order(id, payment, TIMER_TIMEOUT_MS)
         if payment.intent.provider:
             await self._failed_refunds.update_order(id, Deadline(TIMER_TIMEOUT_MS))
-        if self._discrepancies.restore_id:  # a refund can only be adopted after the capture
+        if self._discrepancies.restores.id:  # a refund can only be adopted after the capture
             with suppress(FailedPrecondition, NotFound):
                 await self._sync(id, Deadline(TIMER_TIMEOUT_MS))
         return next_ms
 
     async def _update_order(self, id: str, payment: Payment, timeout_ms: float) -> None:
         order_id, deadline = payment.intent.order_id, Deadline(timeout_ms)
-        if order_id and payment.refunded.nanos:
-            share = order_pb2.PaymentShare(payment_id=id, amount=as_message(payment.refunded))
-            state = ORDER_STATES.get(payment.state, ORDER_STATES[PaymentState.PARTIALLY_REFUNDED])
-            await self._orders.record_refund(order_id, share, state, deadline)
+        await self._refund_reports.send(id, payment, deadline)
         if order_id and payment.charged_back.nanos:
             share = order_pb2.PaymentShare(payment_id=id, amount=as_message(payment.charged_back))
             await self._orders.record_chargeback(order_id, share, payment.reinstated, deadline)
@@ -377,7 +381,7 @@ SERVICE = Service(
     name="payment",
     grpc_names=("shop.v1.PaymentService",),
     needs=("provider", "vault"),
-    uses=("events", "order"),
+    uses=("config", "events", "order"),
     make=PaymentService,
     register=payment_pb2_grpc.add_PaymentServiceServicer_to_server,
     tables=(PAYMENTS, STRIPE_RECORDS, declare_timers("payment")),

@@ -11,11 +11,23 @@ from collections import Counter
 from collections.abc import Callable, Set
 
 from dynamo_client import Conflict, Entry
-from dynamo_protos.shop import order_pb2, order_pb2_grpc
-from dynamo_protos.shop.warehouse_pb2 import JOB_STATE_PACKED, JOB_STATE_QUEUED, JobState, PickJob
+from dynamo_protos.shop import checkout_pb2, checkout_pb2_grpc, order_pb2, order_pb2_grpc
+from dynamo_protos.shop.warehouse_pb2 import (
+    JOB_STATE_PACKED,
+    JOB_STATE_QUEUED,
+    JobState,
+    Pick,
+    PickJob,
+)
 from dynamo_shop.domain.errors import NotFound
 from dynamo_shop.domain.order_accounts import find_hold
-from dynamo_shop.domain.orders import count_units, drop_refunded_units
+from dynamo_shop.domain.orders import (
+    count_units,
+    drop_refunded_units,
+    is_cancelled,
+    is_shipped,
+    lines_of,
+)
 from dynamo_shop.runtime.clients.dispatch import find_packing_delay_ms
 from dynamo_shop.runtime.clients.order_updates import NO_ORDER
 from dynamo_shop.runtime.clients.payment_sync import sync_before_packing
@@ -66,7 +78,7 @@ class JobBoard:
 
     @property
     def _was_restored(self) -> bool:
-        return bool(self._host.tables.get_restore_id(JOBS.name))
+        return bool(self._host.flags.restore_id or self._host.tables.get_restore_id())
 
     async def find(self, job_id: str, deadline: Deadline) -> PickJob | None:
         item = await self._jobs.get(job_id, timeout_ms=deadline.left_ms())
@@ -140,7 +152,7 @@ class JobBoard:
         return await query_matching(self._open, _OPEN, load, limit, page_token, deadline)
 
     async def count_unpacked(self, product_ids: Set[str], deadline: Deadline) -> dict[str, int]:
-        """Return the units that open jobs have yet to pack, of these products or else of all."""
+        """Return the sold units that are not packed yet, of these products or else of all."""
         units = Counter[str]()
 
         def count(job: PickJob) -> Counter[str]:
@@ -150,17 +162,32 @@ class JobBoard:
             )
 
         async def add(job_id: str) -> None:
-            if (job := await self.find(job_id, deadline)) and is_open(job) and count(job):
-                with ignore_reasons(*NO_ORDER):
-                    request = order_pb2.GetOrderRequest(order_id=job_id)
-                    order = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
-                    drop_refunded_units(order, job.picks)
-                units.update(count(job))
+            job = await self.find(job_id, deadline)
+            if job and not (is_open(job) and count(job)):
+                return
+            with ignore_reasons(*NO_ORDER):
+                request = order_pb2.GetOrderRequest(order_id=job_id)
+                order = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
+                if is_shipped(order) or (job is None and is_cancelled(order)):
+                    return
+                job = job or PickJob(picks=[Pick(lines=lines_of(order))])
+                drop_refunded_units(order, job.picks)
+            units.update(count(job or PickJob()))
 
-        entries = self._open.query(_OPEN, timeout_ms=deadline.left_ms())
-        ids = [entry.sort_key.decode().partition("/")[2] async for entry in entries]
-        await for_each(ids, add, COUNT_CONCURRENCY)
+        ids = dict.fromkeys(await self._list_open_purchases(deadline))
+        async for entry in self._open.query(_OPEN, timeout_ms=deadline.left_ms()):
+            ids[entry.sort_key.decode().partition("/")[2]] = None
+        await for_each(list(ids), add, COUNT_CONCURRENCY)
         return dict(units)
+
+    async def _list_open_purchases(self, deadline: Deadline) -> list[str]:
+        """An order has no job before its capture, or if it was on hold then."""
+        checkout = self._host.peers.stub("checkout", checkout_pb2_grpc.CheckoutServiceStub)
+        with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
+            request = checkout_pb2.ListOpenSagasRequest()
+            listed = await call_peer(checkout.ListOpenSagas, request, deadline.left_ms())
+            return list(listed.order_ids)
+        return []
 
     async def on_timer(self, job_id: str, since_ms: int) -> int | None:
         deadline, now_ms = Deadline(TIMER_TIMEOUT_MS), self._host.wall_ms()

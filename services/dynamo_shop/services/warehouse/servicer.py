@@ -241,6 +241,6 @@ SERVICE = Service(
     register=warehouse_pb2_grpc.add_WarehouseServiceServicer_to_server,
     tables=(WAREHOUSES, JOBS, OPEN_JOBS, declare_timers("pick")),
     needs=("inventory",),
-    uses=("events", "order", "payment"),
+    uses=("checkout", "events", "order", "payment"),
     work=WarehouseService.work,
 )

@@ -190,6 +190,22 @@ async def test_only_a_free_order_needs_no_card(tmp_path: Path) -> None:
         assert "Order confirmed" in (await ann.submit("/payment")).text
 
 
+async def test_only_a_free_one_click_order_needs_no_card(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann = await Shopper(web).register("ann")
+        await ann.open("/account/wallet")
+        await ann.submit("/addresses", **RECIPIENT)
+        values = (await ann.open("/product/mug")).find_form("/cart")[1]
+        for shown in ({}, {"total": "17.98", "currency_code": "USD", "quoted_quantity": "1"}):
+            refusal = await ann.post("/product/mug/buy", values | shown, 409)
+            assert "default address and card" in refusal.text
+        for id, terms in {"PERCENTAGE": {"percent": "100"}, "FREE_SHIPPING": {}}.items():
+            kind = f"PROMOTION_KIND_{id}"
+            await web.call("pricing.PutPromotion", promotion_id=id, name=id, kind=kind, **terms)
+        values = (await ann.open("/product/mug")).find_form("/cart")[1]
+        assert "is confirmed" in (await ann.post("/product/mug/buy", values)).text
+
+
 async def test_gateway_forgets_the_former_store_and_tells_staff(tmp_path: Path) -> None:
     async with running_storefront(tmp_path) as web:
         staff, gateway = await Shopper(web).register("sam", "staff"), web.gateway

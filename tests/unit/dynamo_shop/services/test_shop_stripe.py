@@ -100,7 +100,11 @@ class Payments:
 
 @asynccontextmanager
 async def running_payments(
-    stripe: StandIn, ledger: Ledger, tables: FakeTables, uses_stripe: bool = True
+    stripe: StandIn,
+    ledger: Ledger,
+    tables: FakeTables,
+    uses_stripe: bool = True,
+    names: tuple[str, ...] = (),
 ) -> AsyncIterator[Payments]:
     make = partial(SERVICE.make, stripe=stripe.settings if uses_stripe else None)
     services = [
@@ -109,11 +113,11 @@ async def running_payments(
         provider_service(ledger, ProviderFaults(), Random(1), False),
     ]
     async with (
-        running_shop(names=(), tables=tables, more=services) as shop,
+        running_shop(names=names, tables=tables, more=services) as shop,
         Peers(f"127.0.0.1:{shop.server.port}") as peers,
     ):
         payments = Payments(peers, stripe, tables)
-        payments.service = shop.server.running[0].servicer
+        payments.service = shop.server.running[len(names)].servicer
         try:
             yield payments
         finally:
@@ -598,3 +602,24 @@ async def test_restore_adopts_a_refund_that_failed_and_was_sent_again(
             lost, *refunds = (await shop.call("GetReconciliation")).discrepancies
     assert (lost.reference, lost.order_id, lost.amount) == (stripe.intent.id, "o", euros("7"))
     assert (len(refunds), stripe.executed["refunds"]) == (0 if known_steps else 3, 3)
+
+
+@pytest.mark.parametrize("lost", ["refund", "payment", "another shop's payment"])
+async def test_stripe_shows_that_directories_were_copied_back(
+    stripe: StandIn, tmp_path: Path, lost: str
+) -> None:
+    tables = FakeTables()
+    with Ledger(tmp_path / "ledger") as ledger:
+        async with running_payments(stripe, ledger, tables) as shop:
+            backup = tables.back_up()
+            await shop.pay()
+            if lost == "refund":
+                backup = tables.back_up()
+                await shop.run("Refund", amount=euros("3"))
+        tables.restore(backup, is_copy=True)
+        is_own = lost != "another shop's payment"
+        tables.table_ids["shop_stripe"] += not is_own
+        async with running_payments(stripe, ledger, tables, names=("config",)) as shop:
+            await shop.service._build_stripe_sync().compare_newest(30_000)
+            found = await shop.call("GetReconciliation")
+    assert (bool(found.restore_id), len(found.discrepancies)) == (is_own, int(is_own))

@@ -11,7 +11,12 @@ from starlette.responses import Response
 from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.pricing_pb2 import TaxShare
 from dynamo_shop.domain.money import as_message
-from dynamo_shop.domain.order_accounts import derive_account, owed_failures_total, refundable_total
+from dynamo_shop.domain.order_accounts import (
+    derive_account,
+    lost_refunds_total,
+    owed_failures_total,
+    refundable_total,
+)
 from dynamo_shop.domain.order_credits import list_tax_shares
 from dynamo_shop.domain.orders import (
     charged_back_total,
@@ -67,6 +72,7 @@ async def show_order(view: View) -> Response:
         can_cancel=is_open,
         cancel_by_ms=await _estimate_packing_ms(view, order) if is_open else None,
         repaid=as_message(derive_account(order).surplus),
+        lost=as_message(lost_refunds_total(order)),
         returnable=units if is_shipped(order) else {},
         refundable_units=units,
     )

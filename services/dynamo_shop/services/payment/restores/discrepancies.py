@@ -13,10 +13,11 @@ from dynamo_client import Conflict, Entry
 from dynamo_protos.shop.payment_pb2 import Discrepancy, Reconciliation
 from dynamo_shop.domain.errors import NotFound
 from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.runtime.clients.restores import RestoreWatch
+from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.payment.stripe.records import STRIPE_RECORDS
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.paging import query_matching
-from dynamo_shop.store.tables import Tables
 from dynamo_shop.util.deadline import Deadline
 
 UNKNOWN_PAYMENT, DIFFERENT_PAYMENT = "unknown_payment", "different_payment"
@@ -31,34 +32,31 @@ class Progress(NamedTuple):
     after: str = ""
     """The last of the provider's records that was compared."""
     version: int = 0
+    restore_id: str = ""
 
 
 class Discrepancies:
     """Every coroutine may raise DynamoError."""
 
-    def __init__(self, tables: Tables, provider: str) -> None:
+    def __init__(self, host: ServiceHost, provider: str) -> None:
         self._progress_key = f"compared with {provider}"
-        self._tables, self._records = tables, tables.strong(STRIPE_RECORDS.name)
-
-    @property
-    def restore_id(self) -> str:
-        return self._tables.get_restore_id(STRIPE_RECORDS.name)
+        self.restores, self._records = RestoreWatch(host), host.tables.strong(STRIPE_RECORDS.name)
 
     async def load_progress(self, deadline: Deadline) -> Progress:
-        if not (id := self.restore_id):
+        if not (id := self.restores.id):
             return Progress(is_pending=False)
         item = await self._records.get(
             self._progress_key, sort_key=id, timeout_ms=deadline.left_ms()
         )
         is_pending, after = item.get([True, ""])
-        return Progress(is_pending, after, item.version)
+        return Progress(is_pending, after, item.version, id)
 
     async def save_progress(self, progress: Progress, deadline: Deadline) -> None:
         with suppress(Conflict):  # another process has compared the same page
             await self._records.put(
                 self._progress_key,
                 [progress.is_pending, progress.after],
-                sort_key=self.restore_id,
+                sort_key=progress.restore_id,
                 if_version=progress.version,
                 timeout_ms=deadline.left_ms(),
             )
@@ -72,14 +70,26 @@ class Discrepancies:
         *,
         payment_id: str,
         order_id: str,
+        request_id: str = "",
     ) -> None:
-        """List a reference once, so that it stays closed if it is found again."""
+        """List a reference once, so that it stays closed if it is found again.
+
+        A lost record that no sweep is looking for shows a restore that was not noticed yet.
+        """
+        known = await self._records.get(_LIST, sort_key=reference, timeout_ms=deadline.left_ms())
+        if known.found:
+            return
+        progress = await self.load_progress(deadline)
+        if not progress.is_pending and kind != DIFFERENT_PAYMENT:
+            await self.restores.check(deadline, f"{kind} {reference}", progress.restore_id)
         found = Discrepancy(
             reference=reference,
             kind=kind,
             payment_id=payment_id,
             order_id=order_id,
             amount=as_message(amount),
+            request_id=request_id,
+            is_closed=not amount.nanos,
         )
         value, timeout_ms = encode_message(found), deadline.left_ms()
         with suppress(Conflict):
@@ -92,20 +102,18 @@ class Discrepancies:
                 reference=reference,
             )
 
-    async def close(self, reference: str, deadline: Deadline) -> Discrepancy:
+    async def load(self, reference: str, deadline: Deadline) -> Discrepancy:
         """Raises NotFound."""
-
-        def mark(value: object) -> object:
-            if value is None:
-                raise NotFound(f"there is no discrepancy {reference!r}")
-            found = decode_message(Discrepancy, value)
-            found.is_closed = True
-            return encode_message(found)
-
-        item = await self._records.update(
-            _LIST, mark, sort_key=reference, timeout_ms=deadline.left_ms()
-        )
+        item = await self._records.get(_LIST, sort_key=reference, timeout_ms=deadline.left_ms())
+        if not item.found:
+            raise NotFound(f"there is no discrepancy {reference!r}")
         return decode_message(Discrepancy, item.value)
+
+    async def close(self, found: Discrepancy, deadline: Deadline) -> Discrepancy:
+        found.is_closed = True
+        value, timeout_ms = encode_message(found), deadline.left_ms()
+        await self._records.put(_LIST, value, sort_key=found.reference, timeout_ms=timeout_ms)
+        return found
 
     async def describe(self, page_token: str, deadline: Deadline) -> Reconciliation:
         async def load(entry: Entry) -> Discrepancy | None:
@@ -117,7 +125,7 @@ class Discrepancies:
             self._records, _LIST, load, PAGE_LENGTH, page_token, deadline
         )
         return Reconciliation(
-            restore_id=self.restore_id,
+            restore_id=progress.restore_id,
             is_pending=progress.is_pending,
             discrepancies=page,
             next_page_token=token,

@@ -14,10 +14,14 @@ from dynamo_shop.services.payment.reconciliation import LedgerIndex
 from dynamo_shop.services.payment.restores.discrepancies import (
     ADOPTED_REFUND,
     DIFFERENT_PAYMENT,
+    FAILED_REFUND,
     UNKNOWN_PAYMENT,
     Discrepancies,
 )
 from dynamo_shop.util.deadline import Deadline
+
+NEWEST_ENTRIES = 16
+"""About how many entries a process compares when it starts."""
 
 
 class LedgerSync:
@@ -39,9 +43,19 @@ class LedgerSync:
             await self.sync(id, Deadline(timeout_ms))
         return str(entries[-1].entry) if entries else ""
 
+    async def compare_newest(self, timeout_ms: float) -> None:
+        """The ledger is listed from its start, so its end is found by an exponential search."""
+        after, step = 0, NEWEST_ENTRIES
+        while step >= NEWEST_ENTRIES:
+            if await self._provider.entry(after + step + NEWEST_ENTRIES, timeout_ms):
+                after, step = after + step, 2 * step
+            else:
+                step //= 2
+        await self.compare_page(str(after), timeout_ms)
+
     async def sync(self, id: str, deadline: Deadline) -> None:
         """A request is stored before the provider sees it, so the ledger must be read first."""
-        entries = await self._list_successes(id, deadline)
+        entries = await self._list_outcomes(id, deadline)
         payment = await self._payments.streams.load(id, deadline.left_ms())
         report = partial(
             self._discrepancies.add,
@@ -50,9 +64,11 @@ class LedgerSync:
             order_id=payment.intent.order_id,
         )
         if payment.state is PaymentState.NONE:
-            if nanos := _count_kept_nanos(id, entries):
-                amount = from_message("amount", entries[0].amount)._replace(nanos=nanos)
-                await report(UNKNOWN_PAYMENT, id, amount)
+            if entries:
+                amount = from_message("amount", entries[0].amount)
+                await report(
+                    UNKNOWN_PAYMENT, id, amount._replace(nanos=_count_kept_nanos(id, entries))
+                )
             return
         for entry in entries:
             command = build_command(entry)
@@ -63,19 +79,24 @@ class LedgerSync:
                     await self._execute(id, payment.open.first_event, deadline)
                     continue
                 if command.step is PaymentStep.REFUND:
-                    await report(ADOPTED_REFUND, f"entry-{entry.entry}", command.amount)
+                    kind = ADOPTED_REFUND if entry.result == "succeeded" else FAILED_REFUND
+                    await report(
+                        kind, f"entry-{entry.entry}", command.amount, request_id=command.request_id
+                    )
                 if command.step in (PaymentStep.REFUND, PaymentStep.DISPUTE):
                     await self._payments.schedule_recovery(id, deadline)
                     await self._execute(id, command, deadline)
                     continue
-            await report(DIFFERENT_PAYMENT, id, payment.amount)
+            if entry.result == "succeeded":
+                await report(DIFFERENT_PAYMENT, id, payment.amount)
 
-    async def _list_successes(self, id: str, deadline: Deadline) -> list[LedgerEntry]:
+    async def _list_outcomes(self, id: str, deadline: Deadline) -> list[LedgerEntry]:
+        """Return the successes, and the declined refunds, whose keys must not be used again."""
         found, after = list[LedgerEntry](), 0
         while page := await self._provider.list_entries(after, deadline.left_ms(), id):
-            found += (each for each in page if (each.payment_id, each.result) == (id, "succeeded"))
+            found += (each for each in page if each.payment_id == id)
             after = page[-1].entry
-        return found
+        return [each for each in found if each.result == "succeeded" or each.kind == "refund"]
 
 
 def build_command(entry: LedgerEntry) -> PaymentEvent:

@@ -51,6 +51,7 @@ class Refund(Resource):
     created: int = 0
     """Unix seconds."""
     failure_reason: str | None = None
+    payment_intent: str | None = None
     metadata: dict[str, str] | None = None
 
     @property

@@ -43,8 +43,12 @@ _REASONS = {
 
 
 class StripeProvider:
-    def __init__(self, api: StripeApi, records: StrongTable) -> None:
-        self._api, self._records = api, records
+    def __init__(self, api: StripeApi, records: StrongTable, store_id: str) -> None:
+        """`store_id` tells this shop's intents from those of others on the same account."""
+        self._api, self._records, self._store_id = api, records, store_id
+
+    def has_created(self, intent: PaymentIntent) -> bool:
+        return (intent.metadata or {}).get("shop_store_id") == self._store_id
 
     async def ask(
         self, payment_id: str, payment: Payment, request: PaymentRequest, timeout_ms: float
@@ -153,7 +157,11 @@ class StripeProvider:
             payment_method_types=["card"],
             payment_method_options={"card": {"request_three_d_secure": challenge}},
             capture_method="manual",
-            metadata={"shop_payment_id": payment_id, "shop_order_id": payment.intent.order_id},
+            metadata={
+                "shop_payment_id": payment_id,
+                "shop_order_id": payment.intent.order_id,
+                "shop_store_id": self._store_id,
+            },
         )
 
     async def _confirm(self, intent: PaymentIntent, answer: str, deadline: Deadline) -> Outcome:

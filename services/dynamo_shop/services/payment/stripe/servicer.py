@@ -36,8 +36,9 @@ class StripeHandlers(payment_pb2_grpc.PaymentServiceServicer):
         self.stripe: StripeAdapter | None = None
         if settings is not None:
             api = StripeApi(settings)
+            store_id = str(host.tables.get_table_ids()[STRIPE_RECORDS.name])
             self.stripe = StripeAdapter(
-                api, StripeProvider(api, records), StripeCards(api, records)
+                api, StripeProvider(api, records, store_id), StripeCards(api, records)
             )
 
     @slow_write_rpc

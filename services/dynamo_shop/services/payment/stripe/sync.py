@@ -28,6 +28,7 @@ from dynamo_shop.services.payment.stripe.objects import (
     IntentPage,
     PaymentIntent,
     Refund,
+    RefundPage,
     Subject,
 )
 from dynamo_shop.services.payment.stripe.provider import VOID_REFUND, StripeProvider
@@ -82,6 +83,18 @@ class StripeSync:
             await self._compare(intent, Deadline(timeout_ms))
         return page.data[-1].id if page.has_more else ""
 
+    async def compare_newest(self, timeout_ms: float) -> None:
+        deadline, limit = Deadline(timeout_ms), INTENTS_PER_PAGE
+        intents = await self._api.get(IntentPage, "payment_intents", deadline, limit=limit)
+        for intent in intents.data:
+            if self._provider.has_created(intent) and not await self._is_own(intent, deadline):
+                await self._compare(intent, deadline)
+        for refund in (await self._api.get(RefundPage, "refunds", deadline, limit=limit)).data:
+            subject = Subject(payment_intent=refund.payment_intent)
+            if not refund.is_external and (own := await self._find_own_intent(subject, deadline)):
+                await self._compare(own, deadline)
+                return
+
     async def _compare(self, intent: PaymentIntent, deadline: Deadline) -> None:
         """Adopt what the payment lacks, and list the money that the shop cannot account for."""
         if not (id := intent.payment_id) or intent.status not in ("succeeded", "requires_capture"):
@@ -96,11 +109,11 @@ class StripeSync:
             await self._payments.schedule_recovery(id, deadline)  # its capture may yet be recorded
         refunds = await self._provider.list_refunds(intent.id, deadline)
         refunded = sum(each.amount for each in refunds if not each.has_failed)
-        if kept := (intent.amount_received or intent.amount) - refunded:
-            amount = from_stripe_amount(intent.currency.upper(), kept)
-            await self._discrepancies.add(
-                kind, intent.id, amount, deadline, payment_id=id, order_id=intent.order_id
-            )
+        kept = (intent.amount_received or intent.amount) - refunded
+        amount = from_stripe_amount(intent.currency.upper(), kept)
+        await self._discrepancies.add(
+            kind, intent.id, amount, deadline, payment_id=id, order_id=intent.order_id
+        )
 
     async def _is_own(self, intent: PaymentIntent, deadline: Deadline) -> bool:
         id = intent.payment_id
@@ -119,7 +132,8 @@ class StripeSync:
             raise
         if await self._is_own(intent, deadline):
             return intent
-        if (await self._discrepancies.load_progress(deadline)).is_pending:
+        is_lost = self._provider.has_created(intent)
+        if is_lost or (await self._discrepancies.load_progress(deadline)).is_pending:
             await self._compare(intent, deadline)
         return None
 
@@ -159,10 +173,15 @@ class StripeSync:
             return
         kind = FAILED_REFUND if refund.has_failed else ADOPTED_REFUND
         await self._discrepancies.add(
-            kind, refund.id, amount, deadline, payment_id=id, order_id=payment.intent.order_id
+            kind,
+            refund.id,
+            amount,
+            deadline,
+            payment_id=id,
+            order_id=payment.intent.order_id,
+            request_id=refund.request_id,
         )
-        if not refund.has_failed:
-            await self._record(id, command._replace(remark=ADOPTED), deadline)
+        await self._record(id, command._replace(remark=ADOPTED), deadline)  # uses up its id
 
     async def _record_disputes(self, id: str, disputes: list[Dispute], deadline: Deadline) -> None:
         """A won dispute records its chargeback too, or a slower webhook could still add that."""

@@ -53,11 +53,12 @@ async def refund(view: View) -> Response:
 
 async def refund_items(view: View) -> Response:
     lines = parse_units(view, await view.run(GET_ORDER, **view.params), "refund")
-    return await _send_refund(view, lines=lines, force=bool(view.form["force"]))
+    return await _send_refund(view, lines=lines)
 
 
 async def _send_refund(view: View, **fields: Any) -> Response:
     reason, seen = view.form["reason"], view.form.parse_integer("seen", default=0)
+    fields["force"] = bool(view.form["force"])
     order = await view.run(REFUND, **view.params, **fields, reason=reason, expected_refunds=seen)
     is_declined = _is_owed(order, view.visit.derive_request_id(required=True))
     return view.redirect(view.here, "" if is_declined else "refunded")
