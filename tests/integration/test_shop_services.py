@@ -15,12 +15,15 @@ import pytest
 from cluster_process import DEADLINE_S, ClusterProcess, Program, pause, until
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from dynamo_client import backups, connect
 from dynamo_protos.shop import (
     cart_pb2,
     cart_pb2_grpc,
     catalog_pb2,
     catalog_pb2_grpc,
     common_pb2,
+    config_pb2,
+    config_pb2_grpc,
     session_pb2,
     session_pb2_grpc,
 )
@@ -202,3 +205,34 @@ async def test_revocation_and_product_updates_survive_a_node_kill(tmp_path: Path
         assert answer.status == health_pb2.HealthCheckResponse.SERVING
     for shop in (one, other):
         assert id not in shop.program.all_output()
+
+
+@pytest.mark.long
+async def test_running_shop_notices_restored_tables_and_mark_restored(tmp_path: Path) -> None:
+    async with (
+        ClusterProcess(tmp_path / "data", 1) as cluster,
+        shop_process(cluster, tmp_path / "ready") as shop,
+        connect(cluster.seeds) as db,
+    ):
+        config, ids = config_pb2_grpc.ConfigServiceStub(shop.channel), []
+
+        async def note_restore_id() -> None:
+            await until(
+                lambda: shop.program.all_output().count('"serving"') > len(ids), "it restarts"
+            )
+            found = await call_with_retries(config.GetConfig, config_pb2.GetConfigRequest())
+            ids.append(found.restore_id)
+
+        await note_restore_id()
+        await call_with_retries(shop.carts.AddItem, addition("mug", "r1"))
+        await backups.snapshot(db, tmp_path / "all")
+        marking = Program(*SHOP_COMMAND, "mark-restored", "--seeds", cluster.seeds)
+        assert await marking.ended() == 0, marking.all_output()
+        await note_restore_id()
+        await backups.restore_table(db, tmp_path / "all", "shop_config", overwrite=True)
+        await note_restore_id()
+        await db.drop_table("shop_cart")
+        await backups.restore_table(db, tmp_path / "all", "shop_cart")
+        await note_restore_id()
+        cart = await call_with_retries(shop.carts.AddItem, addition("mug", "r2"))
+        assert (ids[0], len(set(ids)), cart.lines[0].quantity) == ("", 4, 2)

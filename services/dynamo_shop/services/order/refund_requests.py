@@ -9,7 +9,6 @@ sequence, so after a rollback it meets a paid id before it could send a new one.
 
 import hashlib
 from collections.abc import Iterable
-from itertools import count, islice
 
 from dynamo_protos.shop.order_pb2 import Order, SentRefund
 from dynamo_shop.domain.orders import list_received, list_refunds, payments_of
@@ -29,9 +28,9 @@ def list_request_ids(order: Order, index: int, payment_id: str) -> list[str]:
     first = derive_request_id(order, index)
     lost = (each for each in order.lost_refunds if each.payment_id == payment_id)
     taken = {each.request_id.removesuffix(REST) for each in lost}
-    ids = (f"{first}:{attempt}" if attempt else first for attempt in count())
     attempts = list_refunds(order)[index].refund_retries + 1
-    return list(islice((id for id in ids if id not in taken), attempts))
+    ids = [first, *(f"{first}:{attempt}" for attempt in range(1, attempts + len(taken)))]
+    return [id for id in ids if id not in taken][:attempts]
 
 
 def find_sender(order: Order, payment_id: str, request_id: str) -> str:

@@ -35,7 +35,7 @@ partial captures and refunds; one query page holds 128."""
 ALL = "all"
 """The remark that requests the whole remaining amount."""
 ADOPTED = "adopted"
-"""The remark of a refund that the shop has made, and whose record a restore had lost."""
+"""The remark of a refund that a restore had lost. It matches any remark, also in a dispute."""
 AUTHORIZATION_EXPIRED = "AUTHORIZATION_EXPIRED"
 """The provider's decline reason for an expired authorization."""
 
@@ -236,6 +236,12 @@ def plan_next_action(
     if not _may_start(payment, command):
         raise _transition_error(payment, command.step)
     return _build_first_event(payment, command)
+
+
+def choose_adopted_remark(payment: Payment, request_id: str) -> str:
+    """Record an order's refund of an amount as it was sent, so that release 0.4.0 can replay it."""
+    had_amount = request_id.startswith(("return:", "refund:")) and not request_id.endswith(":rest")
+    return "" if had_amount and payment.state is not PaymentState.DISPUTED else ADOPTED
 
 
 def plan_recovery(payment: Payment, now_ms: int) -> PaymentEvent | None:

@@ -7,7 +7,7 @@ from dynamo_protos.shop.payment_pb2 import Discrepancy
 from dynamo_shop.domain.money import as_message
 from dynamo_shop.runtime.clients.order_updates import OrderUpdates
 from dynamo_shop.services.payment.events import OPEN, PaymentStep, Phase
-from dynamo_shop.services.payment.logic import ADOPTED, Payment, PaymentState
+from dynamo_shop.services.payment.logic import Payment, PaymentState
 from dynamo_shop.services.payment.reconciliation import ORDER_STATES
 from dynamo_shop.services.payment.restores.discrepancies import ADOPTED_REFUND, Discrepancies
 from dynamo_shop.util.deadline import Deadline
@@ -50,7 +50,11 @@ class RefundReports:
         self, payment: Payment, lost: SentRefund, deadline: Deadline
     ) -> None:
         event = payment.requests[lost.request_id].first_event
-        if event.remark == ADOPTED:
+        if listed := await self._discrepancies.find_refund(
+            lost.payment_id, lost.request_id, deadline
+        ):
+            if listed.is_closed:  # the order was restored once more
+                await self.resolve(listed, deadline)
             return
         digest = hashlib.sha256(f"{lost.payment_id}/{lost.request_id}".encode()).hexdigest()
         await self._discrepancies.add(

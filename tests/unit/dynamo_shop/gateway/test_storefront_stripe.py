@@ -109,7 +109,8 @@ async def test_no_page_or_route_takes_a_card_number(web: Web, stripe: StandIn) -
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await hipstershop_pb2_grpc.PaymentServiceStub(channel).Charge(charge, timeout=30)
     assert peer_error(refused.value).reason == "CARD_NUMBER_REFUSED"
-    assert not stripe.requests
+    listings = {("/v1/payment_intents", ""), ("/v1/refunds", "")}  # read once, at the start
+    assert {(path, body) for path, _, body in stripe.requests} <= listings
 
 
 async def test_only_pages_with_a_card_may_reach_stripe(web: Web, stripe: StandIn) -> None:

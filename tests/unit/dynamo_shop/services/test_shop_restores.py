@@ -270,6 +270,8 @@ async def test_rollback_after_a_restore_repeats_no_number_or_refund(shop: Journe
         for each in (first, f"{first}:1")
     ]
     assert [isinstance(each, PeerFailed) for each in replays] == [True, False]
+    events = (await call(shop, "payment.ListEvents", payment_id=id)).events
+    assert {each.remark for each in events if each.request_id == first} == {""}, "0.4.0 compares it"
     assert list_refunded(shop) == [euros(1), euros(2)]
 
 

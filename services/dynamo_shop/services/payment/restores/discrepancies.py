@@ -109,6 +109,15 @@ class Discrepancies:
             raise NotFound(f"there is no discrepancy {reference!r}")
         return decode_message(Discrepancy, item.value)
 
+    async def find_refund(
+        self, payment_id: str, request_id: str, deadline: Deadline
+    ) -> Discrepancy | None:
+        async for entry in self._records.query(_LIST, timeout_ms=deadline.left_ms()):
+            found = decode_message(Discrepancy, entry.value)
+            if (found.payment_id, found.request_id) == (payment_id, request_id):
+                return found
+        return None
+
     async def close(self, found: Discrepancy, deadline: Deadline) -> Discrepancy:
         found.is_closed = True
         value, timeout_ms = encode_message(found), deadline.left_ms()

@@ -7,7 +7,7 @@ from dynamo_protos.shop.provider_pb2 import LedgerEntry
 from dynamo_shop.domain.errors import FailedPrecondition, LimitExceeded
 from dynamo_shop.domain.money import from_message
 from dynamo_shop.services.payment.events import PaymentEvent, PaymentStep, Phase
-from dynamo_shop.services.payment.logic import ADOPTED, PaymentState
+from dynamo_shop.services.payment.logic import PaymentState, choose_adopted_remark
 from dynamo_shop.services.payment.processor import Execute, PaymentProcessor
 from dynamo_shop.services.payment.provider_client import GrpcProvider
 from dynamo_shop.services.payment.reconciliation import LedgerIndex
@@ -79,13 +79,15 @@ class LedgerSync:
                     await self._execute(id, payment.open.first_event, deadline)
                     continue
                 if command.step is PaymentStep.REFUND:
+                    remark = choose_adopted_remark(payment, command.request_id)
+                    command = command._replace(remark=remark)
                     kind = ADOPTED_REFUND if entry.result == "succeeded" else FAILED_REFUND
                     await report(
                         kind, f"entry-{entry.entry}", command.amount, request_id=command.request_id
                     )
                 if command.step in (PaymentStep.REFUND, PaymentStep.DISPUTE):
                     await self._payments.schedule_recovery(id, deadline)
-                    await self._execute(id, command, deadline)
+                    payment = await self._execute(id, command, deadline)
                     continue
             if entry.result == "succeeded":
                 await report(DIFFERENT_PAYMENT, id, payment.amount)
@@ -105,7 +107,7 @@ def build_command(entry: LedgerEntry) -> PaymentEvent:
     if step is PaymentStep.DISPUTE:
         return PaymentEvent(step, Phase.SUCCEEDED, f"(entry {entry.entry})", entry.at_ms, amount)
     request_id = entry.key.removeprefix(f"{entry.payment_id}/")
-    return PaymentEvent(step, Phase.REQUESTED, request_id, entry.at_ms, amount, ADOPTED)
+    return PaymentEvent(step, Phase.REQUESTED, request_id, entry.at_ms, amount)
 
 
 def _count_kept_nanos(id: str, entries: list[LedgerEntry]) -> int:

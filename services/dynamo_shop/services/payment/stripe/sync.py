@@ -10,7 +10,12 @@ from dynamo_shop.domain.errors import FailedPrecondition, LimitExceeded
 from dynamo_shop.domain.stripe_amounts import from_stripe_amount
 from dynamo_shop.runtime.service import WallClock
 from dynamo_shop.services.payment.events import PaymentEvent, PaymentStep, Phase
-from dynamo_shop.services.payment.logic import ADOPTED, RELEASED, Payment, PaymentState
+from dynamo_shop.services.payment.logic import (
+    RELEASED,
+    Payment,
+    PaymentState,
+    choose_adopted_remark,
+)
 from dynamo_shop.services.payment.processor import Execute, PaymentProcessor
 from dynamo_shop.services.payment.restores.discrepancies import (
     ADOPTED_REFUND,
@@ -181,7 +186,8 @@ class StripeSync:
             order_id=payment.intent.order_id,
             request_id=refund.request_id,
         )
-        await self._record(id, command._replace(remark=ADOPTED), deadline)  # uses up its id
+        command = command._replace(remark=choose_adopted_remark(payment, refund.request_id))
+        await self._record(id, command, deadline)  # also a failed one, whose id is used up
 
     async def _record_disputes(self, id: str, disputes: list[Dispute], deadline: Deadline) -> None:
         """A won dispute records its chargeback too, or a slower webhook could still add that."""
