@@ -12,17 +12,22 @@ from shop_regions import SHAPE, shop_on
 from simulated_loop import ClientProcess, Simulation
 
 from dynamo.config import TableConfig
+from dynamo.limits import Timing
 from dynamo.model.types import TableId
 from dynamo.testing.faults.regions import RegionFaults
 from dynamo_bench.shop.zones.cart_faults import PRODUCTS, check_carts
 from dynamo_client import connect
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.gateway.cookies import ACCESS
 from dynamo_shop.runtime.hosting.serve import SERVING_PROBE_INTERVAL_S, run_background_tasks
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-THREE_NODES = SHAPE._replace(nodes=3, regions=(), tables=(TableConfig("t", TableId(1)),), kinds=())
+THREE_NODES = SHAPE._replace(
+    nodes=3, regions=(), tables=(TableConfig("t", TableId(1)),), kinds=(), timing=Timing()
+)
+"""With the default timeouts, so that a silent connection stays open as long as a real one."""
 CLOSED = "Accounts, orders and checkout are unavailable"
 
 
@@ -129,6 +134,38 @@ def test_pages_do_not_wait_for_the_missing_nodes(tmp_path, fault):
     run_two_shops(tmp_path, scenario)
 
 
+@pytest.mark.parametrize(
+    ("side", "login"), [(0, "none"), (0, "active"), (0, "to renew"), (1, "active")]
+)
+def test_first_request_of_a_silent_partition_ends_within_a_second(tmp_path, side, login):
+    async def scenario(simulation, *shops):
+        chunk = await shops[0].call("media.PutChunk", data=draw_png(8))
+        photo = (await shops[0].call("media.PutMedia", chunk_ids=[chunk.chunk_id])).media_id
+        ann, took_ms = Shopper(shops[side]), {}
+        if login != "none":
+            await ann.register("ann")
+        await ann.add_to_cart("hat")
+        action, form = (await ann.open("/product/mug")).find_form("/cart")
+        pages = ("/", "/search", "/product/mug", "/cart", f"/media/{photo}/thumbnail")
+        for url in (*pages, action, "/cart/hat/remove"):
+            await simulation.passing(11_000)  # the caches expire
+            if login == "to renew":
+                ann.client.cookies.delete(ACCESS)
+            async with partition(simulation):
+                started_ms = simulation.world.now
+                is_refused = "remove" in url and login != "none" and not side
+                data = form | {"key": url}
+                await (
+                    ann.open(url)
+                    if url in pages
+                    else ann.post(url, data, 503 if is_refused else 200)
+                )
+                took_ms[url] = round(simulation.world.now - started_ms)
+        assert max(took_ms.values()) < 1000, took_ms
+
+    run_two_shops(tmp_path, scenario)
+
+
 def test_checkout_does_not_take_a_cart_on_one_replica_for_empty(tmp_path):
     async def scenario(simulation, minority, majority):
         quote = partial(majority.call, "checkout.CreateQuote", currency_code="USD")
@@ -136,14 +173,93 @@ def test_checkout_does_not_take_a_cart_on_one_replica_for_empty(tmp_path):
             await minority.call(
                 "cart.AddItem", cart_id="ann", product_id="mug", quantity=1, request_id="r"
             )
+            order = {
+                "cart_id": "ann",
+                "currency_code": "USD",
+                "card_token": "tok",
+                "user_id": "ann",
+            }
             with pytest.raises(PeerFailed) as failure:
-                await quote(cart_id="ann")
+                await majority.call(
+                    "checkout.PlaceOrder", email="ann@example.com", idempotency_key="k", **order
+                )
             assert failure.value.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
+            with pytest.raises(PeerFailed) as failure:
+                await quote(cart_id="bob")
+            assert failure.value.reason == "CART_EMPTY"
         await simulation.passing(10_000)
         assert [line.product_id for line in (await quote(cart_id="ann")).lines] == ["mug"]
         with pytest.raises(PeerFailed) as failure:
             await quote(cart_id="bob")
         assert failure.value.reason == "CART_EMPTY"
+
+    run_two_shops(tmp_path, scenario)
+
+
+def test_slow_store_keeps_customers_signed_in(tmp_path):
+    async def scenario(simulation, shop, other):
+        ann = await Shopper(shop).register("ann")
+        await ann.add_to_cart("hat")
+        for delays_ms in ((150, 150, 150), (700, 700, 700), (0, 250, 250), (200, 600, 800)):
+            for node, delay_ms in zip(simulation.cluster.machines, delays_ms, strict=True):
+                simulation.cluster.network.route(node, "c-minority").wan_ms = delay_ms
+            await simulation.passing(3000)
+            assert await read_cart(ann.client) == {"hat": 1}, delays_ms
+
+    run_two_shops(tmp_path, scenario)
+
+
+def test_pause_of_most_nodes_fails_no_account_request(tmp_path):
+    async def scenario(simulation, shop, other):
+        ann = await Shopper(shop).register("ann")
+        await ann.add_to_cart("hat")
+        await simulation.passing(3000)
+        async with partition(simulation):
+            assert await read_cart(ann.client) == {}
+            account = asyncio.create_task(ann.client.ok("GET", "/api/me"))
+            await simulation.passing(100)
+        assert (await account)["user_id"] == ann.user_id
+        assert await read_cart(ann.client) == {"hat": 1}
+
+    run_two_shops(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("fault", [one_node_left, partition])
+def test_search_starts_on_one_replica_and_catches_up(tmp_path, fault):
+    async def scenario(simulation, shop, other):
+        async def find(word):
+            hits = (await restarted.call("search.Search", query=word)).hits
+            return [hit.product.product_id for hit in hits]
+
+        async with AsyncExitStack() as stack:
+            async with fault(simulation):
+                await simulation.passing(8000)
+                starting = shop_on(shop.tables._database, tmp_path / "new")
+                restarted = await stack.enter_async_context(starting)
+                assert not await restarted.probe()
+                await simulation.passing(5000)
+                assert await find("mug") == ["mug"]
+            await simulation.passing(10_000)
+            assert await restarted.probe()
+            await other.stock("lamp")
+            await simulation.passing(5000)
+            assert [await find("mug"), await find("lamp")] == [["mug"], ["lamp"]]
+
+    run_two_shops(tmp_path, scenario)
+
+
+def test_logout_keeps_a_line_that_was_added_on_the_other_side(tmp_path):
+    async def scenario(simulation, minority, majority):
+        ann = await Shopper(minority).register("ann")
+        async with partition(simulation):
+            await ann.add_to_cart("mug")
+            ann = move(ann, majority)
+            await ann.open("/account")
+            await ann.submit("/logout")
+        await simulation.passing(20_000)
+        await ann.open("/login")
+        await ann.submit("/login", email="ann@example.com", password=PASSWORD)
+        assert await read_cart(ann.client) == {"mug": 1}
 
     run_two_shops(tmp_path, scenario)
 

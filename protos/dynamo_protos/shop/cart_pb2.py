@@ -26,7 +26,7 @@ from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common_
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x64ynamo_protos/shop/cart.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\x1a dynamo_protos/shop/privacy.proto\"9\n\x0eGetCartRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x16\n\x0erequire_quorum\x18\x02 \x01(\x08\"E\n\x10WatchCartRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontext\x18\x02 \x01(\x0c\x12\x0f\n\x07wait_ms\x18\x03 \x01(\x03\"[\n\x0e\x41\x64\x64ItemRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x10\n\x08quantity\x18\x03 \x01(\x05\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"T\n\x0f\x41\x64\x64ItemsRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"_\n\x12SetQuantityRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x10\n\x08quantity\x18\x03 \x01(\x05\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"L\n\x11RemoveItemRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"L\n\x14\x43learObservedRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontext\x18\x02 \x01(\x0c\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"P\n\x11MergeCartsRequest\x12\x16\n\x0esource_cart_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63\x61rt_id\x18\x02 \x01(\t\x12\x12\n\nomit_lines\x18\x03 \x01(\x08\"F\n\x04\x43\x61rt\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0f\n\x07\x63ontext\x18\x03 \x01(\x0c\x32\xc7\x04\n\x0b\x43\x61rtService\x12\x31\n\x07GetCart\x12\x17.shop.v1.GetCartRequest\x1a\r.shop.v1.Cart\x12\x31\n\x07\x41\x64\x64Item\x12\x17.shop.v1.AddItemRequest\x1a\r.shop.v1.Cart\x12\x33\n\x08\x41\x64\x64Items\x12\x18.shop.v1.AddItemsRequest\x1a\r.shop.v1.Cart\x12\x39\n\x0bSetQuantity\x12\x1b.shop.v1.SetQuantityRequest\x1a\r.shop.v1.Cart\x12\x37\n\nRemoveItem\x12\x1a.shop.v1.RemoveItemRequest\x1a\r.shop.v1.Cart\x12=\n\rClearObserved\x12\x1d.shop.v1.ClearObservedRequest\x1a\r.shop.v1.Cart\x12\x37\n\nMergeCarts\x12\x1a.shop.v1.MergeCartsRequest\x1a\r.shop.v1.Cart\x12\x35\n\tWatchCart\x12\x19.shop.v1.WatchCartRequest\x1a\r.shop.v1.Cart\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB+\n\x07shop.v1B\x0e\x43\x61rtOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x64ynamo_protos/shop/cart.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\x1a dynamo_protos/shop/privacy.proto\"X\n\x0eGetCartRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x16\n\x0erequire_quorum\x18\x02 \x01(\x08\x12\x1d\n\x15\x61llow_missing_replica\x18\x03 \x01(\x08\"E\n\x10WatchCartRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontext\x18\x02 \x01(\x0c\x12\x0f\n\x07wait_ms\x18\x03 \x01(\x03\"[\n\x0e\x41\x64\x64ItemRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x10\n\x08quantity\x18\x03 \x01(\x05\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"T\n\x0f\x41\x64\x64ItemsRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"_\n\x12SetQuantityRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x10\n\x08quantity\x18\x03 \x01(\x05\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"L\n\x11RemoveItemRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"L\n\x14\x43learObservedRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontext\x18\x02 \x01(\x0c\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"n\n\x11MergeCartsRequest\x12\x16\n\x0esource_cart_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63\x61rt_id\x18\x02 \x01(\t\x12\x12\n\nomit_lines\x18\x03 \x01(\x08\x12\x1c\n\x14require_all_replicas\x18\x04 \x01(\x08\"F\n\x04\x43\x61rt\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0f\n\x07\x63ontext\x18\x03 \x01(\x0c\x32\xc7\x04\n\x0b\x43\x61rtService\x12\x31\n\x07GetCart\x12\x17.shop.v1.GetCartRequest\x1a\r.shop.v1.Cart\x12\x31\n\x07\x41\x64\x64Item\x12\x17.shop.v1.AddItemRequest\x1a\r.shop.v1.Cart\x12\x33\n\x08\x41\x64\x64Items\x12\x18.shop.v1.AddItemsRequest\x1a\r.shop.v1.Cart\x12\x39\n\x0bSetQuantity\x12\x1b.shop.v1.SetQuantityRequest\x1a\r.shop.v1.Cart\x12\x37\n\nRemoveItem\x12\x1a.shop.v1.RemoveItemRequest\x1a\r.shop.v1.Cart\x12=\n\rClearObserved\x12\x1d.shop.v1.ClearObservedRequest\x1a\r.shop.v1.Cart\x12\x37\n\nMergeCarts\x12\x1a.shop.v1.MergeCartsRequest\x1a\r.shop.v1.Cart\x12\x35\n\tWatchCart\x12\x19.shop.v1.WatchCartRequest\x1a\r.shop.v1.Cart\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB+\n\x07shop.v1B\x0e\x43\x61rtOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,23 +35,23 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\016CartOuterClassZ\020dynamo-kv/shopv1'
   _globals['_GETCARTREQUEST']._serialized_start=109
-  _globals['_GETCARTREQUEST']._serialized_end=166
-  _globals['_WATCHCARTREQUEST']._serialized_start=168
-  _globals['_WATCHCARTREQUEST']._serialized_end=237
-  _globals['_ADDITEMREQUEST']._serialized_start=239
-  _globals['_ADDITEMREQUEST']._serialized_end=330
-  _globals['_ADDITEMSREQUEST']._serialized_start=332
-  _globals['_ADDITEMSREQUEST']._serialized_end=416
-  _globals['_SETQUANTITYREQUEST']._serialized_start=418
-  _globals['_SETQUANTITYREQUEST']._serialized_end=513
-  _globals['_REMOVEITEMREQUEST']._serialized_start=515
-  _globals['_REMOVEITEMREQUEST']._serialized_end=591
-  _globals['_CLEAROBSERVEDREQUEST']._serialized_start=593
-  _globals['_CLEAROBSERVEDREQUEST']._serialized_end=669
-  _globals['_MERGECARTSREQUEST']._serialized_start=671
-  _globals['_MERGECARTSREQUEST']._serialized_end=751
-  _globals['_CART']._serialized_start=753
-  _globals['_CART']._serialized_end=823
-  _globals['_CARTSERVICE']._serialized_start=826
-  _globals['_CARTSERVICE']._serialized_end=1409
+  _globals['_GETCARTREQUEST']._serialized_end=197
+  _globals['_WATCHCARTREQUEST']._serialized_start=199
+  _globals['_WATCHCARTREQUEST']._serialized_end=268
+  _globals['_ADDITEMREQUEST']._serialized_start=270
+  _globals['_ADDITEMREQUEST']._serialized_end=361
+  _globals['_ADDITEMSREQUEST']._serialized_start=363
+  _globals['_ADDITEMSREQUEST']._serialized_end=447
+  _globals['_SETQUANTITYREQUEST']._serialized_start=449
+  _globals['_SETQUANTITYREQUEST']._serialized_end=544
+  _globals['_REMOVEITEMREQUEST']._serialized_start=546
+  _globals['_REMOVEITEMREQUEST']._serialized_end=622
+  _globals['_CLEAROBSERVEDREQUEST']._serialized_start=624
+  _globals['_CLEAROBSERVEDREQUEST']._serialized_end=700
+  _globals['_MERGECARTSREQUEST']._serialized_start=702
+  _globals['_MERGECARTSREQUEST']._serialized_end=812
+  _globals['_CART']._serialized_start=814
+  _globals['_CART']._serialized_end=884
+  _globals['_CARTSERVICE']._serialized_start=887
+  _globals['_CARTSERVICE']._serialized_end=1470
 # @@protoc_insertion_point(module_scope)

@@ -25,19 +25,25 @@ class GetCartRequest(_message.Message):
 
     CART_ID_FIELD_NUMBER: _builtins.int
     REQUIRE_QUORUM_FIELD_NUMBER: _builtins.int
+    ALLOW_MISSING_REPLICA_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     """Chosen by the caller."""
     require_quorum: _builtins.bool
     """Fail instead of falling back to one replica, which may be stale."""
+    allow_missing_replica: _builtins.bool
+    """With require_quorum, a cart that the quorum has never seen is UNAVAILABLE while a replica is
+    missing, which may have its lines. This returns it as empty instead.
+    """
     def __init__(
         self,
         *,
         cart_id: _builtins.str = ...,
         require_quorum: _builtins.bool = ...,
+        allow_missing_replica: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "require_quorum", b"require_quorum"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing_replica", b"allow_missing_replica", "cart_id", b"cart_id", "require_quorum", b"require_quorum"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -219,22 +225,26 @@ class MergeCartsRequest(_message.Message):
     SOURCE_CART_ID_FIELD_NUMBER: _builtins.int
     CART_ID_FIELD_NUMBER: _builtins.int
     OMIT_LINES_FIELD_NUMBER: _builtins.int
+    REQUIRE_ALL_REPLICAS_FIELD_NUMBER: _builtins.int
     source_cart_id: _builtins.str
     """The guest cart, which is emptied."""
     cart_id: _builtins.str
     """The target cart, which is returned."""
     omit_lines: _builtins.bool
     """Allows a response without lines, which saves a read if the source was never used."""
+    require_all_replicas: _builtins.bool
+    """Fail unless every replica of the source responds promptly, so that no line stays behind."""
     def __init__(
         self,
         *,
         source_cart_id: _builtins.str = ...,
         cart_id: _builtins.str = ...,
         omit_lines: _builtins.bool = ...,
+        require_all_replicas: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "omit_lines", b"omit_lines", "source_cart_id", b"source_cart_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "omit_lines", b"omit_lines", "require_all_replicas", b"require_all_replicas", "source_cart_id", b"source_cart_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

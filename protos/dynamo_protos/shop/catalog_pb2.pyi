@@ -472,19 +472,25 @@ class ListChangesRequest(_message.Message):
 
     CURSOR_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
+    ALLOW_ONE_REPLICA_FIELD_NUMBER: _builtins.int
     cursor: _builtins.bytes
     """The previous response's cursor, valid in any process. Empty starts with all products."""
     wait_ms: _builtins.int
     """How long to wait for a change; at most half of the call's deadline is used."""
+    allow_one_replica: _builtins.bool
+    """Without a quorum, start with the products of one replica, which may be stale. The feed then
+    fails until there is a quorum, and starts over.
+    """
     def __init__(
         self,
         *,
         cursor: _builtins.bytes = ...,
         wait_ms: _builtins.int = ...,
+        allow_one_replica: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_one_replica", b"allow_one_replica", "cursor", b"cursor", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

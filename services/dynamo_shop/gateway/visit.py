@@ -66,14 +66,15 @@ from dynamo_shop.runtime.service import WallClock, wall_ms
 from dynamo_shop.runtime.traffic import TRAFFIC, Bulkheads, Traffic
 from dynamo_shop.runtime.transport.rpcs import find_rpc
 from dynamo_shop.util.cache import Cache, LastingCopy
+from dynamo_shop.util.shopping import IS_SHOPPING
 
 TIMEOUT_MS = {Traffic.CHECKOUT: 10_000, Traffic.BROWSE: 5_000, Traffic.SEARCH: 5_000}
 KEY_PATTERN = "[!-~]{1,128}"
 """The form of an Idempotency-Key."""
 VERIFIER_TTL_S = 3600
 SHOPPING_WAIT_S = 2.0
-"""How long browsing and carts wait for a login or a quote, which need a quorum. Raising it slows
-the first seconds of a partition; lowering it makes guests of customers when the shop is slow."""
+"""How long browsing and carts wait for a login or a quote if no service reports an outage. Raising
+it slows pages while a service hangs; lowering it makes guests of customers in a slow shop."""
 
 _SHOPPING_ACTIONS = ("browse", "use_cart")
 _OUTAGE_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED")
@@ -122,9 +123,12 @@ class Gateway:
         name = name_route(connection.scope)
         with tracing.span(name, connection.headers.get(tracing.HEADER, "")):
             async with self._bulkheads.admit(traffic):
-                visit = Visit(self, connection)
-                await visit.authenticate(anonymous, read_only, action in _SHOPPING_ACTIONS)
-                yield visit
+                visit, token = Visit(self, connection), IS_SHOPPING.set(action in _SHOPPING_ACTIONS)
+                try:
+                    await visit.authenticate(anonymous, read_only, IS_SHOPPING.get())
+                    yield visit
+                finally:
+                    IS_SHOPPING.reset(token)
 
 
 class Visit:
@@ -173,13 +177,21 @@ class Visit:
     def _issue_guest_cookie(self) -> None:
         self.cookies.set(GUEST, self._guest_secret or secrets.token_urlsafe())
 
+    @property
+    def other_cart_id(self) -> str:
+        """The cart of a logged-in caller that is merged into `cart_id`."""
+        return self._guest_id if self.cart_id == self.user_id else self.user_id
+
     async def merge_carts(self, omit_lines: bool = True) -> cart_pb2.Cart | None:
         """Move a logged-in caller's other cart into `cart_id`, once. Return the result, if any."""
         if not self.user_id or self._has_merged:
             return None
         self._has_merged = True
-        source = self._guest_id if self.cart_id == self.user_id else self.user_id
-        return await self._merge(source, self.cart_id, omit_lines)
+        return await self._merge(self.other_cart_id, self.cart_id, omit_lines)
+
+    async def drain_other_cart(self) -> bool:
+        """Merge a logged-in caller's other cart from all replicas; return whether that worked."""
+        return await self._merge(self.other_cart_id, self.cart_id, require_all=True) is not None
 
     async def read_cart(self) -> cart_pb2.Cart:
         """Raises PeerFailed."""
@@ -187,12 +199,16 @@ class Visit:
         return merged or await self.call("cart.GetCart", cart_id=self.cart_id)
 
     async def _merge(
-        self, source: str, target: str, omit_lines: bool = True
+        self, source: str, target: str, omit_lines: bool = True, require_all: bool = False
     ) -> cart_pb2.Cart | None:
         with suppress(PeerFailed, TimeoutError):  # the next use of the cart tries again
             async with asyncio.timeout(SHOPPING_WAIT_S):
                 cart: cart_pb2.Cart = await self.call(
-                    "cart.MergeCarts", source_cart_id=source, cart_id=target, omit_lines=omit_lines
+                    "cart.MergeCarts",
+                    source_cart_id=source,
+                    cart_id=target,
+                    omit_lines=omit_lines,
+                    require_all_replicas=require_all,
                 )
                 return cart
         return None

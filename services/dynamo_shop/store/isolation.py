@@ -5,12 +5,14 @@ slots that carts need. Carts and browsing fall back to one replica (decision 010
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from inspect import iscoroutinefunction
 from typing import Any, TypeGuard, TypeVar, cast
 
 from dynamo_client import DeadlineExceeded, OutcomeUnknown, QuorumNotReached, Unavailable
+from dynamo_shop.store.silence import NO_QUORUM, SilenceDetector
 from dynamo_shop.util.deadline import Deadline
+from dynamo_shop.util.shopping import IS_SHOPPING
 
 QUORUM_WAIT_MS = 500
 """How long a request waits for a quorum before it settles for one replica. Raising it slows the
@@ -23,7 +25,7 @@ _CUT_OFF = (
     "this region cannot reach the others, so accounts, stock and orders are unavailable; "
     "retry later or in another region"
 )
-_NO_QUORUM = "most replicas are unreachable, so only browsing and carts work; retry later"
+_READS = ("get", "batch_get")
 
 
 def lacks_quorum(result: object) -> TypeGuard[Unavailable]:
@@ -47,14 +49,15 @@ class Isolation:
     """How the probe failed, while the region is cut off."""
     quorum_loss: Unavailable | None = None
     """How the probe failed, while it reaches a node but no quorum within the region."""
+    silence: SilenceDetector = field(default_factory=SilenceDetector)
 
     def guard(self, table: AnyTable) -> AnyTable:
         """Return the table with methods that raise RegionIsolated while the region is cut off."""
         return cast(AnyTable, _GuardedTable(table, self._check_region))
 
-    def guard_quorum(self, table: AnyTable) -> AnyTable:
-        """Return the table with methods that fail without a quorum, unless they have `r=1`."""
-        return cast(AnyTable, _GuardedTable(table, self._check_quorum))
+    def guard_quorum(self, table: AnyTable, default_r: int | None = None) -> AnyTable:
+        """Return the table with methods that fail without a quorum, unless their R is 1."""
+        return cast(AnyTable, _GuardedTable(table, self._check_quorum, self.silence, default_r))
 
     async def run_with_fallback(
         self, request: Callable[[bool, float], Awaitable[T]], timeout_ms: float
@@ -63,7 +66,7 @@ class Isolation:
 
         The request must be idempotent. Raises DynamoError.
         """
-        if self.quorum_loss is not None:
+        if self.quorum_loss is not None or self.silence.applies:
             return await request(True, timeout_ms)
         deadline = Deadline(timeout_ms)
         try:
@@ -79,18 +82,30 @@ class Isolation:
                 raise first from None
             raise
 
-    def _check_region(self, options: Mapping[str, Any]) -> None:
+    def _check_region(self, needs_quorum: bool) -> None:
         if self.cause is not None:
             raise RegionIsolated(self.cause)
 
-    def _check_quorum(self, options: Mapping[str, Any]) -> None:
-        if self.quorum_loss is not None and options.get("r") != 1:
-            raise QuorumNotReached(self.quorum_loss.failure._replace(message=_NO_QUORUM))
+    def _check_quorum(self, needs_quorum: bool) -> None:
+        if needs_quorum and self.quorum_loss is not None:
+            raise QuorumNotReached(self.quorum_loss.failure._replace(message=NO_QUORUM))
+        if needs_quorum and self.silence.applies:
+            raise self.silence.build_error()
 
 
 class _GuardedTable:
-    def __init__(self, table: object, check: Callable[[Mapping[str, Any]], None]) -> None:
+    def __init__(
+        self,
+        table: object,
+        check: Callable[[bool], None],
+        silence: SilenceDetector | None = None,
+        default_r: int | None = None,
+    ) -> None:
         self._table, self._check = table, check
+        self._silence, self._default_r = silence, default_r
+
+    def _needs_quorum(self, options: Mapping[str, Any]) -> bool:
+        return (options.get("r") or self._default_r) != 1
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._table, name)
@@ -98,12 +113,22 @@ class _GuardedTable:
             return method
 
         def call(*arguments: Any, **options: Any) -> Any:
-            self._check(options)
+            self._check(self._needs_quorum(options))
             return method(*arguments, **options)
 
         async def call_when_awaited(*arguments: Any, **options: Any) -> Any:
             return await call(*arguments, **options)
 
-        wrapper = call_when_awaited if iscoroutinefunction(method) else call
+        async def call_watched(silence: SilenceDetector, /, *arguments: Any, **options: Any) -> Any:
+            async with silence.watch(self._needs_quorum(options)):
+                return await call(*arguments, **options)
+
+        def read(*arguments: Any, **options: Any) -> Any:
+            if self._silence and IS_SHOPPING.get():
+                return call_watched(self._silence, *arguments, **options)
+            return checked(*arguments, **options)
+
+        checked = call_when_awaited if iscoroutinefunction(method) else call
+        wrapper = read if name in _READS else checked
         setattr(self, name, wrapper)
         return wrapper

@@ -90,8 +90,7 @@ class Tables:
         table = self._database.table(name)
         if name in self._spanning:
             return self.isolation.guard(table)
-        reads_one = self._settings.get(name, {}).get("r") == 1
-        return table if reads_one else self.isolation.guard_quorum(table)
+        return self.isolation.guard_quorum(table, self._settings.get(name, {}).get("r"))
 
     def strong(self, name: str) -> StrongTable:
         assert self._database is not None, f"no service declares the table {name}"
@@ -244,7 +243,12 @@ async def open_tables(
                 f"the table {spec.name} has conflict_rule: {rule}, the shop needs "
                 f"{spec.conflict_rule}; `dynamo table drop {spec.name}` removes it and its items"
             )
-    return Tables(database, {name: settings[name] for name in required}, keys_table, isolation)
+    tables = Tables(database, {name: settings[name] for name in required}, keys_table, isolation)
+    for name, spec in required.items():
+        if not (spec.is_global or spec.prefixes) and settings[name]["r"] > 1:
+            tables.isolation.silence.table = database.table(name)
+            break
+    return tables
 
 
 def _spans_regions(settings: Mapping[str, Any]) -> bool:

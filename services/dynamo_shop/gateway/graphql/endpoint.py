@@ -34,7 +34,7 @@ _SCHEMA = _Schema(Query, extensions=[DisableValidation])
 def build_graphql_endpoint(gateway: Gateway) -> Callable[[Request], Awaitable[Response]]:
     async def endpoint(request: Request) -> Response:
         query, variables, name = await _read_input(request)
-        async with gateway.visit(request, Traffic.BROWSE, read_only=True) as visit:
+        async with gateway.visit(request, Traffic.BROWSE, read_only=True, action="browse") as visit:
             if errors := _validate(query, name):
                 return JSONResponse({"errors": [_format_error(error) for error in errors]}, 400)
             result = await _SCHEMA.execute(query, variables, Loaders(visit), operation_name=name)

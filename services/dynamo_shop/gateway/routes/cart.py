@@ -10,6 +10,7 @@ from dynamo_shop.gateway.cookies import GUEST
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.route import CART_ID, REQUEST_ID, Route
 from dynamo_shop.gateway.visit import Visit
+from dynamo_shop.runtime.failures import after_first_write
 
 _CartRoute = partial(Route, hide=("cart_id", "context"), lane="checkout")
 _CHANGE = {"cart_id": CART_ID, "request_id": REQUEST_ID}
@@ -35,21 +36,33 @@ async def _add_item(visit: Visit, request: cart_pb2.AddItemRequest) -> cart_pb2.
 
 async def _set_quantity(visit: Visit, request: cart_pb2.SetQuantityRequest) -> cart_pb2.Cart:
     await require_product(visit, request.product_id)
-    await _collect_line(visit, request.product_id)
-    return await _change(visit, "cart.SetQuantity", request)
+    return await _replace_line(visit, "cart.SetQuantity", request)
 
 
 async def _remove_item(visit: Visit, request: cart_pb2.RemoveItemRequest) -> cart_pb2.Cart:
-    await _collect_line(visit, request.product_id)
-    return await _change(visit, "cart.RemoveItem", request)
+    return await _replace_line(visit, "cart.RemoveItem", request)
 
 
-async def _collect_line(visit: Visit, product_id: str) -> None:
-    """Bring a line into the cart that will be changed, or fail: a merge would undo the change."""
-    if visit.login_failure is None:
-        await visit.merge_carts()
-    elif all(line.product_id != product_id for line in (await visit.read_cart()).lines):
+async def _replace_line(
+    visit: Visit, rpc: str, request: cart_pb2.SetQuantityRequest | cart_pb2.RemoveItemRequest
+) -> cart_pb2.Cart:
+    """Change a line in both of the caller's carts, or fail: a merge would undo the change."""
+    id = request.product_id
+    if visit.login_failure and all(
+        id != line.product_id for line in (await visit.read_cart()).lines
+    ):
         raise visit.login_failure
+    has_one_cart = not visit.user_id or await visit.drain_other_cart()
+    cart = await _change(visit, rpc, request)
+    if not has_one_cart:
+        with after_first_write():
+            await visit.call(
+                "cart.RemoveItem",
+                cart_id=visit.other_cart_id,
+                product_id=id,
+                request_id=request.request_id,
+            )
+    return cart
 
 
 async def _change(visit: Visit, rpc: str, request: Message) -> cart_pb2.Cart:

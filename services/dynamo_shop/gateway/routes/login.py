@@ -68,8 +68,11 @@ async def _get_session(visit: Visit, request: object) -> gateway_pb2.BrowserSess
 
 async def _log_out(visit: Visit, request: object) -> gateway_pb2.NoContent:
     await visit.call("session.Revoke", session_id=visit.claims.session_id)
-    if visit.is_registered and visit.cookies.get(GUEST) and await visit.merge_carts():
-        visit.cookies.set(GUEST, "")  # the browser's next user starts without a click history
+    if visit.is_registered and visit.cookies.get(GUEST):
+        if await visit.drain_other_cart():
+            visit.cookies.set(GUEST, "")  # the browser's next user starts without a click history
+        else:  # the cookie stays, because a missing replica may have more lines
+            await visit.merge_carts()
     visit.forget_session()
     return gateway_pb2.NoContent()
 

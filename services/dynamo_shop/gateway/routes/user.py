@@ -3,6 +3,7 @@
 from functools import partial
 
 from dynamo_protos.shop import privacy_pb2, user_pb2, vault_pb2
+from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.gateway.cookies import GUEST
 from dynamo_shop.gateway.route import ALL, USER_ID, Route
 from dynamo_shop.gateway.visit import Visit
@@ -17,10 +18,22 @@ async def _save_card(visit: Visit, request: vault_pb2.TokenizeRequest) -> vault_
     return card
 
 
+async def _export(visit: Visit, request: privacy_pb2.UserDataRequest) -> privacy_pb2.UserData:
+    """The services find a cart by the user id, so the first page adds that of a guest's cookie."""
+    page: privacy_pb2.UserData = await visit.call("user.ExportUser", request)
+    if not request.page_token:
+        cart = await visit.read_cart()
+        if cart.lines and cart.cart_id != visit.user_id:
+            page.records.append(build_user_record("cart", cart))
+    return page
+
+
 async def _erase(visit: Visit, request: user_pb2.EraseUserRequest) -> privacy_pb2.Erasure:
     request.password = request.password  # an absent password would skip the check
     if visit.cart_id != visit.user_id:  # erasure finds a cart by the user id
         await visit.call("cart.MergeCarts", source_cart_id=visit.cart_id, cart_id=visit.user_id)
+    else:
+        await visit.merge_carts()
     erasure: privacy_pb2.Erasure = await visit.call("user.EraseUser", request)
     visit.forget_session()
     visit.cookies.set(GUEST, "")
@@ -91,6 +104,7 @@ EXPORT_ME = _MyRoute(
     "Get a page of all data about you.",
     accept=("page_token",),
     lane="browse",
+    handler=_export,
 )
 ERASE_ME = _MyRoute(
     "POST /api/me/erase",

@@ -19,6 +19,7 @@ from dynamo_shop.runtime.transport.balancing import Backends
 from dynamo_shop.runtime.transport.breaker import Breaker
 from dynamo_shop.runtime.transport.local_calls import LocalHandlers, build_rpc_error
 from dynamo_shop.util.deadline import loop_time_s
+from dynamo_shop.util.shopping import IS_SHOPPING, SHOPPING_HEADER
 
 Method: TypeAlias = Callable[..., Awaitable[Any]]
 
@@ -109,6 +110,8 @@ class RemoteChannel:
         metadata = [(TRAFFIC_HEADER, TRAFFIC.get().value)]
         if DEGRADED.get():
             metadata.append((DEGRADED_HEADER, "1"))
+        if IS_SHOPPING.get():
+            metadata.append((SHOPPING_HEADER, "1"))
         if parent := tracing.current_parent():
             metadata.append((tracing.HEADER, parent))
         try:

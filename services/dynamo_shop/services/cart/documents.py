@@ -43,6 +43,9 @@ fits the store's 1 MiB limit for one change."""
 SEPARATE_LINES_MAX = 30
 """Products per write stored under their own names; beyond this they share one part, because the
 store accepts 64 entries per atomic change."""
+ALL_REPLICAS_WAIT_MS = 100
+"""How long a removal waits for the replicas beyond a quorum. Raising it slows removals while a node
+is silent; lowering it lets more of them miss an addition that fell back to one replica."""
 
 _LINES, _REMOVED = "lines", "removed"
 _SHARED_KEY = "*"
@@ -64,6 +67,12 @@ class CartDraft(NamedTuple):
         """Apply `change`, which returns the same object if the cart already contains it."""
         cart = change(self.cart)
         return self._replace(cart=cart, is_retry=self.is_retry or cart is self.cart)
+
+    def including(self, other: Cart) -> "CartDraft":
+        """Add what another read has observed."""
+        if other == EMPTY:
+            return self
+        return self._replace(seen=self.seen.merge(other), cart=self.cart.merge(other))
 
     def delta(self) -> Cart:
         """Return the delta to write. A retry rewrites the whole cart: the first attempt, and what
@@ -100,24 +109,31 @@ class CartTable:
         parts, _ = await self._read(key, False, timeout_ms)
         return build_draft(parts)
 
-    async def read_for_purchase(self, key: str, replicas: int, timeout_ms: float) -> CartDraft:
+    async def read_all(self, key: str, replicas: int, timeout_ms: float) -> CartDraft:
+        """Read every replica. Raises Unavailable if one is missing."""
+        try:
+            async with self._isolation.silence.watch(needs_quorum=True):
+                document = await self._table.map(key, r=replicas, timeout_ms=timeout_ms).get()
+        except InvalidRequest:  # N has been lowered
+            return await self.read_quorum(key, timeout_ms)
+        return build_draft(decode_parts(document))
+
+    async def read_for_purchase(
+        self, key: str, replicas: int, timeout_ms: float, allow_missing: bool
+    ) -> CartDraft:
         """Read a quorum, and all replicas before reporting an empty cart: one may have its lines.
 
-        Raises Unavailable if a replica is missing and the others know nothing of the cart.
+        Without `allow_missing`, raises Unavailable if a replica is missing and the others know
+        nothing of the cart.
         """
         deadline = Deadline(timeout_ms)
         draft = await self.read_quorum(key, timeout_ms)
         if draft.cart.edits:
             return draft
-        stored = self._table.map(
-            key, r=replicas, timeout_ms=min(QUORUM_WAIT_MS, deadline.left_ms())
-        )
         try:
-            return build_draft(decode_parts(await stored.get()))
-        except InvalidRequest:  # N has been lowered
-            return draft
+            return await self.read_all(key, replicas, min(QUORUM_WAIT_MS, deadline.left_ms()))
         except Unavailable:
-            if draft.cart == EMPTY:
+            if draft.cart == EMPTY and not allow_missing:
                 raise
             return draft
 
@@ -154,7 +170,8 @@ class CartTable:
         self, key: str | bytes, use_one: bool, timeout_ms: float
     ) -> tuple[list[Cart], bool]:
         stored = self._table.map(key, **_build_options(use_one, timeout_ms))
-        return decode_parts(await stored.get()), use_one
+        async with self._isolation.silence.watch(needs_quorum=not use_one):
+            return decode_parts(await stored.get()), use_one
 
     async def _write_draft(
         self, key: str | bytes, draft: CartDraft, use_one: bool, timeout_ms: float

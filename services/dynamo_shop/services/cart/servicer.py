@@ -1,8 +1,10 @@
 """gRPC handlers for `shop.v1.CartService`; see cart.proto."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeAlias
 
+from dynamo_client import Unavailable
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc, common_pb2, privacy_pb2
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
@@ -11,7 +13,12 @@ from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.long_poll import Waiters, limit_wait_ms
 from dynamo_shop.runtime.service import Service, ServiceHost
-from dynamo_shop.services.cart.documents import CartDraft, CartTable, build_draft
+from dynamo_shop.services.cart.documents import (
+    ALL_REPLICAS_WAIT_MS,
+    CartDraft,
+    CartTable,
+    build_draft,
+)
 from dynamo_shop.services.cart.logic import (
     EMPTY,
     Cart,
@@ -52,7 +59,9 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     async def GetCart(self, request: cart_pb2.GetCartRequest, timeout_ms: float) -> cart_pb2.Cart:
         check_id("cart_id", request.cart_id)
         if request.require_quorum:
-            draft = await self._table.read_for_purchase(request.cart_id, self._replicas, timeout_ms)
+            draft = await self._table.read_for_purchase(
+                request.cart_id, self._replicas, timeout_ms, request.allow_missing_replica
+            )
         else:
             draft = await self._carts.read(request.cart_id, timeout_ms)
         return _to_proto(request.cart_id, draft)
@@ -128,7 +137,8 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         if source == target:
             raise InvalidArgument("source_cart_id", "source_cart_id must differ from cart_id")
         deadline = Deadline(timeout_ms)
-        guest = (await self._table.read_quorum(source, timeout_ms)).cart
+        read = self._read_all if request.require_all_replicas else self._table.read_quorum
+        guest = (await read(source, timeout_ms)).cart
         if request.omit_lines and guest == EMPTY:
             return cart_pb2.Cart(cart_id=target)
         if not guest.edits:  # it is emptied only after a completed merge
@@ -176,13 +186,26 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         check_id("cart_id", request.cart_id)
         check_id("product_id", request.product_id)
         check_id("request_id", request.request_id)
-        return await self._change(request.cart_id, change, timeout_ms)
+        deadline, observed = Deadline(timeout_ms), EMPTY
+        if not isinstance(request, cart_pb2.AddItemRequest):
+            with suppress(Unavailable):  # a quorum can miss an edit, which would then return
+                observed = (await self._read_all(request.cart_id, timeout_ms)).cart
+            timeout_ms = deadline.left_ms()
+        return await self._change(request.cart_id, change, timeout_ms, observed)
+
+    async def _read_all(self, cart_id: str, timeout_ms: float) -> CartDraft:
+        wait_ms = min(ALL_REPLICAS_WAIT_MS, timeout_ms / 2)
+        return await self._table.read_all(cart_id, self._replicas, wait_ms)
 
     async def _change(
-        self, cart_id: str, change: Callable[[Cart], Cart], timeout_ms: float
+        self,
+        cart_id: str,
+        change: Callable[[Cart], Cart],
+        timeout_ms: float,
+        observed: Cart = EMPTY,
     ) -> cart_pb2.Cart:
         after = await self._carts.apply_change(
-            cart_id, lambda draft: draft.after(change), timeout_ms
+            cart_id, lambda draft: draft.including(observed).after(change), timeout_ms
         )
         self._waiters.notify(cart_id)
         return _to_proto(cart_id, after)

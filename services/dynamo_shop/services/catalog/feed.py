@@ -2,6 +2,8 @@
 
 Invariant: the stream's cursor is taken before the scan starts, so a write that the scan misses is
 delivered by the stream. The whole position travels in the response; the service keeps no state.
+
+A scan of one replica has no stream, so the feed starts over after it.
 """
 
 import asyncio
@@ -25,13 +27,16 @@ SCAN_ITEMS = 500
 REREAD_ITEMS = 100
 WAIT_MS_MIN = 250
 """Time to read changes that are already waiting."""
+BEGIN_PATIENCE_MS = 1000
+"""How long the start of the stream is retried for a caller that would accept one replica."""
 
 Items: TypeAlias = dict[str, Sequence[Any]]
 """Siblings by product id."""
 
 
 class _Position(NamedTuple):
-    stream: bytes
+    stream: bytes | None
+    """None for a scan of one replica."""
     scan: bytes | None
     """Where the scan continues; None once it has ended."""
     deferred: list[str]
@@ -39,21 +44,32 @@ class _Position(NamedTuple):
 
 
 async def read_changes(
-    table: Table, r: int, request: catalog_pb2.ListChangesRequest, deadline: Deadline
+    table: Table,
+    r: int,
+    has_quorum: bool,
+    request: catalog_pb2.ListChangesRequest,
+    deadline: Deadline,
 ) -> catalog_pb2.ListChangesResponse:
     """Answer ListChanges. `r` must overlap every acknowledged write."""
     wait_ms = min(max(request.wait_ms, WAIT_MS_MIN), deadline.left_ms() / 2)
-    if request.cursor:
+    position = _parse_cursor(request.cursor) if request.cursor else None
+    use_one = request.allow_one_replica and not has_quorum
+    if position and position.stream and use_one:
+        position = None  # the quorum was lost during the first scan
+    if position and (position.stream or position.scan is not None or position.deferred):
         try:
-            position = _parse_cursor(request.cursor)
             return _build_response(*await _advance(table, r, position, wait_ms, deadline))
         except CursorTooOld:
             pass
         except InvalidRequest:
             raise _invalid_cursor() from None
-    changes = table.watch(patience_ms=deadline.left_ms())
-    await changes.begin()
-    position = _Position(changes.cursor or b"", b"", [])
+    stream = None
+    if not use_one:
+        patience_ms = BEGIN_PATIENCE_MS if request.allow_one_replica else deadline.left_ms()
+        changes = table.watch(patience_ms=patience_ms)
+        await changes.begin()
+        stream = changes.cursor or b""
+    position = _Position(stream, b"", [])
     response = _build_response(*await _advance(table, r, position, wait_ms, deadline))
     response.restarted = True
     return response
@@ -63,6 +79,7 @@ async def _advance(
     table: Table, r: int, position: _Position, wait_ms: float, deadline: Deadline
 ) -> tuple[Items, _Position]:
     items: Items = {}
+    r = 1 if position.stream is None else r
     if position.deferred:
         found = await read_batch(table, position.deferred[:REREAD_ITEMS], r, deadline)
         items = {id: item.values for id, item in found.items()}
@@ -112,7 +129,7 @@ def _render(id: str, values: Sequence[Any]) -> catalog_pb2.Product:
 def _parse_cursor(cursor: bytes) -> _Position:
     with suppress(ValueError):
         match msgpack.unpackb(cursor):
-            case [bytes(stream), bytes() | None as scan, [*ids]] if stream:
+            case [bytes() | None as stream, bytes() | None as scan, [*ids]] if stream != b"":
                 return _Position(stream, scan, list(map(str, ids)))
     raise _invalid_cursor()
 

@@ -66,7 +66,8 @@ class ProductReader:
         async def query(use_one: bool, timeout_ms: float) -> list[str]:
             r = 1 if use_one else None
             entries = index.query(key, start=start, limit=limit + 1, r=r, timeout_ms=timeout_ms)
-            return [entry.sort_key.decode() async for entry in entries]
+            async with self._isolation.silence.watch(needs_quorum=not use_one):
+                return [entry.sort_key.decode() async for entry in entries]
 
         ids = await self._lists.get(
             (index.name, key, start),

@@ -71,7 +71,8 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         self._keys = host.tables.strong(KEYS.name)
         self._r = host.tables.overlapping_r(PRODUCTS.name)
         self.schedules = PriceSchedules(host, CACHED_PRODUCTS_MAX, CACHE_TTL_S)
-        self._reader = ProductReader(self._table, self._r, self.schedules, host.tables.isolation)
+        self._isolation = host.tables.isolation
+        self._reader = ProductReader(self._table, self._r, self.schedules, self._isolation)
 
     async def follow_changes(self) -> None:
         await self._reader.follow_changes()
@@ -180,7 +181,8 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     async def ListChanges(
         self, request: catalog_pb2.ListChangesRequest, timeout_ms: float
     ) -> catalog_pb2.ListChangesResponse:
-        return await read_changes(self._table, self._r, request, Deadline(timeout_ms))
+        has_quorum = self._isolation.quorum_loss is None
+        return await read_changes(self._table, self._r, has_quorum, request, Deadline(timeout_ms))
 
     @read_rpc
     async def ListProducts(

@@ -171,10 +171,13 @@ class QuoteBuilder:
         currency_code: str,
         deadline: Deadline,
         terms: Terms = DEFAULT_TERMS,
+        allow_missing_replica: bool = False,
     ) -> Quote:
         """Raises FailedPrecondition if the cart is empty or holds a removed product."""
         carts = self._peers.stub("cart", cart_pb2_grpc.CartServiceStub)
-        request = cart_pb2.GetCartRequest(cart_id=cart_id, require_quorum=True)
+        request = cart_pb2.GetCartRequest(
+            cart_id=cart_id, require_quorum=True, allow_missing_replica=allow_missing_replica
+        )
         cart = await call_peer(carts.GetCart, request, deadline.left_ms())
         if not cart.lines:
             raise FailedPrecondition("CART_EMPTY", f"cart {cart_id!r} is empty; add an item first")

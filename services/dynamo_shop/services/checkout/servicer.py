@@ -83,7 +83,9 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             quote = await self._quotes.price_lines(request.lines, *terms)
         else:
             check_id("cart_id", request.cart_id)
-            quote = await self._quotes.price_cart(request.cart_id, *terms)
+            quote = await self._quotes.price_cart(
+                request.cart_id, *terms, allow_missing_replica=True
+            )
         token, expires_ms = issue_token(quote, self._wall_ms())
         return checkout_pb2.Quote(
             lines=quote.lines,

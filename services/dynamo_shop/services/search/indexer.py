@@ -87,7 +87,9 @@ class Indexer:
         """Long-poll the feed. Return None if a rebuild request interrupts it."""
         if self._is_rebuild_requested:
             self._cursor, self._is_building, self._is_rebuild_requested = b"", True, False
-        request = catalog_pb2.ListChangesRequest(cursor=self._cursor, wait_ms=WAIT_MS)
+        request = catalog_pb2.ListChangesRequest(
+            cursor=self._cursor, wait_ms=WAIT_MS, allow_one_replica=self.reader is None
+        )
         poll = self._poll = asyncio.ensure_future(
             call_peer(self._catalog.ListChanges, request, TIMEOUT_MS)
         )

@@ -4,10 +4,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from shop_documents import MemoryDocuments
 from shop_gateway import PASSWORD, Web
 from shop_pages import Shopper, enter_card, running_storefront
 
+from dynamo.errors import Code, Failure
 from dynamo_shop.gateway.cookies import ACCESS, GUEST
+from dynamo_shop.services.cart.documents import CartTable
 
 pytestmark = pytest.mark.slow
 
@@ -105,6 +108,54 @@ async def test_guest_cart_of_release_0_4(tmp_path: Path, is_revoked: bool, left:
             await web.call("session.RevokeAll", user_id=ann.user_id)
         skip_time(ann, 2 * DAY_S)
         assert [await count_mugs(ann), await count_mugs(ann)] == [left, left]
+
+
+@pytest.mark.parametrize("identity", ["guest", "account"])
+async def test_export_has_the_cart_once(tmp_path: Path, identity: str) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann = Shopper(web)
+        await ann.add_to_cart("mug", "2")
+        await become(ann, identity)
+        carts = (await ann.client.get("/account/export")).json()["cart"]
+        assert [cart["lines"] for cart in carts] == [[{"product_id": "mug", "quantity": 2}]]
+        assert await count_mugs(ann) == 2
+
+
+@pytest.mark.parametrize("quantity", [0, 5])
+async def test_failed_merge_does_not_undo_a_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quantity: int
+) -> None:
+    async def fail(*arguments: object) -> None:
+        raise Failure(Code.QUORUM_NOT_REACHED).error()
+
+    async with running_storefront(tmp_path) as web:
+        ann = Shopper(web)
+        action, form = (await ann.add_to_cart("mug", "2")).find_form("/cart/mug")
+        with monkeypatch.context() as patch:
+            for read in ("read_quorum", "read_all"):
+                patch.setattr(CartTable, read, fail)
+            await become(ann, "account")
+            await ann.post(action, form | {"quantity": str(quantity)})
+        assert await count_mugs(ann) == quantity
+
+
+async def test_removal_covers_an_addition_that_a_quorum_misses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann, quorum = Shopper(web), web.shop.cart_table
+        await ann.add_to_cart("mug")
+        lone, open_map = MemoryDocuments(quorum.store, quorum.name), quorum.map
+        lone.records, quorum.records = quorum.records, {}
+
+        def choose_replicas(key: str, r: int = 2, **options: Any) -> Any:
+            quorum.read_only_replica = lone if r == 3 else None
+            return open_map(key, **options)
+
+        monkeypatch.setattr(web.shop.cart_table, "map", choose_replicas)
+        await ann.submit("/remove")
+        quorum.sync_from(lone)
+        assert await count_mugs(ann) == 0
 
 
 async def test_earlier_token_serves_only_this_browsers_cart(tmp_path: Path) -> None:
