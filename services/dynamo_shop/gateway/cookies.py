@@ -8,6 +8,7 @@ and carts, the token of an earlier login also counts if it is signed with the gu
 import hashlib
 import hmac
 import re
+import secrets
 
 from starlette.requests import HTTPConnection, Request
 
@@ -45,9 +46,17 @@ class Cookies:
         header = f"{name}={value}; {age}; Path=/; HttpOnly; SameSite=Lax{secure}"
         self._scope[COOKIES][:] = [*others, header]
 
+    def rotate_guest(self) -> None:
+        """Start a new guest's cart. The signatures in open tabs stay valid."""
+        self.set(GUEST, f"{self._signing_key}.{secrets.token_urlsafe()}")
+
+    @property
+    def _signing_key(self) -> str:
+        return self.get(GUEST).partition(".")[0]
+
     def sign(self, csrf_token: str) -> str:
         """Return proof that this browser was given the token, or "" without a guest cookie."""
-        secret, token = self.get(GUEST).encode(), csrf_token.encode(errors="replace")
+        secret, token = self._signing_key.encode(), csrf_token.encode(errors="replace")
         return hmac.digest(secret, token, "sha256")[:16].hex() if secret else ""
 
     @property

@@ -337,7 +337,10 @@ class Visit:
         if is_guest(self.user_id):
             await self.call("cart.MergeCarts", source_cart_id=self.user_id, cart_id=target)
         if self.cookies.get(GUEST) and target != self._guest_id:
-            await self._merge(self._guest_id, target)
+            if await self._merge(self._guest_id, target, require_all=True):
+                self.cookies.rotate_guest()  # or a copy from a revoked login could fill the cart
+            else:
+                await self._merge(self._guest_id, target)
         if browser:
             await self._keep(tokens)
 

@@ -158,6 +158,18 @@ async def test_removal_covers_an_addition_that_a_quorum_misses(
         assert await count_mugs(ann) == 0
 
 
+async def test_revoked_login_cannot_add_to_the_cart_of_the_next_one(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann, copy = await Shopper(web).register("ann"), Shopper(web)
+        await ann.add_to_cart("mug")
+        copy.client.cookies = ann.client.cookies
+        await web.call("session.RevokeAll", user_id=ann.user_id)
+        await ann.open("/login")
+        await ann.submit("/login", email=EMAIL, password=PASSWORD)
+        await copy.add_to_cart("mug", "5")
+        assert [await count_mugs(ann), await count_mugs(copy)] == [1, 5]
+
+
 async def test_earlier_token_serves_only_this_browsers_cart(tmp_path: Path) -> None:
     async with running_storefront(tmp_path) as web:
         ann = Shopper(web)
