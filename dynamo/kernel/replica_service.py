@@ -129,7 +129,7 @@ class ReplicaService(Component):
         assert isinstance(page, ReplicaPage), "a scan is answered with a page"
         if floors:
             page = page._replace(items=((FLOORS_ROW, floors), *page.items))
-        if protocol >= PROTOCOL_13 and (verified := self._floors.verified):
+        if protocol >= PROTOCOL_13 and (verified := self._floors.encode_verified()):
             page = page._replace(items=((VERIFIED_FLOORS_ROW, verified), *page.items))
         omits_nothing = page.whole and page.kind == REPLICA_PAGE
         if protocol >= PROTOCOL_13 and omits_nothing and not isinstance(message, RegisterScan):

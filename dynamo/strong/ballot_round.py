@@ -66,6 +66,9 @@ class VoterSet:
         """Return whether the nodes include as many old owners as have every decided value."""
         return len([node for node in self._sides[0][0] if node in nodes]) >= self._copies
 
+    def has_old_owner(self, nodes: Collection[NodeId]) -> bool:
+        return any(node in nodes for node in self._sides[0][0])
+
     def has_quorum_without(self, nodes: Collection[NodeId]) -> bool:
         return self.is_quorum([node for node in self.nodes if node not in nodes])
 
@@ -125,11 +128,20 @@ class WriteRound:
             is_quorum = self._has_quorum = self._drop_if_collected()
         return is_quorum
 
+    def recount_promises(self) -> bool:
+        """Return whether a refusal has ended a quorum's wait for further promises."""
+        if self.is_proposed or self._has_quorum or not self._voter_set.is_quorum(self._votes):
+            return False
+        self._has_quorum = self._drop_if_collected()
+        return self._has_quorum
+
     def _drop_if_collected(self) -> bool:
         """Drop the newest value if it was collected. Return False while that is unknown."""
         voters, floors = self._voter_set, self.floors
         lacking = {node for node in floors if may_be_collected(self.value, floors[node])}
         if not voters.can_hold_decision(set(voters.nodes) - lacking):
+            if len(lacking) == 1 and voters.has_old_owner(self._votes - lacking):
+                return True  # One of two owners may have lost the value without a checksum error.
             self._newest, self.value, self.decided = NO_BALLOT, b"", NO_BALLOT
             return True
         corrupt = {node for node, cause in self.against.items() if cause == CORRUPT}

@@ -54,8 +54,8 @@ class RegisterCatchUp:
         """Return whether a register that was not copied waits only for a sync or a round."""
         return not self._acceptors.is_durable(key) or self._may_be_collected(key, record)
 
-    def record_catch_up(self, matched_ms: float, now_ms: float) -> None:
-        self._acceptors.floors.record_catch_up(matched_ms, now_ms)
+    def record_catch_up(self, matched_ms: float, now_ms: float, stamp: int) -> None:
+        self._acceptors.floors.record_catch_up(matched_ms, now_ms, stamp)
 
     def count_removals(self, partition: PartitionId) -> int:
         return self._acceptors.removals.get(partition, 0)

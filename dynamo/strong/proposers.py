@@ -46,7 +46,7 @@ from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.load import Wait
 from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import ItemKey, NodeId, PartitionId
-from dynamo.ports import BEHIND, DISK_FULL, UNKNOWN_TABLE
+from dynamo.ports import BEHIND, CORRUPT, DISK_FULL, UNKNOWN_TABLE
 from dynamo.protocol import PROTOCOL_11
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
@@ -241,7 +241,11 @@ class Proposer:
         accepted, value = new_tuple(Ballot, message.ballot), message.value
         if not item.round.promised(node, accepted, value, voted=message.voted):
             return []
-        self._note_phase(item, node, now_ms)
+        return self._finish_prepare(item, node, now_ms)
+
+    def _finish_prepare(self, item: _ItemQueue, last: NodeId, now_ms: float) -> list[Effect]:
+        assert item.round is not None, "no round"
+        self._note_phase(item, last, now_ms)
         item.early_attempts = 0
         if not item.waiting:
             self._keep_promises(item, item.round)
@@ -286,6 +290,8 @@ class Proposer:
                 is_lost |= voter in slow and item.round.refused(voter, "is silent")
         if is_lost:
             return self._on_round_lost(item, item.round, now_ms)
+        if cause == CORRUPT and item.round.recount_promises():
+            return self._finish_prepare(item, node, now_ms)
         if counter or cause in (BEHIND, UNKNOWN_TABLE):
             wait_ms = CONTESTED_MS * (1 << min(item.rejections, BACKOFF_DOUBLINGS + 1))
             due_ms = now_ms + wait_ms + self._round_trips.longest_ms

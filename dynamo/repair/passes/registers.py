@@ -29,6 +29,7 @@ from dynamo.messages.passes import (
     RegisterPass,
 )
 from dynamo.messages.registry import Message, parse
+from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
 from dynamo.protocol import PROTOCOL_12, PROTOCOL_MIN
@@ -64,7 +65,7 @@ class Registers(Protocol):
 
     def is_pending(self, key: ItemKey, record: bytes) -> bool: ...
 
-    def record_catch_up(self, matched_ms: float, now_ms: float) -> None: ...
+    def record_catch_up(self, matched_ms: float, now_ms: float, stamp: int) -> None: ...
 
     def count_removals(self, partition: PartitionId) -> int: ...
 
@@ -159,7 +160,11 @@ class RegisterPasses(Passes):
                 for peer, agenda in self._agendas.items()
                 for name in agenda.names
             )
-            self.registers.record_catch_up(min(matches, default=0.0), now_ms)
+            matched_ms = min(matches, default=0.0)
+            # No write stays in flight for half of the time for which its tombstone would be kept.
+            age_ms = int(now_ms - matched_ms) + self._node.timing.tombstone_age_ms // 2
+            stamp = (self.wall_ms() - age_ms) << LOGICAL_BITS if matched_ms else 0
+            self.registers.record_catch_up(matched_ms, now_ms, stamp)
         super()._end(running, now_ms)
 
     def _match_when_durable(self, puller: Puller, names: Sequence[TreeName]) -> None:

@@ -6,7 +6,8 @@ deleted one with those values, so no promise is broken, no version is reused and
 applied again. Raising a floor is always safe.
 
 The *verified* floors are those from before this node last caught up with all co-owners. A value
-below them that is absent here was not merely missed.
+below them that is absent here was not merely missed. Nor was a value that is below the current
+floors and was written long before that catch-up.
 """
 
 from collections.abc import Callable
@@ -80,17 +81,31 @@ class Floors:
         with suppress(CorruptData):
             self.verified = store.get_meta(VERIFIED_FLOORS) or b""
         self._unverified, self._unverified_ms = self.verified, 0.0
+        self.caught_up_stamp = 0
+        """Every write up to this stamp had ended before the last catch-up."""
 
     def of(self, table: TableId) -> Floor:
         return self._floors.get(table, NO_FLOOR)
 
-    def record_catch_up(self, matched_ms: float, now_ms: float) -> None:
-        """Record that this node has every register that a co-owner had at `matched_ms`."""
+    def record_catch_up(self, matched_ms: float, now_ms: float, stamp: int) -> None:
+        """Record that this node has every register that a co-owner had at `matched_ms`.
+
+        The writes up to `stamp` had ended by then.
+        """
+        self.caught_up_stamp = max(self.caught_up_stamp, stamp)
         if self._unverified != self.verified and matched_ms > self._unverified_ms:
             self.verified = self._unverified
             self._store.put_meta(VERIFIED_FLOORS, self.verified)
         if self._unverified == self.verified:
             self._unverified, self._unverified_ms = self.encoded, now_ms
+
+    def encode_verified(self) -> bytes:
+        """Return the floors below which an absent value was not merely missed; empty for none."""
+        floors = decode_floors(self.verified)
+        for table, floor in self._floors.items():
+            if self.caught_up_stamp > floors.get(table, NO_FLOOR).stamp:
+                floors[table] = floor._replace(stamp=min(floor.stamp, self.caught_up_stamp))
+        return encode_floors(floors) if floors else b""
 
     def raise_to(self, floors: dict[TableId, Floor]) -> None:
         """Raise floors. They are logged ahead of all later writes."""

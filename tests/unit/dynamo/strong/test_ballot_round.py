@@ -1,8 +1,12 @@
 """Acceptor rules and vote counting."""
 
+import pytest
+
 from dynamo.model.types import NodeId
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.ballot_round import ReadRound, VoterSet, WriteRound
+from dynamo.strong.gc.floors import Floor
+from dynamo.strong.register import Register, encode_register
 
 N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))
 LOW, HIGH = Ballot(1, 1, "n1"), Ballot(1, 2, "n2")
@@ -92,3 +96,11 @@ def test_omitted_unknown_value_does_not_count() -> None:
     read = ReadRound(VoterSet([(N1,)]))
     assert read.record_response(N1, HIGH, None) is None
     assert not read.is_open()
+
+
+@pytest.mark.parametrize(("lacking", "is_kept"), [((N2,), True), ((N2, N3), False)])
+def test_it_takes_two_owners_to_refute_a_value(lacking: tuple[NodeId, ...], is_kept: bool) -> None:
+    votes, value = WriteRound(VoterSet([(N1, *lacking)]), HIGH), encode_register(Register(1, b"v"))
+    votes.promised(N1, LOW, value)
+    ended = [votes.promised(node, NO_BALLOT, Floor(LOW, 2, 1).as_value()) for node in lacking]
+    assert (ended[-1], votes.value) == (True, value if is_kept else b"")

@@ -354,3 +354,20 @@ def test_the_last_intact_owner_refutes_only_what_it_cannot_have_missed(has_misse
     cluster.pass_ms(11_000, 200)  # a pass that lost its request times out
     assert cluster.read_everywhere(KEY) == {b"live"}
     assert has_missed or cluster.read_everywhere(KEYS[1]) == {None}
+
+
+def test_a_prepare_phase_ends_at_once_if_the_deciding_owner_is_corrupt() -> None:
+    cluster = RecordingCluster()
+    cluster.write(KEY, b"live")
+    ((key, _),) = cluster.stores[N2].scan(*REGISTERS, 10)
+    cluster.write(KEYS[1], b"deleted")
+    cluster.write(KEYS[1], None)
+    cluster.pass_ms(3 * AGE_MS)
+    cluster.lost_kinds = {REGISTER_PASS}
+    cluster.stores[N2].delete(key, None)
+    cluster.stores[N3]._records[key] = b"damaged"
+    cluster.settle()
+    cluster.hold(N3)
+    assert cluster.ask(N2, put := cluster.build_put(KEY, b"new", 1)) is None
+    cluster.release(N3)
+    assert cluster.answers[put.id].version == 2
