@@ -202,6 +202,8 @@ class NodeCore:
         """Start sending marks and waiting for witnesses. Call it before the first event."""
         if self.config.node(self._identity.node).durability == "fsync":
             self.marks.begin(boot)
+        if boot.boot_count > 1 and boot.missing:  # Writes are merged into the image's records.
+            self.archive.may_log_deleted_values = lambda: self.kernel.missing_partitions() > 0
         if self.kernel.components.readable.unconfirmed:
             self.witness_wait.awaited.update(self._list_witnesses(self.kernel))
 

@@ -4,6 +4,7 @@ Invariant: a copied page's GC watermarks are logged before its partition can cou
 """
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 
 from dynamo.component import Decision
 from dynamo.coordination.state import CoordinatorState
@@ -12,13 +13,13 @@ from dynamo.kernel.scheduler import Scheduler
 from dynamo.messages.events import Disconnect
 from dynamo.messages.kv import ReplicaPage
 from dynamo.model.keys import is_register_key, table_of_key
-from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.transfers import Transfers
 from dynamo.repair.recovery.rebuild import Rebuild
-from dynamo.repair.recovery.stale_records import detach_vectors, drop_collected
+from dynamo.repair.recovery.stale_records import StaleRecords, detach_vectors
 from dynamo.replica.replica import Replica
 from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.gc.copies import RegisterCopies
@@ -43,7 +44,9 @@ class PageRouter:
         self._anti_entropy, self._rebuild, self._transfers = anti_entropy, rebuild, transfers
         self._dropped = dropped
         self._registers: dict[Rebuild, RegisterCopies] = {}
+        self._stale: dict[Rebuild, StaleRecords] = {}
         for copying in filter(None, (rebuild, transfers)):
+            self._stale[copying] = StaleRecords(state.store, vectors, owns=self._is_wanted)
             only = copying.only_tables if isinstance(copying, Transfers) else ()
             copies = RegisterCopies(
                 state,
@@ -53,7 +56,11 @@ class PageRouter:
                 is_given_up=rebuild.is_given_up,
                 only_tables=only,
             )
-            self._registers[copying], copying.on_copied = copies, copies.complete
+            self._registers[copying], copying.on_copied = copies, partial(self._complete, copying)
+
+    def _complete(self, copying: Rebuild, partition: PartitionId, read: Sequence[NodeId]) -> None:
+        self._registers[copying].complete(partition, read)
+        self._stale[copying].complete(partition)
 
     def route(self, source: NodeId, message: ReplicaPage, now: Instant) -> Sequence[Decision]:
         """Pass a page to the component that requested it, merging its records if it is a copy."""
@@ -64,16 +71,18 @@ class PageRouter:
             copying = self._transfers
         if copying.waits_for(source, message.id):
             self._vectors.learn(message.floors)
-            store, (partition, after) = self._state.store, copying.requested(message.id)
+            stale, (partition, after) = self._stale[copying], copying.requested(message.id)
             try:
                 message, vectors = detach_vectors(message)
                 for table, (seen, _) in vectors.items():
                     self._vectors.want(partition, table, seen)
-                self._merge_records(drop_collected(store, partition, after, message, vectors))
-                self._state.metrics.rebuilt_records += self._merge_records(message.items)
+                stale.drop_collected(partition, after, message, vectors)
+                rows = stale.filter_rows(partition, message)
+                self._state.metrics.rebuilt_records += self._merge_records(rows)
                 self._state.metrics.rebuilt_records += self._registers[copying].merge_page(
                     source, partition, after, message, self._dropped.covers
                 )
+                stale.record_page(partition, after, message, vectors)
             except CorruptData as error:
                 return [Disconnect(source, str(error))]
         now_ms, up = now.monotonic_ms, self._state.peers.up

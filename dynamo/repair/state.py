@@ -75,6 +75,8 @@ def build_repair_state(
     )
     stable_vectors.changing = {table.id for table in tables if table.extra}
     _forget_losses(trees, in_sync, stable_vectors)
+    in_sync.differences.on_equal = stable_vectors.record_match
+    trees.on_rescan = stable_vectors.record_rescan
     return RepairState(trees, in_sync, stable_vectors, writer)
 
 

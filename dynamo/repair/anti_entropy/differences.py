@@ -5,7 +5,7 @@ rarely matter. A leaf that is written constantly may never be equal. One that ke
 although its local hash stays the same is not being repaired.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from dynamo.merkle.tree import FIRST_LEAF, HashTree
 from dynamo.model.types import NodeId
@@ -20,6 +20,7 @@ class Differences:
     def __init__(self) -> None:
         self._trees: dict[tuple[NodeId, TreeName], tuple[float, dict[tuple[int, int], float]]] = {}
         """The time of the last comparison, and since when each (leaf, local hash) has differed."""
+        self.on_equal: Callable[[TreeName], None] = lambda name: None
 
     def record(
         self, peer: NodeId, name: TreeName, tree: HashTree, leaves: Iterable[int], now_ms: float
@@ -30,9 +31,12 @@ class Differences:
         oldest = sorted((before.get(each, now_ms), each) for each in found)[:LEAVES_SAMPLED]
         if oldest:
             self._trees[peer, name] = now_ms, {each: since_ms for since_ms, each in oldest}
+        else:
+            self.on_equal(name)
 
     def record_equal(self, peer: NodeId, name: TreeName) -> None:
         self._trees.pop((peer, name), None)
+        self.on_equal(name)
 
     def measure_ms(self, peer: NodeId, name: TreeName) -> float | None:
         """Return for how long an unchanged leaf was seen to differ; None if none differed."""

@@ -132,6 +132,8 @@ class MerkleTrees:
         """Called with the partition when a record is found corrupt or missing."""
         self.swept: Callable[[PartitionId], None] = lambda _: None
         """Called with a partition whose last rows a sweep has read."""
+        self.on_rescan: Callable[[PartitionId], None] = lambda _: None
+        """Called with a partition whose trees were cleared."""
         self.absences = Absences()
         self.copies: dict[TableId, int] = {}
         """The placement of each table."""
@@ -454,6 +456,7 @@ class MerkleTrees:
     def _schedule_scan(self, partition: PartitionId) -> None:
         """Restart all work on a partition whose trees were cleared."""
         self.absences.forget(partition)
+        self.on_rescan(partition)
         if self._layouts.get(partition):
             self._unbuilt[partition] = None
         if self._scan is not None and self._scan.partition == partition:

@@ -88,6 +88,8 @@ class ArchiveService(Component):
         self._delayed: list[Retry] = []
         self._tables, self._trials = TableReports(), TrialReports(store)
         self._origin: dict[str, Any] = {}
+        self.may_log_deleted_values: Callable[[], bool] = lambda: False
+        """While this returns True, no archiver gets the lease, as if the node were down."""
         self.up_since_ms = 0
         """Names a time in which some node has always run. A rolling restart keeps it."""
         self.ancestors: tuple[str, ...] = ()
@@ -169,6 +171,8 @@ class ArchiveService(Component):
         if self._protocol() < PROTOCOL_11:
             problem = "continuous backup needs protocol 11; run `dynamo upgrade finalize`"
             return [Send(source, failed(request.id, Failure(Code.INVALID_REQUEST, problem)))]
+        if self.may_log_deleted_values():
+            return [self._describe(source, request.id, "")]
         if name not in self._archives:
             if len(self._archives) == ARCHIVES_MAX:
                 problem = f"there are {ARCHIVES_MAX} continuous backups; see `dynamo backup stop`"
@@ -187,6 +191,8 @@ class ArchiveService(Component):
     def _mark(self, source: Source, request: MarkLog, now: Instant) -> Sequence[Decision]:
         name, now_ms = request.archive, now.monotonic_ms
         archive = self._archives.get(name)
+        if archive is not None and request.lag_ms >= 0 and self.may_log_deleted_values():
+            archive.restorable_ms = now_ms - request.lag_ms
         if archive is None or (archive.archiver, archive.client) != (request.archiver, source):
             is_leased = archive and now_ms < archive.lease_ends_ms
             other = archive.archiver if archive and is_leased else ""

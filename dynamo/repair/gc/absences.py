@@ -11,7 +11,7 @@ ABSENCES_MAX = 1024
 
 
 class Absences:
-    """Each is known by the hash of the co-owner's record."""
+    """Each is known by a hash of the co-owner's values."""
 
     def __init__(self) -> None:
         self._new: dict[PartitionId, set[int]] = {}

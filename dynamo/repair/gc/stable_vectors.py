@@ -5,13 +5,14 @@
 
 A tombstone whose history the stable vector covers has reached every owner and can be removed. A
 late value whose dot is seen but not stored was overwritten or deleted, and is dropped as stale.
-An owner that still stores such a value has a rolled-back disk, and is sent a new tombstone.
+The local disk may also have lost it, so dropping it must not delete it elsewhere. That is left to
+`missing_values`.
 
 Three rules keep a seen vector correct:
 
   1. A node adds its own dots only after matching all co-owners since its boot, because a crash
      may have lost dots that they have.
-  2. It adopts a co-owner's vector only when their trees are equal, or after a repair pass.
+  2. It adopts a co-owner's vector only when their trees are equal, or after a pass or a full copy.
   3. A corrupt record resets the partition's vector.
 
 A vector that was reset, or that a new owner lacks, is established again even if no tombstone waits
@@ -31,12 +32,19 @@ from dynamo.component import OnDurable
 from dynamo.errors import CorruptData
 from dynamo.messages.events import Effect
 from dynamo.messages.floors import Floor
-from dynamo.model.causal_history import History
+from dynamo.model.causal_history import Dot, History
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
-from dynamo.records.codec import decode_record, encode_record
-from dynamo.records.record import OVERWRITTEN, Record, operation_stamp, restrict_record
+from dynamo.records.record import (
+    EMPTY_RECORD,
+    OVERWRITTEN,
+    Record,
+    Value,
+    operation_stamp,
+    operation_state,
+    restrict_record,
+)
 from dynamo.repair.anti_entropy.trees import TreeName
 
 SeenVector: TypeAlias = Mapping[Actor, int]
@@ -101,6 +109,13 @@ class StableVectors:
         """Two-byte prefixes of the partitions that have a durable vector."""
         for name in self._partitions:
             self._load(name, former, trusted=name in mine and name[0] not in void)
+        self.unmatched: dict[TreeName, set[NodeId]] = {
+            name: set()
+            for name, state in self._partitions.items()
+            if state.seen and (former is None or name in former.unmatched)
+        }
+        """Trees with a vector that have equalled no co-owner's since they were loaded or scanned,
+        each with the co-owners that store a value which is missing here."""
 
     def taken(self, name: TreeName) -> SeenVector:
         """Return the local seen vector, which may not be durable yet."""
@@ -154,6 +169,13 @@ class StableVectors:
             state.seen = seen
             self._persist(name, state)
 
+    def adopt(self, partition: PartitionId, copied: Mapping[TableId, SeenVector]) -> None:
+        """Take a source's vector for each tree whose tables were all copied under that vector."""
+        for n in sorted(set(self._copies.values())):
+            found = [copied.get(table) for table, placed in self._copies.items() if placed == n]
+            if (seen := found[0]) and all(each == seen for each in found):
+                self.take((partition, n), seen)
+
     def want(self, partition: PartitionId, table: TableId, writers: Collection[Actor]) -> None:
         """Record the writers that the vector of a copied table's source covers."""
         name = partition, self._copies.get(table, 0)
@@ -191,12 +213,23 @@ class StableVectors:
         """Return a number that rises whenever a record of the partition is lost."""
         return self._losses_by_partition.get(partition, 0)
 
+    def record_match(self, name: TreeName) -> None:
+        """Record that a tree's hashes have equalled a co-owner's."""
+        self.unmatched.pop(name, None)
+
+    def record_rescan(self, partition: PartitionId) -> None:
+        """Record that a partition's trees were discarded, with the hash of any lost record."""
+        for name, state in self._partitions.items():
+            if name[0] == partition and state.seen:
+                self.unmatched[name] = set()
+
     def forget(self, partition: PartitionId) -> None:
         """Reset a partition's vectors after a local record was lost."""
         self.losses += 1
         self._losses_by_partition[partition] = self.losses
         for name, state in self._partitions.items():
             if name[0] == partition and state.seen:
+                self.unmatched.pop(name, None)
                 state.want(state.seen)
                 state.seen = state.durable = EMPTY_VECTOR
                 self._persist(name, state)
@@ -238,6 +271,7 @@ class StableVectors:
             return None
         if len(values) == len(record.values):
             return record
+        record = omit_values(record, list_missing(record, mine, state.durable))
         overwritten = {
             value.operation: OVERWRITTEN for value in record.values if value not in values
         }
@@ -247,17 +281,6 @@ class StableVectors:
             **{op: overwritten[op] for op in overwritten if op not in kept},
         }
         return restrict_record(record, values, operations)
-
-    def build_tombstone(self, key: ItemKey, theirs: bytes) -> bytes | None:
-        """Return a record that deletes a co-owner's values, if the item was collected here."""
-        state = self._partitions.get(self._name(key))
-        if state is None or not state.durable or table_of_key(key) in self.changing:
-            return None
-        try:
-            is_absent = self._store.get(key) is None
-        except CorruptData:
-            return None
-        return strip_collected(theirs, None, state.durable, state.floor) if is_absent else None
 
     def group_collected(
         self, partition: PartitionId, tables: Iterable[TableId]
@@ -306,6 +329,7 @@ class StableVectors:
         state.floor = floor
         if not trusted or actor != self._actor:
             if seen:
+                state.want(seen)
                 self._persist(name, state)
             return
         state.seen = state.durable = seen
@@ -336,27 +360,27 @@ def is_removed(seen: SeenVector, record: Record) -> bool:
     return not live and bool(seen) and covers(seen, record.history)
 
 
-def strip_collected(data: bytes, held: bytes | None, seen: SeenVector, floor: int) -> bytes | None:
-    """Return a record without the values that an owner has collected; None if it has no such value.
+def list_missing(record: Record, held: Record | None, seen: SeenVector) -> list[Value]:
+    """Return the live values that an owner has seen, but of which its record, `held`, has no trace.
 
-    The other arguments are that owner's record of the item, its durable vector and its floor.
+    That owner has either collected or lost them.
     """
-    try:
-        record, kept = decode_record(data), () if held is None else decode_record(held).values
-    except CorruptData:
-        return None
-    collected = {
-        value.operation
+    known = held or EMPTY_RECORD
+    return [
+        value
         for value in record.values
         if value.payload is not None
         and value.counter <= seen.get(value.actor, 0)
-        and operation_stamp(value.operation) <= floor
-    }.difference(value.operation for value in kept)
-    if not collected:
-        return None
-    values = tuple(value for value in record.values if value.operation not in collected)
-    operations = {**record.operations, **dict.fromkeys(sorted(collected), OVERWRITTEN)}
-    return encode_record(restrict_record(record, values, operations))
+        and not known.history.covers(value.actor, value.counter)
+        and operation_state(known, value.operation) is None
+    ]
+
+
+def omit_values(record: Record, omitted: Collection[Value]) -> Record:
+    """Return the record without these values and their dots, so that no merge deletes them."""
+    values = tuple(value for value in record.values if value not in omitted)
+    history = record.history.without([Dot(value.actor, value.counter) for value in omitted])
+    return restrict_record(record, values, record.operations)._replace(history=history)
 
 
 def merge_vectors(one: SeenVector, other: SeenVector) -> SeenVector:

@@ -429,8 +429,7 @@ class Puller:
         host.metrics.keys_repaired += len(fresh)
         self.fetched += len(fresh)
         host.spread(self.peer, name, fresh)
-        if len(fresh) < len(page.items):
-            host.delete_collected(self.peer, page.items)
+        host.delete_collected(self.peer, page.items)
         return page
 
 

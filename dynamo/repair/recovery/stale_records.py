@@ -3,20 +3,31 @@
 Each page carries the source's seen vectors, read at the same moment as its records.
 
 Invariant: a local value is deleted only if the source has seen its dot and no longer has it. A
-value that no source has seen may be the only copy, and stays.
+value that no source has seen may be the only copy, and stays. That source's disk may have lost the
+value, so only the first source deletes, and leaves no tombstone: the next one can bring it back.
+
+A completed copy has every value that this source's vectors covered at its first page, unless the
+value was deleted. The node adopts them, so it can in turn identify another disk's stale values.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable
 
 import msgspec
 
 from dynamo.errors import CorruptData
 from dynamo.messages.kv import ReplicaPage
-from dynamo.model.keys import item_key, partition_bounds, register_key, table_of_key
+from dynamo.model.keys import (
+    is_register_key,
+    item_key,
+    partition_bounds,
+    register_key,
+    table_of_key,
+)
 from dynamo.model.types import Actor, ItemKey, PartitionId, TableId
-from dynamo.ports import RecordStore
-from dynamo.records.codec import decode_record
-from dynamo.repair.gc.stable_vectors import StableVectors, strip_collected
+from dynamo.ports import COPIED, RecordStore
+from dynamo.records.codec import decode_record, encode_record
+from dynamo.records.record import operation_stamp
+from dynamo.repair.gc.stable_vectors import StableVectors, list_missing, omit_values
 
 VECTORS_ROW = register_key(item_key(PartitionId(0), TableId(0), b"", b"vectors"))
 """The key of a page's first row, if it has vectors. No item has an empty partition key."""
@@ -54,25 +65,90 @@ def detach_vectors(page: ReplicaPage) -> tuple[ReplicaPage, Vectors]:
     return page._replace(items=page.items[1:]), vectors
 
 
-def drop_collected(
-    store: RecordStore, partition: PartitionId, after: ItemKey, page: ReplicaPage, vectors: Vectors
-) -> Iterator[tuple[ItemKey, bytes]]:
-    """Remove the collected records in the range of a page, and yield corrections for the others.
+class StaleRecords:
+    """The records' side of a rebuild, or of a ring change's transfers."""
 
-    A removal leaves no tombstone, so a record that the source has merely lost returns from another.
+    def __init__(
+        self, store: RecordStore, stable: StableVectors, owns: Callable[[ItemKey], bool]
+    ) -> None:
+        self._store, self._stable, self._owns = store, stable, owns
+        self._reading: dict[PartitionId, Vectors] = {}
+        """The vectors from the first page of each running scan, if no later page lacked them."""
+        self._applied: dict[PartitionId, Vectors] = {}
+        """For each table, those of the first source that was read to its end."""
+
+    def record_page(
+        self, partition: PartitionId, after: ItemKey, page: ReplicaPage, vectors: Vectors
+    ) -> None:
+        """Record that the page which follows `after` was merged."""
+        first = self._reading.get(partition, {}) if after else vectors
+        self._reading[partition] = {table: first[table] for table in first if table in vectors}
+        if page.last:
+            earlier = self._applied.get(partition, {})
+            self._applied[partition] = self._reading.pop(partition) | earlier
+
+    def complete(self, partition: PartitionId) -> None:
+        """Adopt the vectors of a copied partition, unless a local record was lost meanwhile."""
+        copied = {
+            table: seen
+            for table, (seen, _) in self._applied.pop(partition, {}).items()
+            if self._owns(item_key(partition, table, b"", b""))
+        }
+        if copied and not self._stable.losses_in(partition):
+            self._stable.adopt(partition, copied)
+
+    def drop_collected(
+        self, partition: PartitionId, after: ItemKey, page: ReplicaPage, vectors: Vectors
+    ) -> None:
+        """Remove the collected values in the range of a page from the local records."""
+        applied = self._applied.get(partition, {})
+        vectors = {table: vectors[table] for table in vectors.keys() - applied.keys()}
+        if not vectors or not (page.last or page.items):
+            return
+        theirs, (first, until) = dict(page.items), partition_bounds(partition)
+        if not page.last:
+            until = min(until, ItemKey(page.items[-1][0] + b"\0"))
+        after = max(first, after)
+        while after < until and (rows := self._store.scan(after, until, ROWS_AT_ONCE)):
+            after = rows[-1][0]
+            for key, record in rows:
+                kept = _omit_collected(key, record, theirs.get(key), vectors)
+                if kept is None:
+                    self._store.delete(key, None)
+                elif kept is not record:
+                    self._store.put(key, kept, COPIED)
+
+    def filter_rows(
+        self, partition: PartitionId, page: ReplicaPage
+    ) -> Iterable[tuple[ItemKey, bytes]]:
+        """Return the rows to merge. A source that is rebuilding may be rolled back too, so its
+        values are left out if an earlier source has either supplied or collected them."""
+        if page.whole or not (applied := self._applied.get(partition)):
+            return page.items
+        return [
+            (key, kept)
+            for key, record in page.items
+            if not is_register_key(key) and (kept := _omit_collected(key, record, None, applied))
+        ]
+
+
+def _omit_collected(
+    key: ItemKey, data: bytes, held: bytes | None, vectors: Vectors
+) -> bytes | None:
+    """Return a record without the values that a source has collected; None if it has no others.
+
+    `held` is that source's record of the item.
     """
-    if not vectors or not (page.last or page.items):
-        return
-    theirs, (first, until) = dict(page.items), partition_bounds(partition)
-    if not page.last:
-        until = min(until, ItemKey(page.items[-1][0] + b"\0"))
-    after = max(first, after)
-    while after < until and (rows := store.scan(after, until, ROWS_AT_ONCE)):
-        after = rows[-1][0]
-        for key, record in rows:
-            known = None if theirs.get(key) == record else vectors.get(table_of_key(key))
-            if known and (correction := strip_collected(record, theirs.get(key), *known)):
-                if key in theirs or decode_record(correction).values:
-                    yield key, correction
-                else:
-                    store.delete(key, None)
+    if data == held or table_of_key(key) not in vectors:
+        return data
+    seen, floor = vectors[table_of_key(key)]
+    try:
+        record = decode_record(data)
+        missing = list_missing(record, None if held is None else decode_record(held), seen)
+    except CorruptData:
+        return data
+    collected = [value for value in missing if operation_stamp(value.operation) <= floor]
+    if not collected:
+        return data
+    kept = omit_values(record, collected)
+    return encode_record(kept) if kept.values else None

@@ -84,7 +84,7 @@ class RegisterCopies:
                 for key in self._list_below_floor(partition, after, last)
                 if key not in rows or Acceptor.decoded(rows[key]).accepted == NO_BALLOT
             )
-        owned = [key for key in rows if source in self._owners(partition, key)]
+        owned = [key for key in rows if self._is_shared(source, partition, key)]
         return sum(self._acceptors.copy(key, rows[key]) for key in owned if not is_dropped(key))
 
     def complete(self, partition: PartitionId, sources: Sequence[NodeId]) -> None:
@@ -105,6 +105,16 @@ class RegisterCopies:
             if is_copied and is_lacking and self._is_below_floor(key, held):
                 stale[key] = held
         self._acceptors.remove(stale)
+
+    def _is_shared(self, source: NodeId, partition: PartitionId, key: ItemKey) -> bool:
+        """A page includes tables whose N excludes this node. No delete would reach such a copy."""
+        state = self._state
+        if source not in self._owners(partition, key):
+            return False
+        if (table := state.tables.get(table_of_key(key))) is None:
+            return True
+        sides = zip(state.rings.both, table.sides, strict=False)
+        return any(state.me in ring.preference_list(partition, n) for ring, n in sides)
 
     def _owners(self, partition: PartitionId, key: ItemKey) -> tuple[NodeId, ...]:
         """Return an item's owners before any change in progress; for an unknown table, everyone."""

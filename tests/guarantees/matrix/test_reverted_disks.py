@@ -2,9 +2,11 @@
 
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from random import Random
 
 import pytest
+from recovery_simulation import archiving
 from simulated_table import SHAPE, SimulatedTable, run_on_table
 from table_kinds import EVENTUAL_KINDS, REGISTER_KINDS, GatewayError, Sibling, Strong, TableKind
 
@@ -16,6 +18,7 @@ from dynamo.testing.cluster.store import Image
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.faults.scheduler import FaultScheduler
 from dynamo_client import Unavailable
+from dynamo_client.backups.continuous.replay import open_point
 from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
 
 pytestmark = pytest.mark.slow
@@ -44,14 +47,22 @@ def take_images(table: SimulatedTable, *nodes: str) -> dict[str, Image]:
     }
 
 
-async def collect_after_image(table: SimulatedTable, node: str = "n3") -> dict[str, Image]:
+async def fill_and_take_images(table: SimulatedTable, *nodes: str) -> dict[str, Image]:
     for key in GONE + KEPT:
         await table.client.put(key, key)
     await expect_copies(table, GONE + KEPT)
-    images = take_images(table, node)
+    return take_images(table, *nodes)
+
+
+async def delete_and_collect(table: SimulatedTable) -> None:
     for key in GONE:
         await table.client.delete(key)
     await expect_copies(table, KEPT)
+
+
+async def collect_after_image(table: SimulatedTable, *nodes: str) -> dict[str, Image]:
+    images = await fill_and_take_images(table, *(nodes or ["n3"]))
+    await delete_and_collect(table)
     return images
 
 
@@ -184,7 +195,6 @@ def test_replacing_the_other_disks_in_turn_loses_no_evidence(is_detected: bool) 
         for node in "n1", "n2":
             table.machines[node].lose_disk()
             await table.start(node)
-            await table.simulation.passing(2000)
         revert(table, images)
         await table.start("n3")
         await expect_copies(table, KEPT)
@@ -265,5 +275,140 @@ def test_a_backup_during_the_rebuild_has_no_deleted_value(
             saved = b"".join([record async for _, record in records])
         assert "rebuilding" in manifest.lacking["n3"]
         assert [key for key in GONE + KEPT if key.encode() in saved] == KEPT
+
+    run_on_table(kind, scenario, **SHORT_DAYS)
+
+
+@pytest.mark.parametrize("kind", [Sibling, Strong])
+def test_no_restore_point_across_a_revert_has_a_deleted_value(
+    kind: type[TableKind], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        db, images = table.client.db, await collect_after_image(table)
+        async with archiving(db, tmp_path) as archiver:
+            revert(table, images)
+            with monkeypatch.context() as patch:
+                patch.setattr(Rebuild, "_pick_source", lambda *_: None)
+                table.machines["n3"].start()
+                await table.simulation.passing(8000)
+                for key in GONE:
+                    await table.client.put(key, "again")
+                times = [await archiver.flush()]
+            await expect_copies(table, KEPT + ["again"] * len(GONE))
+            await table.simulation.passing(4000)
+            await table.kill("n1")  # The next point needs the log of n3.
+            times.append(await archiver.flush())
+        for at in times:
+            source = await open_point(db, str(tmp_path), at, None)
+            saved = b"".join([row[1] async for rows in source.batches(100) for row in rows])
+            assert [key for key in GONE + KEPT if key.encode() in saved] == KEPT
+            assert saved.count(b"again") == len(GONE)
+
+    run_on_table(kind, scenario, **SHORT_DAYS)
+
+
+@pytest.mark.parametrize("kind", [Sibling, Strong])
+@pytest.mark.parametrize("is_witness_reverted", [False, True])
+def test_one_witness_suffices_if_most_owners_are_reverted(
+    kind: type[TableKind], is_witness_reverted: bool
+) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        images, before = await collect_after_image(table, "n2", "n3"), list_incarnations(table)
+        if is_witness_reverted:
+            await table.simulation.passing(2000)
+            images |= take_images(table, "n1")
+        revert(table, images)
+        for node in images:
+            table.machines[node].start()
+        await table.expect(lambda: len(list_incarnations(table).items() - before.items()), 2)
+        await table.simulation.passing(2000)
+        with pytest.raises(Unavailable):
+            await table.client.get(GONE[0])
+        await table.client.db.change_members("force", "n2", "n3")
+        await table.start()
+        assert [each for key in GONE + KEPT for each in await table.client.get(key)] == KEPT
+        await expect_copies(table, KEPT)
+
+    run_on_table(kind, scenario, **SHORT_DAYS)
+
+
+@pytest.mark.parametrize("kind", [Sibling, Strong])
+@pytest.mark.parametrize("is_holder_down", [False, True])
+def test_a_revert_within_one_mark_loses_one_copy_of_the_last_writes(
+    kind: type[TableKind], is_holder_down: bool
+) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        await table.client.put("key", "old")
+        await table.expect_everywhere(["old"])
+        await table.kill("n1")
+        images, before = take_images(table, "n3"), list_incarnations(table)
+        await table.client.delete("key")
+        revert(table, images)
+        if is_holder_down:
+            await table.kill("n2")
+            for node in "n1", "n3":
+                table.machines[node].start()
+            await table.simulation.passing(3000)
+            assert await table.client.get("key") == ["old"]
+        await table.start(*(["n2"] if is_holder_down else ["n1", "n3"]))
+        await expect_copies(table, [])
+        assert list_incarnations(table) == before
+
+    run_on_table(kind, scenario, **SHORT_DAYS)
+
+
+@pytest.mark.parametrize("kind", [Sibling, Strong])
+@pytest.mark.parametrize("is_deleted_first", [False, True])
+def test_an_image_of_a_former_owner(kind: type[TableKind], is_deleted_first: bool) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        images = await fill_and_take_images(table, "n3")
+        if is_deleted_first:
+            await delete_and_collect(table)
+        for size in 4, 5:
+            MemberFaults(table.cluster).join()
+            await table.expect(lambda: len(table.cluster.topology.ring.members), size)
+            await table.expect(table.cluster.is_quiet, True)
+        if not is_deleted_first:
+            await delete_and_collect(table)
+        revert(table, images)
+        await table.start("n3")
+        assert [each for key in GONE + KEPT for each in await table.client.get(key)] == KEPT
+        await expect_copies(table, KEPT)
+
+    run_on_table(kind, scenario, **SHORT_DAYS, spares=2)
+
+
+def test_an_image_with_hints() -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        await table.kill("n1")
+        for key in GONE + KEPT:
+            await table.client.put(key, key)
+        await table.simulation.passing(500)
+        node = next(
+            node
+            for node in table.machines
+            if set(GONE) & {*table.list_values(node, hints=True)} - {*table.list_values(node)}
+        )
+        images = take_images(table, node)
+        await table.start("n1")
+        await delete_and_collect(table)
+        revert(table, images)
+        await table.start(node)
+        await table.expect(lambda: any(table.list_holders(key, hints=True) for key in GONE), False)
+        await expect_copies(table, KEPT)
+
+    run_on_table(Sibling, scenario, **SHORT_DAYS, sloppy=True, nodes=4)
+
+
+@pytest.mark.parametrize("kind", EVENTUAL_KINDS)
+def test_an_undetected_image_keeps_no_deleted_value_beside_a_new_one(kind: type[TableKind]) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        table.cluster.compares_marks = False
+        revert(table, await collect_after_image(table))
+        await table.kill("n1", "n2")
+        await table.start("n1", "n2", "n3")
+        for key in GONE:
+            await table.client.put(key, "again")
+        await expect_copies(table, KEPT + ["again"] * len(GONE))
 
     run_on_table(kind, scenario, **SHORT_DAYS)

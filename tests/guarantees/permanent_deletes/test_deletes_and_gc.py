@@ -6,6 +6,7 @@ import pytest
 from disk_cluster import CART, SESSION, DiskCluster, done, small
 
 from dynamo.errors import Code
+from dynamo.merkle.forest import Forest
 from dynamo.merkle.tree import leaf_of
 from dynamo.messages.events import PeerDown, PeerUp
 from dynamo.messages.kv import REPLICA_PUT, Failed, ReplicaPut
@@ -13,7 +14,9 @@ from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import encode_record
 from dynamo.records.record import Record
 from dynamo.repair import throttle
+from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.anti_entropy.sweep import Sweep
+from dynamo.repair.recovery.boot import ROLLED_BACK
 
 HOUR_MS = 3_600_000.0
 DAY_MS = 24 * HOUR_MS
@@ -29,11 +32,12 @@ def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def without_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Leave a wiped owner without a seen vector, as it is until a renewal succeeds."""
+    """Leave a wiped owner without a seen vector, as after a copy from nodes of protocol 12."""
+    monkeypatch.setattr("dynamo.repair.gc.stable_vectors.StableVectors.adopt", lambda *_: None)
     monkeypatch.setattr("dynamo.repair.gc.stable_vectors.RENEWAL_ROUNDS", 0)
 
 
-def new_cluster(nodes: int = 3, later_ms: int = 0) -> DiskCluster:
+def new_cluster(nodes: int = 3, later_ms: int = 0, **times_ms: int) -> DiskCluster:
     config = small(nodes)
     rare = int(HOUR_MS)
     timing = replace(
@@ -42,6 +46,7 @@ def new_cluster(nodes: int = 3, later_ms: int = 0) -> DiskCluster:
         probe_interval_ms=rare,
         ping_interval_ms=rare,
         idle_timeout_ms=2 * rare,
+        **times_ms,
     )
     return DiskCluster(nodes, replace(config, timing=timing), later_ms=later_ms)
 
@@ -214,6 +219,7 @@ def test_two_owners_do_not_exchange_a_tombstone_forever(alone: bool) -> None:
     assert removed(cluster, KEYS[0])
 
 
+@pytest.mark.usefixtures("without_renewals")
 def test_anti_entropy_does_not_recirculate_a_collected_tombstone() -> None:
     """One owner's link to n1 is silent, so it can resend the tombstone before each GC round."""
     cluster = new_cluster()
@@ -360,24 +366,64 @@ def test_a_sole_owner_keeps_a_tombstone_while_a_hint_may_hold_the_value() -> Non
     assert cluster.values(owner, key, table=SESSION) == []
 
 
+def lose_silently(loser: str) -> DiskCluster:
+    """Return a cluster in which a stopped node lacks KEYS[0], although its vector covers it."""
+    cluster = new_cluster(tombstone_age_ms=1000)
+    _, place = cluster.place(KEYS[0])
+    done(cluster.put("n1", KEYS[0], b"live"))
+    write_and_delete(cluster, [other := neighbour(cluster, KEYS[0])])
+    cluster.pass_ms(2 * HOUR_MS)
+    assert removed(cluster, other)
+    cluster.stop(loser)
+    cluster.machines[loser].table.write([(place, None)], {})
+    return cluster
+
+
+def list_stored(cluster: DiskCluster) -> list[list[bytes]]:
+    return [sorted(value.payload for value in cluster.record(at, KEYS[0]).values) for at in NODES]
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("loser", NODES)
-def test_a_record_that_one_disk_lost_silently_is_not_taken_for_collected(loser, monkeypatch):
-    cluster = new_cluster()
+@pytest.mark.parametrize("loser", ["n1", pytest.param("n3", marks=pytest.mark.long)])
+@pytest.mark.parametrize("trees", ["saved", "scanned at the start", "scanned later"])
+@pytest.mark.parametrize("is_sibling", [False, True], ids=["another key", "a sibling"])
+def test_a_record_that_one_disk_lost_silently_is_not_taken_for_collected(
+    loser, trees, is_sibling, monkeypatch
+):
+    cluster = lose_silently(loser)
     partition, place = cluster.place(KEYS[0])
     places = ((key, cluster.place(key)) for key in (b"%d" % number for number in range(1 << 20)))
-    other = next(k for k, (p, at) in places if p == partition and leaf_of(at) == leaf_of(place))
-    done(cluster.put("n1", KEYS[0], b"live"))
-    write_and_delete(cluster, [other])
-    cluster.pass_ms(DAY_MS + HOUR_MS)
-    assert removed(cluster, other)
+    same_leaf = (k for k, (p, at) in places if p == partition and leaf_of(at) == leaf_of(place))
     with monkeypatch.context() as patch:
         patch.setattr(Sweep, "step", lambda *_: HOUR_MS)  # as in a large store
-        cluster.stop(loser)
-        cluster.machines[loser].table.write([(place, None)], {})
-        done(cluster.put("n2" if loser == "n1" else "n1", other, b"makes the leaf differ"))
+        if trees == "scanned at the start":
+            patch.setattr(Forest, "restore", lambda *_: None)
         cluster.start(loser)
         cluster.pass_ms(HOUR_MS)
+        cluster.hold(writer := "n2" if loser == "n1" else "n1", loser)
+        done(cluster.put(writer, KEYS[0] if is_sibling else next(same_leaf), b"new"))
+        cluster.wires.clear()
+        cluster.release()
+        if trees == "scanned later":
+            cluster.stores[loser].forest.clear(partition)
+        cluster.pass_ms(HOUR_MS)
     cluster.pass_ms(2 * HOUR_MS)
-    for at in NODES:
-        assert [value.payload for value in cluster.record(at, KEYS[0]).values] == [b"live"]
+    assert list_stored(cluster) == [[b"live", b"new"] if is_sibling else [b"live"]] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loser", ["n1", "n2"])
+@pytest.mark.parametrize("has_sibling", [False, True])
+def test_a_rebuild_keeps_what_one_source_lost_silently(loser, has_sibling, monkeypatch):
+    cluster = lose_silently(loser)
+    monkeypatch.setattr(Sweep, "step", lambda *_: HOUR_MS)
+    monkeypatch.setattr(AntiEntropy, "_begin", lambda *_: [])
+    if has_sibling:
+        done(cluster.put("n3", KEYS[0], b"new"))
+    cluster.stores["n3"].put_meta(ROLLED_BACK, b"1")
+    cluster.stop("n3")
+    cluster.start(loser)
+    cluster.start("n3")
+    cluster.pass_ms(5000)
+    assert not cluster.kernel("n3").missing()
+    assert list_stored(cluster)[2] == ([b"live", b"new"] if has_sibling else [b"live"])

@@ -12,9 +12,9 @@ from region_repair import (
     restart_region,
     writing,
 )
-from simulated_regions import CARDS, CART, SESSION, RegionSimulation
+from simulated_regions import CARDS, CART, SESSION, STOCK, RegionSimulation
 
-from dynamo.model.keys import partition_of_key
+from dynamo.model.keys import partition_of_key, register_key
 from dynamo.records.codec import decode_record
 from dynamo.repair.anti_entropy.sync_status import SyncStatus
 from dynamo.repair.gc.stable_vectors import StableVectors
@@ -267,3 +267,36 @@ def test_another_region_deletes_what_a_sole_local_owner_reverts_to(is_detected: 
         assert machine.disk.is_rolled_back != is_detected
 
     RegionSimulation(0, build_shape(table, partitions=8)).run(scenario)
+
+
+@pytest.mark.parametrize("reverted", [["us1"], ["us1", "us2"]], ids=["a node", "a region"])
+def test_a_revert_in_one_region_revives_nothing_in_any(reverted: list[str]) -> None:
+    cart = replace(CART, n=2, r=1, regions=(("eu", 2), ("us", 2)))
+    stock = replace(STOCK, regions=(("eu", 2), ("us", 1)))
+
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        machines, item = simulation.cluster.machines, simulation.cluster.item
+
+        def count_copies(key: bytes) -> int:
+            rows = item(cart.id, key), register_key(item(stock.id, key))
+            return sum(bool(each.disk.durable.get(r)) for each in machines.values() for r in rows)
+
+        tables = eu.table("cart"), eu.strong("stock")
+        for table in tables:
+            await table.put("gone", 1)
+            await table.put("kept", 1)
+        await simulation.until(lambda: count_copies(b"gone") == count_copies(b"kept") == 7)
+        images = {node: machines[node].disk.image() for node in reverted}
+        for table in tables:
+            await table.delete("gone")
+        await simulation.until(lambda: not count_copies(b"gone"))
+        for node, image in images.items():
+            machines[node].lose_disk(image)
+            machines[node].start()
+        assert count_copies(b"gone")
+        await simulation.until(lambda: not count_copies(b"gone"))
+        await simulation.until(simulation.cluster.is_quiet)
+        await simulation.until(lambda: count_copies(b"kept") == 7)
+        assert not count_copies(b"gone")
+
+    RegionSimulation(0, build_shape(cart, stock, nodes=4, partitions=8)).run(scenario)
