@@ -63,7 +63,7 @@ class MemoryCluster:
 
 class MemoryStore(Store):
     register_bytes, deletions_kept_ms = 1 << 20, 10_000
-    protocol = PROTOCOL_MAX
+    protocol, partitions = PROTOCOL_MAX, 1
 
     def __init__(self, cluster: MemoryCluster, faults: float) -> None:
         self._cluster, self.faults = cluster, faults

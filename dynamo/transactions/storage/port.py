@@ -95,6 +95,10 @@ class Store(Protocol):
         """The cluster's active version is at least this."""
 
     @property
+    def partitions(self) -> int:
+        """The number of the ring's partitions, on which a scan's cursor depends."""
+
+    @property
     def has_regions(self) -> bool:
         """Whether the cluster has regions. It may be False until the catalog exists."""
         return False
