@@ -1,17 +1,15 @@
 """Assemble the ASGI application."""
 
-from functools import cache, cached_property
+from functools import cache
 from importlib import metadata
 from typing import Any
 
 from fastapi import FastAPI
-from fastapi.routing import APIRoute
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
-from starlette.routing import Match
 from starlette.routing import Route as HttpRoute
-from starlette.types import ASGIApp, Scope
+from starlette.types import ASGIApp
 
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.gateway import tracking
@@ -21,6 +19,7 @@ from dynamo_shop.gateway.guard import Guard
 from dynamo_shop.gateway.health import HealthPage
 from dynamo_shop.gateway.rest.endpoints import build_endpoint
 from dynamo_shop.gateway.rest.openapi import OpenApi
+from dynamo_shop.gateway.route_index import RouteIndex
 from dynamo_shop.gateway.routes import load_routes
 from dynamo_shop.gateway.shedding import Shedder
 from dynamo_shop.gateway.storefront.endpoints import Storefront, wants_page
@@ -28,26 +27,9 @@ from dynamo_shop.gateway.storefront.pages import PAGES
 from dynamo_shop.gateway.visit import Gateway
 
 
-class _PrefixedRoute(APIRoute):
-    """The router tries some 200 routes in turn, so each rejects other paths cheaply."""
-
-    @cached_property
-    def _prefix(self) -> str:
-        return self.path.partition("{")[0]
-
-    def matches(self, scope: Scope) -> tuple[Match, Scope]:
-        if scope["path"].startswith(self._prefix):
-            return super().matches(scope)
-        return _NO_MATCH
-
-
-_NO_MATCH: tuple[Match, Scope] = (Match.NONE, {})
-
-
 def create_app(gateway: Gateway) -> ASGIApp:
     """Build the application, with the guard outermost so that it covers every response."""
     app = FastAPI(docs_url=None, redoc_url=None, redirect_slashes=False)
-    app.router.route_class = _PrefixedRoute
     app.openapi = describe_api  # type: ignore[method-assign]  # FastAPI's documented hook
     for kind in (ShopError, HTTPException, ClientDisconnect):
         app.add_exception_handler(kind, _render_error)
@@ -60,6 +42,7 @@ def create_app(gateway: Gateway) -> ASGIApp:
     for route in load_routes():
         methods = ["GET", "HEAD"] if route.method == "GET" else [route.method]
         app.add_api_route(route.path, build_endpoint(gateway, route), methods=methods)
+    app.routes.insert(0, RouteIndex(app.routes))
     return Guard(
         Shedder(app, gateway.load, [*PAGES, *load_routes()]), gateway.rate_limit, gateway.metrics
     )
