@@ -1,5 +1,6 @@
 """The state that anti-entropy and garbage collection share."""
 
+from collections.abc import Callable
 from typing import NamedTuple, Protocol, TypeAlias
 
 from dynamo.config import TableConfig
@@ -19,6 +20,9 @@ class Writer(Protocol):
 
     def issued(self, partition: PartitionId) -> int:
         """The highest dot issued so far in the partition."""
+
+    def forget(self, partition: PartitionId) -> None:
+        """Record that the partition's dots so far may no longer be in local records."""
 
 
 class RepairState(NamedTuple):
@@ -48,7 +52,7 @@ def build_register_state(
     """Build the state for one epoch. A corrupt register resets its partition's matches."""
     in_sync = SyncStatus(writer.node, ring, trees.names())
     losses = StableVectors(store, writer.actor, {}, (), ())
-    _forget_losses(trees, in_sync, losses)
+    _forget_losses(trees, losses.forget, in_sync.forget)
     return RegisterState(trees, in_sync, losses, writer)
 
 
@@ -74,15 +78,16 @@ def build_repair_state(
         trees, writer.actor, trees.copies, trees.names(), names, missing, former
     )
     stable_vectors.changing = {table.id for table in tables if table.extra}
-    _forget_losses(trees, in_sync, stable_vectors)
+    # The writer's next dot would otherwise cover its lost ones, and so replace their values.
+    _forget_losses(trees, stable_vectors.forget, in_sync.forget, writer.forget)
     in_sync.differences.on_equal = stable_vectors.record_match
     trees.on_rescan = stable_vectors.record_rescan
     return RepairState(trees, in_sync, stable_vectors, writer)
 
 
-def _forget_losses(trees: MerkleTrees, in_sync: SyncStatus, stable_vectors: StableVectors) -> None:
+def _forget_losses(trees: MerkleTrees, *resets: Callable[[PartitionId], None]) -> None:
     def lost(partition: PartitionId) -> None:
-        stable_vectors.forget(partition)
-        in_sync.forget(partition)
+        for reset in resets:
+            reset(partition)
 
     trees.lost = lost

@@ -37,6 +37,9 @@ class IdleWriter:
     def __init__(self, node: NodeId) -> None:
         self.node, self.actor = node, Actor(f"{node}/a")
 
+    def forget(self, partition) -> None:
+        """It has issued no dots."""
+
     def issued(self, partition: PartitionId) -> int:
         return 0
 

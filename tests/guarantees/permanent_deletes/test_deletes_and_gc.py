@@ -10,6 +10,7 @@ from dynamo.merkle.forest import Forest
 from dynamo.merkle.tree import leaf_of
 from dynamo.messages.events import PeerDown, PeerUp
 from dynamo.messages.kv import REPLICA_PUT, Failed, ReplicaPut
+from dynamo.model.keys import partition_bounds
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import encode_record
 from dynamo.records.record import Record
@@ -427,3 +428,16 @@ def test_a_rebuild_keeps_what_one_source_lost_silently(loser, has_sibling, monke
     cluster.pass_ms(5000)
     assert not cluster.kernel("n3").missing()
     assert list_stored(cluster)[2] == ([b"live", b"new"] if has_sibling else [b"live"])
+
+
+@pytest.mark.slow
+def test_a_node_that_has_noticed_a_loss_does_not_replace_the_lost_value():
+    cluster = lose_silently("n1")
+    cluster.start("n1")
+    trees, (partition, _) = cluster.kernel("n1").components.repair.trees, cluster.place(KEYS[0])
+    first, until = partition_bounds(partition)
+    trees.audit(partition, first, trees.scan(first, until, 100), True)
+    assert list_stored(cluster) == [[], [b"live"], [b"live"]]
+    done(cluster.put("n1", KEYS[0], b"new"))
+    cluster.pass_ms(HOUR_MS)
+    assert list_stored(cluster) == [[b"live", b"new"]] * 3

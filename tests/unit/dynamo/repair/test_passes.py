@@ -66,7 +66,7 @@ class Node:
     def __init__(self, name: NodeId, now: Callable[[], Instant]) -> None:
         self.store, self.ready = MemoryEngine(), set(range(CONFIG.partitions))
         tables, metrics = TOPOLOGY.schema.effective_tables(name[:2]), Metrics()
-        writer = SimpleNamespace(node=name, actor=f"{name}/a")
+        writer = SimpleNamespace(node=name, actor=f"{name}/a", forget=lambda partition: None)
         self.state = build_repair_state(self.store, TOPOLOGY.ring, writer, tables)
         self.trees = self.state.trees
         while self.trees.unbuilt_count():
