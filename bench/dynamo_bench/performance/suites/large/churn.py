@@ -34,7 +34,8 @@ PEAK_WRITERS = 64
 PEAK_S = 20.0
 SAMPLES = 90
 PERIODS = 5
-GROWTH_MAX = 1.15
+GROWTH_MAX = 1.05
+"""The permanent keys take most of the disk, so a higher bound would admit steady growth."""
 LAG_S_MAX = 60.0
 
 
