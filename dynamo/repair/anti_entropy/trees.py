@@ -126,6 +126,7 @@ class MerkleTrees:
     ) -> None:
         """Partitions of the `target` ring are hashed too, while they are copied."""
         self._store = store
+        self._partitions = ring.partitions
         self.forest: Forest = store.forest
         self.prefetcher: Prefetcher = store.prefetcher
         self.lost: Callable[[PartitionId], None] = lambda _: None
@@ -159,7 +160,9 @@ class MerkleTrees:
         try:
             record = self._store.get(key)
         except CorruptData:
-            self.lost(partition_of_key(key))
+            # Registers and hints are stored beyond the last partition, outside these trees.
+            if (partition := partition_of_key(key)) < self._partitions:
+                self.lost(partition)
             raise
         self._last_key, self._last_record = key, record
         return record

@@ -142,8 +142,11 @@ class Database:
     def ring(self) -> Any:
         return SimpleNamespace(count_holders=dict)
 
+    def table(self, name: str) -> str:
+        return name
+
     async def tables(self) -> dict[str, Any]:
-        numbers = {"n": 3, "w": 2}
+        numbers = {"n": 3, "r": 2, "w": 2}
         return {name: {"conflict_rule": rule, **numbers} for name, rule in self.rules.items()}
 
     async def create_table(self, name: str, *, conflict_rule: str, **fields: Any) -> None:
