@@ -199,7 +199,11 @@ async def test_updates_and_new_streams_see_no_expired_item(site: Site, kind: str
         with pytest.raises(PreconditionFailed) as conflict:
             await table.put(b"k", 2, sort_key="b", if_version=99)
         assert conflict.value.value is None
-    assert (await anext(table.watch(existing=True))).sort_key == b"d"
+    changes = table.watch(existing=True)
+    # The slowest owner may log the deletion by that put after the stream has begun.
+    while not (change := await anext(changes)).found:
+        assert kind == "strong"
+    assert change.sort_key == b"d"
 
 
 @pytest.mark.parametrize("kind", TABLES)
