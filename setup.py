@@ -68,6 +68,7 @@ HOT_MODULES = [
     "node/dynamo_node/runtime/node.py",
     "node/dynamo_node/runtime/storage_driver.py",
     "dynamo/repair/gc/due_times.py",
+    "dynamo/due/queue.py",
     "dynamo/merkle/sketch.py",
     "dynamo/merkle/tree.py",
     "dynamo/merkle/forest.py",

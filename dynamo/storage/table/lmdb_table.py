@@ -414,14 +414,14 @@ class LmdbTable:
             for key, value in items
             if value is not None and len(key) <= DIRECT_BYTES_MAX
         ]
+        # Deletes go first. They prevent splits, and LMDB merges a page only below a quarter full.
+        if len(short) < len(items):
+            for key, value in items:
+                if value is None:
+                    long_keys.delete(writing, self._databases, key)
+                elif len(key) > DIRECT_BYTES_MAX:
+                    long_keys.put(writing, self._databases, key, value)
         writing.cursor(self._databases.keys).putmulti(short)
-        if len(short) == len(items):
-            return
-        for key, value in items:
-            if value is None:
-                long_keys.delete(writing, self._databases, key)
-            elif len(key) > DIRECT_BYTES_MAX:
-                long_keys.put(writing, self._databases, key, value)
 
     def _free_bytes(self) -> int:
         status = os.statvfs(self.path)

@@ -20,6 +20,7 @@ from dynamo.due.index import EXPIRING_RECORD, EXPIRING_REGISTER
 from dynamo.model.keys import is_register_key
 from dynamo.repair.gc.due_times import find_record_due
 from dynamo.storage.offline import read_store
+from dynamo.storage.port import EngineOptions
 from dynamo.strong.gc.due_times import find_acceptor_due
 from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.cluster import read_anonymous_bytes
@@ -48,12 +49,13 @@ class _Sample(NamedTuple):
     """Each figure is that of the worst node."""
 
     items: float
-    disk_mb: float
+    table_mb: float
     memory_mb: float
+    log_mb: float
     lag_s: float
 
 
-_FIGURES = ("short-lived items and their tombstones", ""), ("disk", "MB"), ("memory", "MB")
+_FIGURES = ("short-lived items and their tombstones", ""), ("table on disk", "MB"), ("memory", "MB")
 
 
 class _Load:
@@ -117,6 +119,7 @@ async def measure_churn(cluster: LargeCluster, churn: Churn, run_s: float) -> As
     yield Check("short-lived keys written", load.created, "", "", True)
     for check in _check_growth(samples):
         yield check
+    yield _check_log(max(each.log_mb for each in samples))
     yield _check_lag("longest expiry lag reported", max(each.lag_s for each in samples))
     await asyncio.gather(*(node.kill() for node in cluster.members))
     ended_ms = time.time() * 1000
@@ -127,22 +130,32 @@ async def measure_churn(cluster: LargeCluster, churn: Churn, run_s: float) -> As
 
 async def _sample(cluster: LargeCluster, load: _Load) -> _Sample:
     metrics = await cluster.scrape()
+    disks = [_measure_disk_bytes(node.directory) for node in cluster.members]
     return _Sample(
         items=load.created - min(each["dynamo_tombstones_removed_total"] for each in metrics),
-        disk_mb=max(_measure_disk_bytes(node.directory) for node in cluster.members) / 1e6,
+        table_mb=max(table for table, _ in disks) / 1e6,
+        log_mb=max(log for _, log in disks) / 1e6,
         memory_mb=max(read_anonymous_bytes(node.pid) for node in cluster.members) / 1e6,
         lag_s=max(each["dynamo_expiry_lag_seconds"] for each in metrics),
     )
 
 
-def _measure_disk_bytes(directory: Path) -> int:
-    total = 0
+def _measure_disk_bytes(directory: Path) -> tuple[int, int]:
+    """Return the size of the table, and that of the log with all other files."""
+    sizes: Counter[bool] = Counter()
     for path in directory.rglob("*"):
         try:
-            total += path.stat().st_blocks * 512
+            sizes[path.suffix == ".mdb"] += path.stat().st_blocks * 512
         except FileNotFoundError:
             continue  # The node has just recycled a log segment.
-    return total
+    return sizes[True], sizes[False]
+
+
+def _check_log(log_mb: float) -> Check:
+    """The log grows by whole segments, up to its limit, the segment in use and a spare."""
+    options = EngineOptions()
+    bound_mb = (options.log_bytes_max + 2 * options.segment_bytes) / 1e6
+    return Check("log on disk, at its peak", log_mb, "MB", f"≤ {bound_mb:.0f}", log_mb <= bound_mb)
 
 
 def _check_growth(samples: list[_Sample]) -> list[Check]:
