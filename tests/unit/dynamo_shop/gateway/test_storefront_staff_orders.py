@@ -188,6 +188,9 @@ async def test_only_a_free_order_needs_no_card(tmp_path: Path) -> None:
             )
         assert "number" not in (await ann.open(url)).find_form("/payment")[1]
         assert "Order confirmed" in (await ann.submit("/payment")).text
+        await ann.reload_until("Nothing to pay")
+        assert "Payment received" not in ann.page.text
+        assert "Payment Not needed" in ann.page.text
 
 
 async def test_only_a_free_one_click_order_needs_no_card(tmp_path: Path) -> None:
