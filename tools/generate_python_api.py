@@ -33,6 +33,7 @@ SECTIONS = {
     "Iterators and change streams": r"\.streams\.",
     "Codecs": r"codecs|typed_values",
     "Users and roles": r"\.security$",
+    "Details of an error": r"^dynamo\.errors$",
 }
 # Objects that the exports return or extend, by section.
 FURTHER = {

@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING
 
 from dynamo.errors import (
     AccessDenied,
+    Code,
     CorruptData,
     CursorTooOld,
     DeadlineExceeded,
     DynamoError,
+    Failure,
     IncompatiblePeer,
     InvalidCertificate,
     InvalidContext,
@@ -128,6 +130,7 @@ __all__ = [
     "Changes",
     "Client",
     "Closed",
+    "Code",
     "Codec",
     "Composite",
     "ConditionFailed",
@@ -139,6 +142,7 @@ __all__ = [
     "DynamoError",
     "Entries",
     "Entry",
+    "Failure",
     "Field",
     "Group",
     "IgnoredSetting",

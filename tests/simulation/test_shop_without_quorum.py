@@ -18,9 +18,15 @@ from dynamo.testing.faults.regions import RegionFaults
 from dynamo_bench.shop.zones.cart_faults import PRODUCTS, check_carts
 from dynamo_client import connect
 from dynamo_protos.shop.catalog_pb2 import Product
+from dynamo_shop.domain.crypto.access_tokens import LIFETIME_S
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.gateway.cookies import ACCESS
-from dynamo_shop.runtime.hosting.serve import SERVING_PROBE_INTERVAL_S, run_background_tasks
+from dynamo_shop.runtime.hosting.serve import (
+    PROBE_TIMEOUT_MS,
+    SERVING_PROBE_INTERVAL_S,
+    run_background_tasks,
+)
+from dynamo_shop.store.tables import open_tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -31,20 +37,32 @@ THREE_NODES = SHAPE._replace(
 CLOSED = "Accounts, orders and checkout are unavailable"
 
 
-def run_two_shops(directory, scenario):
-    async def probe(simulation, shop):
-        await shop.probe()
-        await simulation.passing(1000 * (SERVING_PROBE_INTERVAL_S - 1))  # the restart adds a second
+def run_two_shops(directory, scenario, split_side=None):
+    """On `split_side`, each service has its own connection and health probe, like a process."""
 
     async def run(simulation, db):
+        async def connect_as(name):
+            opening = stack.enter_async_context(connect(simulation.cluster.config.nodes[0].seed))
+            return await asyncio.create_task(opening, context=ClientProcess(name).context)
+
+        async def probe(tables):
+            await tables.is_available(PROBE_TIMEOUT_MS)
+            await simulation.passing(1000 * (SERVING_PROBE_INTERVAL_S - 1))  # a restart adds 1 s
+
+        async def monitor(tables):
+            await stack.enter_async_context(run_background_tasks({"probe": partial(probe, tables)}))
+            return tables
+
+        async def open_own(name, service):
+            return await monitor(await open_tables(await connect_as(name), service.tables))
+
         async with AsyncExitStack() as stack:
-            shops, seed = [], simulation.cluster.config.nodes[0].seed
-            for name in ("c-minority", "c-majority"):
-                opening = stack.enter_async_context(connect(seed))
-                database = await asyncio.create_task(opening, context=ClientProcess(name).context)
-                shops.append(await stack.enter_async_context(shop_on(database, directory / name)))
-                work = {"probe": partial(probe, simulation, shops[-1])}
-                await stack.enter_async_context(run_background_tasks(work))
+            shops = []
+            for side, name in enumerate(("c-minority", "c-majority")):
+                own = partial(open_own, name) if side == split_side else None
+                starting = shop_on(await connect_as(name), directory / name, own)
+                shops.append(await stack.enter_async_context(starting))
+                await monitor(shops[-1].tables)
             for id in ("mug", "hat", *PRODUCTS[:4]):
                 await shops[0].stock(id)
             await simulation.passing(2000)
@@ -134,13 +152,16 @@ def test_pages_do_not_wait_for_the_missing_nodes(tmp_path, fault):
     run_two_shops(tmp_path, scenario)
 
 
+@pytest.mark.parametrize("layout", ["joined", "split"])
 @pytest.mark.parametrize(
     ("side", "login"), [(0, "none"), (0, "active"), (0, "to renew"), (1, "active")]
 )
-def test_first_request_of_a_silent_partition_ends_within_a_second(tmp_path, side, login):
+def test_first_request_of_a_silent_partition_ends_within_a_second(tmp_path, side, login, layout):
     async def scenario(simulation, *shops):
         chunk = await shops[0].call("media.PutChunk", data=draw_png(8))
         photo = (await shops[0].call("media.PutMedia", chunk_ids=[chunk.chunk_id])).media_id
+        featured = Product(product_id="mug", featured=True)
+        await shops[0].call("catalog.PutProduct", product=featured, only=["featured"])
         ann, took_ms = Shopper(shops[side]), {}
         if login != "none":
             await ann.register("ann")
@@ -161,9 +182,9 @@ def test_first_request_of_a_silent_partition_ends_within_a_second(tmp_path, side
                     else ann.post(url, data, 503 if is_refused else 200)
                 )
                 took_ms[url] = round(simulation.world.now - started_ms)
-        assert max(took_ms.values()) < 1000, took_ms
+        assert max(took_ms.values()) < 1000, str(took_ms)
 
-    run_two_shops(tmp_path, scenario)
+    run_two_shops(tmp_path, scenario, side if layout == "split" else None)
 
 
 def test_checkout_does_not_take_a_cart_on_one_replica_for_empty(tmp_path):
@@ -291,5 +312,62 @@ def test_logins_and_logouts_on_the_other_side(tmp_path):
         assert await read_cart(ann.client) == {"mug": 1}
         kept = await majority.call("cart.GetCart", cart_id=ann.user_id)
         assert [line.product_id for line in kept.lines] == ["hat"]
+
+    run_two_shops(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("ending", ["revocation", "logout"])
+def test_copied_cookies_add_nothing_after_a_login_that_missed_a_replica(tmp_path, ending):
+    async def scenario(simulation, minority, majority):
+        ann = await Shopper(minority).register("ann")
+        async with partition(simulation):
+            await ann.add_to_cart("mug")
+            user_id, copy, ann = ann.user_id, move(ann, majority), move(ann, majority)
+            if ending == "logout":
+                await ann.open("/account")
+                await ann.submit("/logout")
+                await copy.add_to_cart("hat")
+            else:
+                await majority.call("session.RevokeAll", user_id=user_id)
+            await ann.open("/login")
+            await ann.submit("/login", email="ann@example.com", password=PASSWORD)
+            await copy.add_to_cart("hat")
+            assert await read_cart(ann.client) == {}
+        await simulation.passing(20_000)
+        await copy.add_to_cart("mug", "5")
+        assert await read_cart(ann.client) == {"mug": 1}
+        assert (await read_cart(copy.client))["mug"] == 5
+
+    run_two_shops(tmp_path, scenario)
+
+
+def test_addition_counts_once_if_only_one_attempt_has_the_login(tmp_path):
+    async def scenario(simulation, shop, other):
+        async def add(product_id, key):
+            for client in clients:
+                await client.ok("POST", "/api/cart/items", key, product_id=product_id, quantity=1)
+
+        async def log_in(path, **fields):
+            client = shop.guest()
+            client.headers["x-csrf-token"] = (await client.ok("POST", path, **fields))["csrf_token"]
+            return client
+
+        emails = [(await shop.sign_up(name)).email for name in ("ann", "bob")]
+        clients = [await log_in("/api/auth/session", email=emails[0], password=PASSWORD)]
+        await add("mug", "before")
+        shop.skipped_ms += 1000 * (LIFETIME_S - 5)  # this token expires during the outage
+        clients += [
+            await log_in("/api/auth/session", email=emails[1], password=PASSWORD),
+            await log_in("/api/auth/guest", email="cy@example.com"),
+            await shop.sign_up("dee"),
+        ]
+        await add("mug", "before")
+        async with one_node_left(simulation):
+            await simulation.passing(6000)
+            await add("mug", "before")
+            await add("hat", "during")
+        await simulation.passing(20_000)
+        await add("hat", "during")
+        assert [await read_cart(client) for client in clients] == 4 * [{"hat": 1, "mug": 1}]
 
     run_two_shops(tmp_path, scenario)

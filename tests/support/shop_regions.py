@@ -1,7 +1,7 @@
 """The real services and gateway on a simulated cluster with regions, in virtual time."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -15,7 +15,7 @@ from dynamo_shop.gateway.visit import Gateway
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.hosting.serve import PROBE_TIMEOUT_MS, run_background_tasks
 from dynamo_shop.runtime.peers import Peers
-from dynamo_shop.runtime.service import ServiceHost
+from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.runtime.transport.local_calls import LocalHandlers
 from dynamo_shop.services.registry import SERVICES
 from dynamo_shop.services.vault.encryption import KEY_BYTES
@@ -59,7 +59,13 @@ async def shop_in(
 
 
 @asynccontextmanager
-async def shop_on(database: Database, ledger_file: Path) -> AsyncIterator[RegionalShop]:
+async def shop_on(
+    database: Database,
+    ledger_file: Path,
+    open_own: Callable[[Service], Awaitable[Tables]] | None = None,
+) -> AsyncIterator[RegionalShop]:
+    """`open_own` gives each service its own tables, as if it ran in a separate process."""
+
     def wall_ms() -> int:
         return EPOCH_MS + int(asyncio.get_running_loop().time() * 1000) + shop.skipped_ms
 
@@ -71,7 +77,8 @@ async def shop_on(database: Database, ledger_file: Path) -> AsyncIterator[Region
         shop = RegionalShop(None, Gateway(peers, wall_ms=wall_ms))  # type: ignore[arg-type]
         shop.tables, shop.calls, work = await open_all_tables(database), calls, {}
         for service in services:
-            servicer = service.make(ServiceHost(calls, shop.tables, peers, wall_ms))
+            tables = await open_own(service) if open_own and service.tables else shop.tables
+            servicer = service.make(ServiceHost(calls, tables, peers, wall_ms))
             service.register(servicer, handlers)
             if service.name in WORKING and service.work:
                 work[service.name] = lambda run=service.work, on=servicer: run(on)

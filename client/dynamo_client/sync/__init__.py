@@ -18,10 +18,12 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import (
     AccessDenied,
+    Code,
     CorruptData,
     CursorTooOld,
     DeadlineExceeded,
     DynamoError,
+    Failure,
     IncompatiblePeer,
     InvalidCertificate,
     InvalidContext,
@@ -141,6 +143,7 @@ __all__ = [
     "Changes",
     "Client",
     "Closed",
+    "Code",
     "Codec",
     "Composite",
     "ConditionFailed",
@@ -152,6 +155,7 @@ __all__ = [
     "DynamoError",
     "Entries",
     "Entry",
+    "Failure",
     "Field",
     "Group",
     "IgnoredSetting",

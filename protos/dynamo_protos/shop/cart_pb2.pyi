@@ -89,7 +89,9 @@ class AddItemRequest(_message.Message):
     quantity: _builtins.int
     """1 to 10,000. The line's total may not exceed 10,000 either."""
     request_id: _builtins.str
-    """Identifies this change. Retries are deduplicated for at least 24 hours."""
+    """Identifies this change. Retries are deduplicated for at least 24 hours.
+    MergeCarts treats the id "merge-as:X" as the target cart's request X.
+    """
     def __init__(
         self,
         *,
@@ -226,6 +228,7 @@ class MergeCartsRequest(_message.Message):
     CART_ID_FIELD_NUMBER: _builtins.int
     OMIT_LINES_FIELD_NUMBER: _builtins.int
     REQUIRE_ALL_REPLICAS_FIELD_NUMBER: _builtins.int
+    UNTIL_MS_FIELD_NUMBER: _builtins.int
     source_cart_id: _builtins.str
     """The guest cart, which is emptied."""
     cart_id: _builtins.str
@@ -234,6 +237,8 @@ class MergeCartsRequest(_message.Message):
     """Allows a response without lines, which saves a read if the source was never used."""
     require_all_replicas: _builtins.bool
     """Fail unless every replica of the source responds promptly, so that no line stays behind."""
+    until_ms: _builtins.int
+    """If set, ignores the source's changes after this Unix time."""
     def __init__(
         self,
         *,
@@ -241,14 +246,50 @@ class MergeCartsRequest(_message.Message):
         cart_id: _builtins.str = ...,
         omit_lines: _builtins.bool = ...,
         require_all_replicas: _builtins.bool = ...,
+        until_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "omit_lines", b"omit_lines", "require_all_replicas", b"require_all_replicas", "source_cart_id", b"source_cart_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "omit_lines", b"omit_lines", "require_all_replicas", b"require_all_replicas", "source_cart_id", b"source_cart_id", "until_ms", b"until_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MergeCartsRequest: _TypeAlias = MergeCartsRequest  # noqa: Y015
+
+@_typing.final
+class GetQuorumStateRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetQuorumStateRequest: _TypeAlias = GetQuorumStateRequest  # noqa: Y015
+
+@_typing.final
+class QuorumState(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_SILENT_FIELD_NUMBER: _builtins.int
+    is_silent: _builtins.bool
+    """One replica responds, but no quorum does."""
+    def __init__(
+        self,
+        *,
+        is_silent: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_silent", b"is_silent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QuorumState: _TypeAlias = QuorumState  # noqa: Y015
 
 @_typing.final
 class Cart(_message.Message):

@@ -75,6 +75,11 @@ class CartServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_cart__pb2.WatchCartRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_cart__pb2.Cart.FromString,
                 _registered_method=True)
+        self.GetQuorumState = channel.unary_unary(
+                '/shop.v1.CartService/GetQuorumState',
+                request_serializer=dynamo__protos_dot_shop_dot_cart__pb2.GetQuorumStateRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_cart__pb2.QuorumState.FromString,
+                _registered_method=True)
         self.ExportUserData = channel.unary_unary(
                 '/shop.v1.CartService/ExportUserData',
                 request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
@@ -148,6 +153,13 @@ class CartServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetQuorumState(self, request, context):
+        """Checks whether most replicas have gone silent. The gateway asks when a request is late.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ExportUserData(self, request, context):
         """These apply to the cart whose id is the user id.
         """
@@ -203,6 +215,11 @@ def add_CartServiceServicer_to_server(servicer, server):
                     servicer.WatchCart,
                     request_deserializer=dynamo__protos_dot_shop_dot_cart__pb2.WatchCartRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_cart__pb2.Cart.SerializeToString,
+            ),
+            'GetQuorumState': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetQuorumState,
+                    request_deserializer=dynamo__protos_dot_shop_dot_cart__pb2.GetQuorumStateRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_cart__pb2.QuorumState.SerializeToString,
             ),
             'ExportUserData': grpc.unary_unary_rpc_method_handler(
                     servicer.ExportUserData,
@@ -431,6 +448,33 @@ class CartService(object):
             '/shop.v1.CartService/WatchCart',
             dynamo__protos_dot_shop_dot_cart__pb2.WatchCartRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_cart__pb2.Cart.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetQuorumState(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CartService/GetQuorumState',
+            dynamo__protos_dot_shop_dot_cart__pb2.GetQuorumStateRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_cart__pb2.QuorumState.FromString,
             options,
             channel_credentials,
             insecure,

@@ -52,6 +52,8 @@ class CartServiceStub:
     """
     WatchCart: _grpc.UnaryUnaryMultiCallable[_cart_pb2.WatchCartRequest, _cart_pb2.Cart]
     """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
+    GetQuorumState: _grpc.UnaryUnaryMultiCallable[_cart_pb2.GetQuorumStateRequest, _cart_pb2.QuorumState]
+    """Checks whether most replicas have gone silent. The gateway asks when a request is late."""
     ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
     """These apply to the cart whose id is the user id."""
     EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
@@ -79,6 +81,8 @@ class CartServiceAsyncStub(CartServiceStub):
     """
     WatchCart: _aio.UnaryUnaryMultiCallable[_cart_pb2.WatchCartRequest, _cart_pb2.Cart]  # type: ignore[assignment]
     """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
+    GetQuorumState: _aio.UnaryUnaryMultiCallable[_cart_pb2.GetQuorumStateRequest, _cart_pb2.QuorumState]  # type: ignore[assignment]
+    """Checks whether most replicas have gone silent. The gateway asks when a request is late."""
     ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
     """These apply to the cart whose id is the user id."""
     EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
@@ -151,6 +155,14 @@ class CartServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cart_pb2.Cart, _abc.Awaitable[_cart_pb2.Cart]]:
         """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
+
+    @_abc_1.abstractmethod
+    def GetQuorumState(
+        self,
+        request: _cart_pb2.GetQuorumStateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cart_pb2.QuorumState, _abc.Awaitable[_cart_pb2.QuorumState]]:
+        """Checks whether most replicas have gone silent. The gateway asks when a request is late."""
 
     @_abc_1.abstractmethod
     def ExportUserData(

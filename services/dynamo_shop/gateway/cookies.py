@@ -16,9 +16,13 @@ from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.scope import COOKIES
 
 ACCESS, REFRESH, GUEST = "shop_access", "shop_refresh", "shop_guest"
+RETIRED = "shop_retired"
+"""Former guest cookies whose carts may have lines on a replica that was missing."""
 CSRF_HEADER, CSRF_FIELD = "x-csrf-token", "csrf_token"
 SIGNATURE_FIELD = "csrf_signature"
 LIFETIME_S = 30 * 24 * 3600
+RETIRED_MAX = 4
+"""Each costs reads at every use of the cart. Beyond this, the oldest is no longer merged."""
 
 
 class Cookies:
@@ -49,6 +53,16 @@ class Cookies:
     def rotate_guest(self) -> None:
         """Start a new guest's cart. The signatures in open tabs stay valid."""
         self.set(GUEST, f"{self._signing_key}.{secrets.token_urlsafe()}")
+
+    def list_retired(self) -> list[tuple[int, str]]:
+        """Return (time of retirement in ms, secret) pairs, the oldest first."""
+        found = re.findall(r"([1-9]\d{,14}):([\w.~+/=-]+)", self.get(RETIRED), re.ASCII)
+        return [(int(time_ms), secret) for time_ms, secret in found[-RETIRED_MAX:]]
+
+    def retire_guest(self, now_ms: int) -> None:
+        """Remember the guest cookie, which the caller then replaces."""
+        kept = [*self.list_retired(), (now_ms, self.get(GUEST))][-RETIRED_MAX:]
+        self.set(RETIRED, "|".join(f"{time_ms}:{secret}" for time_ms, secret in kept))
 
     @property
     def _signing_key(self) -> str:

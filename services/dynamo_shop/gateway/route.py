@@ -32,6 +32,7 @@ VISITOR_ID: Binding = attrgetter("visitor_id")
 CART_ID: Binding = attrgetter("cart_id")
 REQUEST_ID: Binding = methodcaller("derive_request_id", required=False)
 """From the Idempotency-Key header, or random without one."""
+ADDITION_ID: Binding = methodcaller("derive_addition_id")
 IDEMPOTENCY_KEY: Binding = methodcaller("derive_request_id", required=True)
 
 ALL = ("*",)

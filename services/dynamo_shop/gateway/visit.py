@@ -6,6 +6,7 @@ HEAD accepts a cached one.
 
 A caller whose login cannot be checked is a guest for that request. The guest's cart is merged
 whenever the account's is used, because a change to it may arrive late from a partitioned replica.
+A login or logout retires that cart: later changes, by a copy of the cookie, are never merged.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ import hashlib
 import re
 import secrets
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from operator import attrgetter
 from typing import Any
@@ -23,7 +24,7 @@ from google.protobuf.message import Message
 from starlette.requests import HTTPConnection, Request
 
 from dynamo_protos.shop import cart_pb2, config_pb2, currency_pb2, session_pb2, user_pb2
-from dynamo_shop.domain.crypto.access_tokens import Claims, TokenVerifier
+from dynamo_shop.domain.crypto.access_tokens import Claims, TokenVerifier, read_unverified_user_id
 from dynamo_shop.domain.errors import (
     Busy,
     DeadlineExpired,
@@ -32,13 +33,14 @@ from dynamo_shop.domain.errors import (
     NotFound,
     PeerFailed,
 )
-from dynamo_shop.domain.ids import is_guest
+from dynamo_shop.domain.ids import MERGE_AS_PREFIX, is_guest
 from dynamo_shop.domain.stripe_settings import CardNumberRefused, StripeAccount
 from dynamo_shop.gateway import RATE_LIMIT, SIGN_IN_LIMIT
 from dynamo_shop.gateway.cookies import (
     ACCESS,
     GUEST,
     REFRESH,
+    RETIRED,
     Cookies,
     check_csrf_token,
     check_origin,
@@ -53,6 +55,7 @@ from dynamo_shop.gateway.errors import (
 from dynamo_shop.gateway.guard import RateLimit, get_client_ip, name_route
 from dynamo_shop.gateway.parsing import build_request, find_parent
 from dynamo_shop.gateway.policy import OWNED_ACTIONS, is_allowed
+from dynamo_shop.gateway.quorum_watch import QuorumWatch
 from dynamo_shop.gateway.route import Owner, Route
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.clients.currencies import MAX_AGE_S, list_currencies
@@ -72,6 +75,8 @@ TIMEOUT_MS = {Traffic.CHECKOUT: 10_000, Traffic.BROWSE: 5_000, Traffic.SEARCH: 5
 KEY_PATTERN = "[!-~]{1,128}"
 """The form of an Idempotency-Key."""
 VERIFIER_TTL_S = 3600
+QUORUM_STATE_TTL_S = 0.05
+"""Late requests share one check. Raising it delays a new verdict; lowering it adds calls."""
 SHOPPING_WAIT_S = 2.0
 """How long browsing and carts wait for a login or a quote if no service reports an outage. Raising
 it slows pages while a service hangs; lowering it makes guests of customers in a slow shop."""
@@ -98,6 +103,7 @@ class Gateway:
         self.load, self.metrics = LoadMonitor(), Metrics()
         self.flags, self._bulkheads = Flags(self.load), Bulkheads(self.load)
         self.verifiers = Cache[None, TokenVerifier](1, VERIFIER_TTL_S)
+        self.is_quorum_silent = Cache[None, bool](1, QUORUM_STATE_TTL_S)
         self.currencies = LastingCopy(partial(list_currencies, peers), MAX_AGE_S)
         self.profile = LastingCopy(partial(load_profile, peers), PROFILE_AGE_S)
         self.flags.on_restore += (
@@ -124,9 +130,14 @@ class Gateway:
         with tracing.span(name, connection.headers.get(tracing.HEADER, "")):
             async with self._bulkheads.admit(traffic):
                 visit, token = Visit(self, connection), IS_SHOPPING.set(action in _SHOPPING_ACTIONS)
+                is_read = read_only or connection.scope.get("method") in ("GET", "HEAD")
+                can_repeat = action == "use_cart" or (action == "browse" and is_read)
                 try:
-                    await visit.authenticate(anonymous, read_only, IS_SHOPPING.get())
-                    yield visit
+                    with (
+                        visit.quorum.watching(visit.check_silence) if can_repeat else nullcontext()
+                    ):
+                        await visit.authenticate(anonymous, read_only, IS_SHOPPING.get())
+                        yield visit
                 finally:
                     IS_SHOPPING.reset(token)
 
@@ -140,6 +151,9 @@ class Visit:
         """Pages set this from a hidden form field."""
         self.login_failure: HttpError | None = None
         """Why the caller's login could not be checked."""
+        self.quorum = QuorumWatch()
+        self._access_token = ""
+        """As the caller sent it."""
         self._has_merged = False
         self._session_id = ""
         """From a genuine access token, even if its session could not be checked."""
@@ -172,26 +186,54 @@ class Visit:
 
     @property
     def _guest_id(self) -> str:
-        return f"g{_hash(self._guest_secret)}"
+        return _name_guest(self._guest_secret)
 
     def _issue_guest_cookie(self) -> None:
         self.cookies.set(GUEST, self._guest_secret or secrets.token_urlsafe())
 
     @property
-    def other_cart_id(self) -> str:
+    def _other_cart_id(self) -> str:
         """The cart of a logged-in caller that is merged into `cart_id`."""
         return self._guest_id if self.cart_id == self.user_id else self.user_id
 
+    def list_other_carts(self) -> list[str]:
+        """Return the ids of all carts that are merged into a logged-in caller's."""
+        retired = [_name_guest(secret) for _, secret in self.cookies.list_retired()]
+        return [self._other_cart_id, *retired]
+
     async def merge_carts(self, omit_lines: bool = True) -> cart_pb2.Cart | None:
-        """Move a logged-in caller's other cart into `cart_id`, once. Return the result, if any."""
+        """Move a logged-in caller's other carts into `cart_id`, once. Return any result."""
         if not self.user_id or self._has_merged:
             return None
         self._has_merged = True
-        return await self._merge(self.other_cart_id, self.cart_id, omit_lines)
+        await self._merge_retired(self.cart_id, require_all=False)
+        return await self._merge(self._other_cart_id, self.cart_id, omit_lines)
 
-    async def drain_other_cart(self) -> bool:
-        """Merge a logged-in caller's other cart from all replicas; return whether that worked."""
-        return await self._merge(self.other_cart_id, self.cart_id, require_all=True) is not None
+    async def drain_other_carts(self) -> bool:
+        """Merge a logged-in caller's other carts from all replicas; return whether that worked."""
+        is_drained = await self._drain(self._other_cart_id, self.cart_id)
+        return is_drained and not self.cookies.list_retired()
+
+    async def retire_guest_cart(self, target: str) -> None:
+        """Merge the guest cookie's cart before the cookie is replaced."""
+        if not await self._drain(self._guest_id, target):
+            await self._merge(self._guest_id, target)
+            self.cookies.retire_guest(self.gateway.wall_ms())
+
+    async def _drain(self, source: str, target: str) -> bool:
+        """Merge `source` from all replicas, and if that works, the retired carts too."""
+        if await self._merge(source, target, require_all=True) is None:
+            return False
+        if await self._merge_retired(target, require_all=True):
+            self.cookies.set(RETIRED, "")
+        return True
+
+    async def _merge_retired(self, target: str, require_all: bool) -> bool:
+        merges = [
+            self._merge(_name_guest(secret), target, require_all=require_all, until_ms=time_ms)
+            for time_ms, secret in self.cookies.list_retired()
+        ]
+        return None not in await asyncio.gather(*merges)
 
     async def read_cart(self) -> cart_pb2.Cart:
         """Raises PeerFailed."""
@@ -199,7 +241,12 @@ class Visit:
         return merged or await self.call("cart.GetCart", cart_id=self.cart_id)
 
     async def _merge(
-        self, source: str, target: str, omit_lines: bool = True, require_all: bool = False
+        self,
+        source: str,
+        target: str,
+        omit_lines: bool = True,
+        require_all: bool = False,
+        until_ms: int = 0,
     ) -> cart_pb2.Cart | None:
         with suppress(PeerFailed, TimeoutError):  # the next use of the cart tries again
             async with asyncio.timeout(SHOPPING_WAIT_S):
@@ -209,19 +256,32 @@ class Visit:
                     cart_id=target,
                     omit_lines=omit_lines,
                     require_all_replicas=require_all,
+                    until_ms=until_ms,
                 )
                 return cart
         return None
 
     def derive_request_id(self, required: bool) -> str:
         """Return an id that no other caller can produce."""
+        return self._derive_id(self.visitor_id, required)
+
+    def derive_addition_id(self) -> str:
+        """Return the id of an addition to the cart, so that a retry counts once in an outage too.
+
+        A forged token gains nothing, because the id is used only in the caller's own carts.
+        """
+        user_id = read_unverified_user_id(self._access_token) if self.login_failure else ""
+        id = self._derive_id(user_id or self.visitor_id, required=False)
+        return MERGE_AS_PREFIX + id if user_id and not is_guest(user_id) else id
+
+    def _derive_id(self, owner: str, required: bool) -> str:
         key = self.idempotency_key
         if key is None and not required:
             return secrets.token_hex(16)
         if key is None or not re.fullmatch(KEY_PATTERN, key):
             problem = "the Idempotency-Key header needs 1 to 128 characters, such as a UUID"
             raise invalid({"Idempotency-Key": problem})
-        return _hash(f"{self.visitor_id} {key}")
+        return _hash(f"{owner} {key}")
 
     def may(self, action: str, owner: str | None = None) -> bool:
         """Return whether the caller may act on `owner`'s records; by default, on their own."""
@@ -269,20 +329,31 @@ class Visit:
         """Like `call`, optionally at another peer or with extra time for a long poll."""
         found = find_rpc(rpc)
         method = getattr(self.gateway.peers.stub(peer or found.peer, found.stub), found.method)
-        try:
-            return await call_peer(method, request, TIMEOUT_MS[TRAFFIC.get()] + wait_ms)
+        call = partial(call_peer, method, request, TIMEOUT_MS[TRAFFIC.get()] + wait_ms)
+        try:  # the cart service interrupts its own reads, and a write must report its outcome
+            return await (call() if found.peer == "cart" else self.quorum.run(call))
         except PeerFailed as error:
             if error.reason == Busy.reason:
                 self.gateway.load.record_busy_peer()
             raise
 
+    async def check_silence(self) -> bool:
+        """Return whether the cart service finds the store's quorum silent."""
+
+        async def load() -> bool:
+            with suppress(PeerFailed):
+                return bool((await self.call("cart.GetQuorumState")).is_silent)
+            return False
+
+        return await self.gateway.is_quorum_silent.get(None, load)
+
     async def list_currencies(self) -> currency_pb2.ListCurrenciesResponse:
         """Return this process's copy. Raises PeerFailed."""
-        return await self.gateway.currencies.get(TIMEOUT_MS[TRAFFIC.get()])
+        return await self.quorum.run(lambda: self.gateway.currencies.get(TIMEOUT_MS[TRAFFIC.get()]))
 
     async def load_profile(self) -> config_pb2.ShopProfile:
         """Return this process's copy. Raises PeerFailed."""
-        return await self.gateway.profile.get(TIMEOUT_MS[TRAFFIC.get()])
+        return await self.quorum.run(lambda: self.gateway.profile.get(TIMEOUT_MS[TRAFFIC.get()]))
 
     async def authenticate(self, anonymous: bool, read_only: bool, is_shopping: bool) -> None:
         """Identify the caller by a bearer token or else by cookies. Raises ShopError."""
@@ -337,10 +408,8 @@ class Visit:
         if is_guest(self.user_id):
             await self.call("cart.MergeCarts", source_cart_id=self.user_id, cart_id=target)
         if self.cookies.get(GUEST) and target != self._guest_id:
-            if await self._merge(self._guest_id, target, require_all=True):
-                self.cookies.rotate_guest()  # or a copy from a revoked login could fill the cart
-            else:
-                await self._merge(self._guest_id, target)
+            await self.retire_guest_cart(target)
+            self.cookies.rotate_guest()  # or a copy from a revoked login could fill the cart
         if browser:
             await self._keep(tokens)
 
@@ -398,6 +467,7 @@ class Visit:
         async def load() -> TokenVerifier:
             return TokenVerifier((await self.call("user.GetVerificationKey")).jwk)
 
+        self._access_token = token
         verifier = await self.gateway.verifiers.get(None, load)
         if claims := verifier.verify(token, self.gateway.wall_ms()):
             self._session_id = claims.session_id
@@ -442,6 +512,10 @@ def _clear(message: Message, path: list[str]) -> None:
             _clear(each, rest)
     elif message.HasField(name):
         _clear(child, rest)
+
+
+def _name_guest(secret: str) -> str:
+    return f"g{_hash(secret)}"
 
 
 def _hash(text: str) -> str:

@@ -10,11 +10,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from contextvars import Context
 
-from dynamo_client import DeadlineExceeded, DynamoError, QuorumNotReached, Table, Unavailable
-from dynamo_shop.util.shopping import IS_SHOPPING
+from dynamo_client import Code, DeadlineExceeded, DynamoError, Failure, QuorumNotReached, Table
+from dynamo_shop.util.shopping import IS_SHOPPING, LATE_S, is_silence_reported
 
-LATE_S = 0.1
-"""When a read starts a check. Lowering it costs a busy store more reads."""
 ROUND_S, SILENT_ROUNDS = 0.05, 4
 """Raising either slows the first requests of a partition; lowering it takes a shorter pause of most
 replicas for one."""
@@ -26,21 +24,28 @@ NO_QUORUM = "most replicas are unreachable, so only browsing and carts work; ret
 class SilenceDetector:
     def __init__(self) -> None:
         self.table: Table | None = None
-        """An eventually consistent table with R > 1. Without one, nothing is detected."""
+        """An eventually consistent table with R > 1. Without one, only callers' reports apply."""
         self._is_silent = False
-        self._cause: Unavailable | None = None
+        self._cause = Failure(Code.QUORUM_NOT_REACHED)
         """The latest failure of a check's quorum read."""
         self._check: asyncio.Task[None] | None = None
+        self._has_verdict = asyncio.Event()
         self._reads: set[asyncio.Timeout] = set()
 
     @property
     def applies(self) -> bool:
         """Whether the current request should do without a quorum."""
-        return self._is_silent and IS_SHOPPING.get()
+        return IS_SHOPPING.get() and (self._is_silent or is_silence_reported())
 
     def build_error(self) -> QuorumNotReached:
-        assert self._cause is not None, "a silence has been detected"
-        return QuorumNotReached(self._cause.failure._replace(message=NO_QUORUM))
+        return QuorumNotReached(self._cause._replace(message=NO_QUORUM))
+
+    async def check(self) -> bool:
+        """Start or join a check, and return whether the quorum is silent."""
+        if self.table is not None:
+            self._start_check(self.table)
+            await self._has_verdict.wait()
+        return self._is_silent
 
     @asynccontextmanager
     async def watch(self, needs_quorum: bool) -> AsyncIterator[None]:
@@ -49,7 +54,7 @@ class SilenceDetector:
             yield
             return
         loop, read = asyncio.get_running_loop(), asyncio.timeout(None)
-        timer = loop.call_later(LATE_S, self._start_check, self.table, context=Context())
+        timer = loop.call_later(LATE_S, self._start_check, self.table)
         try:
             async with read:
                 if needs_quorum:
@@ -65,7 +70,8 @@ class SilenceDetector:
 
     def _start_check(self, table: Table) -> None:
         if self._check is None or self._check.done():
-            self._check = asyncio.create_task(self._run_check(table))
+            self._has_verdict.clear()
+            self._check = asyncio.create_task(self._run_check(table), context=Context())
 
     async def _run_check(self, table: Table) -> None:
         probes: list[asyncio.Task[None]] = []
@@ -75,7 +81,7 @@ class SilenceDetector:
             try:
                 await table.get(key, timeout_ms=timeout_ms)
             except (QuorumNotReached, DeadlineExceeded) as error:
-                self._cause = error
+                self._cause = error.failure
                 return
             except DynamoError:  # a rejection, such as an overload, is a response too
                 pass
@@ -97,10 +103,12 @@ class SilenceDetector:
                             await table.get(key, r=1, timeout_ms=1000 * CHECK_S)
         finally:
             self._is_silent = False
+            self._has_verdict.set()
             for probe in probes:
                 probe.cancel()
 
     def _interrupt_reads(self) -> None:
         self._is_silent = True
+        self._has_verdict.set()
         while self._reads:
             self._reads.pop().reschedule(0)

@@ -9,6 +9,7 @@ from cachetools import TTLCache
 
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.util.deadline import loop_time_s
+from dynamo_shop.util.shopping import is_silence_reported
 
 REFRESH_TIMEOUT_MS = 300
 """How long a request waits for a peer before it uses the previous copy."""
@@ -101,7 +102,8 @@ class LastingCopy(Generic[V]):
             self._refreshing = asyncio.ensure_future(self._load(REFRESH_DEADLINE_MS))
             self._refreshing.add_done_callback(self._on_refreshed)
         task = self._refreshing
-        await asyncio.wait([task], timeout=min(timeout_ms / 2, self._wait_ms) / 1000)
+        if not is_silence_reported():
+            await asyncio.wait([task], timeout=min(timeout_ms / 2, self._wait_ms) / 1000)
         if task.done():
             with suppress(self._outage):
                 return task.result()

@@ -17,6 +17,14 @@ SHOP_GATEWAY: tuple[Bound, ...] = (
         f"{_REST_TEST}::test_size_limits",
     ),
     Bound(
+        "retired guest carts of a browser",
+        ("dynamo_shop.gateway.cookies:RETIRED_MAX",),
+        "the oldest is no longer merged",
+        "",
+        "unit/dynamo_shop/gateway/test_storefront_cart_lifetime.py"
+        "::test_retired_carts_are_bounded_and_dropped_once_drained",
+    ),
+    Bound(
         "bytes of a staff editor's form, and of its image",
         (
             "dynamo_shop.gateway.storefront.editing:FORM_BYTES_MAX",

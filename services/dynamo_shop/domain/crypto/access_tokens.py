@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from joserfc import jwt
+from joserfc import jws, jwt
 from joserfc.errors import JoseError
 from joserfc.jwk import OKPKey
 
@@ -48,3 +48,12 @@ class TokenVerifier:
         if claims["iss"] != _ISSUER or claims["exp"] * 1000 <= now_ms:
             return None
         return Claims(claims["sub"], claims["sid"], frozenset(claims["roles"]))
+
+
+def read_unverified_user_id(token: str) -> str:
+    """Return the user that a token names, or "". The token may be forged or expired."""
+    try:
+        user_id = str(json.loads(jws.extract_compact(token.encode()).payload)["sub"])
+    except (JoseError, ValueError, TypeError, KeyError, RecursionError):
+        return ""
+    return user_id if user_id.isascii() else ""

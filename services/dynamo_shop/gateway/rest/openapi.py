@@ -8,7 +8,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from dynamo_shop.domain.json_messages import get_enum_names, is_map
 from dynamo_shop.gateway.parsing import AMOUNT, CURRENCY, INTEGER_RANGES
 from dynamo_shop.gateway.policy import is_allowed
-from dynamo_shop.gateway.route import IDEMPOTENCY_KEY, REQUEST_ID, Route, find_field
+from dynamo_shop.gateway.route import ADDITION_ID, IDEMPOTENCY_KEY, REQUEST_ID, Route, find_field
 from dynamo_shop.gateway.visit import KEY_PATTERN
 
 Schema: TypeAlias = dict[str, Any]
@@ -54,7 +54,7 @@ class OpenApi:
             for name, field in fields.items()
             if name not in in_body
         ]
-        if {REQUEST_ID, IDEMPOTENCY_KEY} & set(route.bind.values()):
+        if {REQUEST_ID, ADDITION_ID, IDEMPOTENCY_KEY} & set(route.bind.values()):
             key = {"name": "Idempotency-Key", "in": "header"}
             required = IDEMPOTENCY_KEY in route.bind.values()
             schema = _TEXT | {"pattern": f"^{KEY_PATTERN}$"}

@@ -1,5 +1,6 @@
 """The caller's cart. A guest's is identified by a cookie and merged into the user's after login."""
 
+import asyncio
 from functools import partial
 
 from google.protobuf.message import Message
@@ -8,7 +9,7 @@ from dynamo_protos.shop import cart_pb2
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.gateway.cookies import GUEST
 from dynamo_shop.gateway.errors import invalid
-from dynamo_shop.gateway.route import CART_ID, REQUEST_ID, Route
+from dynamo_shop.gateway.route import ADDITION_ID, CART_ID, REQUEST_ID, Route
 from dynamo_shop.gateway.visit import Visit
 from dynamo_shop.runtime.failures import after_first_write
 
@@ -46,22 +47,20 @@ async def _remove_item(visit: Visit, request: cart_pb2.RemoveItemRequest) -> car
 async def _replace_line(
     visit: Visit, rpc: str, request: cart_pb2.SetQuantityRequest | cart_pb2.RemoveItemRequest
 ) -> cart_pb2.Cart:
-    """Change a line in both of the caller's carts, or fail: a merge would undo the change."""
+    """Change a line in all of the caller's carts, or fail: a merge would undo the change."""
     id = request.product_id
     if visit.login_failure and all(
         id != line.product_id for line in (await visit.read_cart()).lines
     ):
         raise visit.login_failure
-    has_one_cart = not visit.user_id or await visit.drain_other_cart()
+    has_one_cart = not visit.user_id or await visit.drain_other_carts()
     cart = await _change(visit, rpc, request)
     if not has_one_cart:
+        remove = partial(
+            visit.call, "cart.RemoveItem", product_id=id, request_id=request.request_id
+        )
         with after_first_write():
-            await visit.call(
-                "cart.RemoveItem",
-                cart_id=visit.other_cart_id,
-                product_id=id,
-                request_id=request.request_id,
-            )
+            await asyncio.gather(*(remove(cart_id=other) for other in visit.list_other_carts()))
     return cart
 
 
@@ -86,7 +85,7 @@ ADD_ITEM = _CartRoute(
     "use_cart",
     "Add units of a product.",
     accept=("product_id", "quantity"),
-    bind=_CHANGE,
+    bind=_CHANGE | {"request_id": ADDITION_ID},
     handler=_add_item,
 )
 SET_QUANTITY = _CartRoute(

@@ -69,10 +69,8 @@ async def _get_session(visit: Visit, request: object) -> gateway_pb2.BrowserSess
 async def _log_out(visit: Visit, request: object) -> gateway_pb2.NoContent:
     await visit.call("session.Revoke", session_id=visit.claims.session_id)
     if visit.is_registered and visit.cookies.get(GUEST):
-        if await visit.drain_other_cart():
-            visit.cookies.set(GUEST, "")  # the browser's next user starts without a click history
-        else:  # the cookie stays, because a missing replica may have more lines
-            await visit.merge_carts()
+        await visit.retire_guest_cart(visit.user_id)
+        visit.cookies.set(GUEST, "")  # the browser's next user starts without a click history
     visit.forget_session()
     return gateway_pb2.NoContent()
 

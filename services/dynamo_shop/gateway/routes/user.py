@@ -4,7 +4,7 @@ from functools import partial
 
 from dynamo_protos.shop import privacy_pb2, user_pb2, vault_pb2
 from dynamo_shop.domain.json_messages import build_user_record
-from dynamo_shop.gateway.cookies import GUEST
+from dynamo_shop.gateway.cookies import GUEST, RETIRED
 from dynamo_shop.gateway.route import ALL, USER_ID, Route
 from dynamo_shop.gateway.visit import Visit
 
@@ -37,6 +37,7 @@ async def _erase(visit: Visit, request: user_pb2.EraseUserRequest) -> privacy_pb
     erasure: privacy_pb2.Erasure = await visit.call("user.EraseUser", request)
     visit.forget_session()
     visit.cookies.set(GUEST, "")
+    visit.cookies.set(RETIRED, "")
     return erasure
 
 

@@ -22,11 +22,17 @@ from dynamo_shop.runtime.hosting.metrics import Metrics
 from dynamo_shop.runtime.load import DEGRADED, DEGRADED_HEADER
 from dynamo_shop.runtime.traffic import TRAFFIC, TRAFFIC_HEADER, Traffic
 from dynamo_shop.runtime.transport.local_calls import CheckAccess
-from dynamo_shop.util.shopping import IS_SHOPPING, SHOPPING_HEADER
+from dynamo_shop.util.shopping import (
+    IS_SHOPPING,
+    SHOPPING_HEADER,
+    SILENCE_HEADER,
+    SILENCE_REPORT,
+    SilenceReport,
+)
 
 _TRAFFIC_BY_NAME: dict[object, Traffic] = {traffic.value.encode(): traffic for traffic in Traffic}
 _TRAFFIC, _DEGRADED, _PARENT = map(str.encode, (TRAFFIC_HEADER, DEGRADED_HEADER, tracing.HEADER))
-_SHOPPING = SHOPPING_HEADER.encode()
+_SHOPPING, _SILENCE = SHOPPING_HEADER.encode(), SILENCE_HEADER.encode()
 
 
 class Interceptor:
@@ -56,6 +62,7 @@ class Interceptor:
                 TRAFFIC.set(named or default or Traffic.CHECKOUT)
                 DEGRADED.set(_DEGRADED in headers)
                 IS_SHOPPING.set(_SHOPPING in headers)
+                SILENCE_REPORT.set(SilenceReport(is_confirmed=_SILENCE in headers))
                 with tracing.span(path[1:], parent) if is_traced else nullcontext():
                     return await method(request, call)
             except BaseException as error:

@@ -19,7 +19,12 @@ from dynamo_shop.runtime.transport.balancing import Backends
 from dynamo_shop.runtime.transport.breaker import Breaker
 from dynamo_shop.runtime.transport.local_calls import LocalHandlers, build_rpc_error
 from dynamo_shop.util.deadline import loop_time_s
-from dynamo_shop.util.shopping import IS_SHOPPING, SHOPPING_HEADER
+from dynamo_shop.util.shopping import (
+    IS_SHOPPING,
+    SHOPPING_HEADER,
+    SILENCE_HEADER,
+    is_silence_reported,
+)
 
 Method: TypeAlias = Callable[..., Awaitable[Any]]
 
@@ -112,6 +117,8 @@ class RemoteChannel:
             metadata.append((DEGRADED_HEADER, "1"))
         if IS_SHOPPING.get():
             metadata.append((SHOPPING_HEADER, "1"))
+        if is_silence_reported():
+            metadata.append((SILENCE_HEADER, "1"))
         if parent := tracing.current_parent():
             metadata.append((tracing.HEADER, parent))
         try:

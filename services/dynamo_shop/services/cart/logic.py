@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from dynamo_shop.domain.cart_contexts import decode_context, encode_context
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
+from dynamo_shop.domain.ids import MERGE_AS_PREFIX
 
 LINES_MAX = 500
 """Products per cart. Raising it allows larger responses and records."""
@@ -42,7 +43,7 @@ class LineEdit(NamedTuple):
     is_set: bool
     """Whether the quantity was set, not added."""
     stamp_ms: int
-    """The writer's wall clock; only orders concurrent sets."""
+    """The writer's wall clock; orders concurrent sets, and limits a merge of carts."""
 
     def merge(self, other: "LineEdit") -> "LineEdit":
         """Pick deterministically between copies of a request that reached two processes."""
@@ -78,6 +79,13 @@ class Cart(NamedTuple):
         """Replace these requests with tombstones."""
         removed = {**self.removed, **dict.fromkeys(ids, now_ms)}
         return Cart({id: edit for id, edit in self.edits.items() if id not in removed}, removed)
+
+    def until(self, time_ms: int) -> "Cart":
+        """Leave out the edits and tombstones from after this time."""
+        return Cart(
+            {id: edit for id, edit in self.edits.items() if edit.stamp_ms <= time_ms},
+            {id: when for id, when in self.removed.items() if when <= time_ms},
+        )
 
     def with_edit(self, id: str, edit: LineEdit) -> "Cart":
         return self._replace(edits={**self.edits, id: edit})
@@ -215,7 +223,9 @@ def merge_guest_cart(cart: Cart, guest: Cart, guest_id: str, now_ms: int) -> Car
     ):
         cart = cart.without(withdrawn, now_ms)
     seen = _expire_tombstones(cart, now_ms)
-    named = {_derive_guest_id(guest_id, id): edit for id, edit in _effective_edits(guest).items()}
+    named = {
+        _name_copy(cart, guest_id, id, edit): edit for id, edit in _effective_edits(guest).items()
+    }
     new = {
         id: edit._replace(is_set=False)
         for id, edit in named.items()
@@ -232,7 +242,20 @@ def build_withdrawal(cart_id: str, ids: Iterable[str], now_ms: int) -> Cart:
     return Cart({}, {_derive_guest_id(cart_id, id): now_ms for id in ids})
 
 
+def _name_copy(target: Cart, guest_id: str, id: str, edit: LineEdit) -> str:
+    """Return an edit's id in the target. It is no retry if another change has the id there."""
+    name = _derive_guest_id(guest_id, id)
+    is_taken = not edit.is_same_request(target.edits.get(name, edit)._replace(is_set=edit.is_set))
+    return _hash_id(guest_id, id) if is_taken else name
+
+
 def _derive_guest_id(guest_id: str, id: str) -> str:
+    if id.startswith(MERGE_AS_PREFIX):
+        return id.removeprefix(MERGE_AS_PREFIX)
+    return _hash_id(guest_id, id)
+
+
+def _hash_id(guest_id: str, id: str) -> str:
     """Derive an id that has a fixed length and cannot collide with a caller's."""
     return f"/{hashlib.sha256(f'{guest_id}/{id}'.encode()).hexdigest()[:32]}"
 

@@ -53,7 +53,7 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         )
         self._carts = WriteCoalescer[CartDraft](self._table, build_draft, lambda draft: draft)
         self._replicas = host.tables.count_replicas(CARTS.name)
-        self._waiters = Waiters()
+        self._waiters, self._silence = Waiters(), host.tables.isolation.silence
 
     @read_rpc
     async def GetCart(self, request: cart_pb2.GetCartRequest, timeout_ms: float) -> cart_pb2.Cart:
@@ -65,6 +65,12 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         else:
             draft = await self._carts.read(request.cart_id, timeout_ms)
         return _to_proto(request.cart_id, draft)
+
+    @read_rpc
+    async def GetQuorumState(
+        self, request: cart_pb2.GetQuorumStateRequest, timeout_ms: float
+    ) -> cart_pb2.QuorumState:
+        return cart_pb2.QuorumState(is_silent=await self._silence.check())
 
     @poll_rpc
     async def WatchCart(
@@ -136,9 +142,13 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         check_id("cart_id", target)
         if source == target:
             raise InvalidArgument("source_cart_id", "source_cart_id must differ from cart_id")
+        if request.until_ms < 0:
+            raise InvalidArgument("until_ms", f"until_ms {request.until_ms} must not be negative")
         deadline = Deadline(timeout_ms)
         read = self._read_all if request.require_all_replicas else self._table.read_quorum
         guest = (await read(source, timeout_ms)).cart
+        if request.until_ms:
+            guest = guest.until(request.until_ms)
         if request.omit_lines and guest == EMPTY:
             return cart_pb2.Cart(cart_id=target)
         if not guest.edits:  # it is emptied only after a completed merge

@@ -9,7 +9,7 @@ from shop_gateway import PASSWORD, Web
 from shop_pages import Shopper, enter_card, running_storefront
 
 from dynamo.errors import Code, Failure
-from dynamo_shop.gateway.cookies import ACCESS, GUEST
+from dynamo_shop.gateway.cookies import ACCESS, GUEST, RETIRED, RETIRED_MAX
 from dynamo_shop.services.cart.documents import CartTable
 
 pytestmark = pytest.mark.slow
@@ -168,6 +168,30 @@ async def test_revoked_login_cannot_add_to_the_cart_of_the_next_one(tmp_path: Pa
         await ann.submit("/login", email=EMAIL, password=PASSWORD)
         await copy.add_to_cart("mug", "5")
         assert [await count_mugs(ann), await count_mugs(copy)] == [1, 5]
+
+
+async def test_retired_carts_are_bounded_and_dropped_once_drained(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(*arguments: object) -> None:
+        raise Failure(Code.QUORUM_NOT_REACHED).error()
+
+    async with running_storefront(tmp_path) as web:
+        ann = await Shopper(web).register("ann")
+        with monkeypatch.context() as patch:
+            patch.setattr(CartTable, "read_all", fail)
+            for _ in range(3):
+                await become(ann, "signed-out")
+                assert await count_mugs(ann) == 0
+                await ann.add_to_cart("mug")
+                await ann.open("/login")
+                await ann.submit("/login", email=EMAIL, password=PASSWORD)
+        assert len(ann.client.cookies[RETIRED].split("|")) == RETIRED_MAX
+        assert await count_mugs(ann) == 3
+        await ann.open("/cart")
+        await ann.submit("/remove")
+        assert RETIRED not in ann.client.cookies
+        assert await count_mugs(ann) == 0
 
 
 async def test_earlier_token_serves_only_this_browsers_cart(tmp_path: Path) -> None:

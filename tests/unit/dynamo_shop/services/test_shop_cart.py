@@ -195,3 +195,12 @@ def test_tombstones_last_a_day() -> None:
     cart = remove_line(add_item(EMPTY, "apple", 2, "r1", NOW_MS), "apple", "r2", NOW_MS)
     cart = add_item(cart, "pear", 1, "r3", NOW_MS + TOMBSTONE_TTL_MS)
     assert lines(add_item(cart, "apple", 2, "r1", NOW_MS + TOMBSTONE_TTL_MS)) == [("pear", 1)]
+
+
+@pytest.mark.parametrize(("quantity", "total"), [(1, 1), (2, 3)])
+def test_merge_skips_a_retry_but_not_another_change_with_its_id(quantity: int, total: int) -> None:
+    cart = add_item(EMPTY, "apple", 1, "r", NOW_MS)
+    guest = add_item(EMPTY, "apple", quantity, "merge-as:r", NOW_MS)
+    for _ in range(2):
+        cart = merge_guest_cart(cart, guest, "guest", NOW_MS)
+        assert lines(cart) == [("apple", total)]
