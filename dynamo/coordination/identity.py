@@ -60,6 +60,10 @@ class Identity:
         self._counters = [boot_count << SEQUENCE_BITS] * partitions
         self._renewals = 0
 
+    def is_unclean_start(self) -> bool:
+        """Return whether this run began after a crash, or from an image of a running node."""
+        return self.boot_count > 1 and self._unclean == self.boot_count << SEQUENCE_BITS
+
     def next_dot(self, partition: PartitionId, above: int = 0) -> Dot:
         """Issue a new dot.
 

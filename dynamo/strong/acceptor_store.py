@@ -84,6 +84,7 @@ loop pauses; lowering it makes lagging consumers send more requests."""
 _NO_VALUE_SUFFIX = INITIAL_ACCEPTOR.encoded()[1 + len(msgpack.packb(NO_BALLOT)) :]
 
 Retry = Callable[[], Sequence[Decision]]
+AdmitPrepares = Callable[[Source, list[PrepareRequest], float], list[PrepareRequest]]
 
 
 class AcceptorView(Protocol):
@@ -124,6 +125,8 @@ class AcceptorStore(Component):
         self._announce_delta = announce_delta
         self.on_accept: Callable[[AcceptRequest, Sequence[Decision]], None] = lambda *_: None
         """Called with each accept request and its refusal, which is empty if it is stored."""
+        self.admit_prepares: AdmitPrepares = lambda source, requests, now_ms: requests
+        """Returns the prepares to answer now. It passes the others to `answer_prepares` later."""
         self.removals: dict[PartitionId, int] = {}
         """The number of registers removed in each partition."""
         self._state, self._epoch, self._holds = state, state.rings.epoch, holds
@@ -234,13 +237,20 @@ class AcceptorStore(Component):
         n, _ = self._state.tables[table_of_key(key)].sides
         return self._state.me not in rings.ring.preference_list(partition_of_key(key), n)
 
+    def answer_prepares(self, source: Source, requests: list[PrepareRequest]) -> list[Decision]:
+        """Answer prepares that `admit_prepares` has kept."""
+        return self._prepare(source, requests)
+
     def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Decision]:
-        return self._prepare(source, [message])
+        return self._prepare(
+            source, self.admit_prepares(source, [message], now.monotonic_ms)
+        )
 
     def _on_prepare_batch(
         self, source: Source, message: PrepareBatch, now: Instant
     ) -> list[Decision]:
-        return self._prepare(source, [new_tuple(PrepareRequest, raw) for raw in message.requests])
+        requests = [new_tuple(PrepareRequest, raw) for raw in message.requests]
+        return self._prepare(source, self.admit_prepares(source, requests, now.monotonic_ms))
 
     def _prepare(self, source: Source, requests: list[PrepareRequest]) -> list[Decision]:
         """Promises in memory are sent at once, and the others after the sync."""

@@ -329,6 +329,9 @@ class Proposer:
         return self._retry_round(item, item.round, now_ms)
 
     def on_link_lost(self, node: NodeId, now_ms: float) -> list[Effect]:
+        # The node may return without a later promise to a rival (`promise_delay`).
+        self._prepared.clear()
+        self._prepared_absent.clear()
         effects: list[Effect] = []
         for id in list(self._by_request_id):
             effects += self.refused(node, id, "link lost", now_ms)

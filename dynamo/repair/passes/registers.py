@@ -88,6 +88,8 @@ class RegisterPasses(Passes):
         round_trip_ms: Callable[[NodeId], float],
         link_versions: Mapping[NodeId, int],
         previous: "RegisterPasses | None" = None,
+        *,
+        is_unclean_start: bool = False,
     ) -> None:
         """`ready` are the partitions in which this node is a complete owner."""
         super().__init__(node, state, ready, lambda key, record: False, next_id, now, round_trip_ms)
@@ -105,6 +107,14 @@ class RegisterPasses(Passes):
             agenda.is_remote, agenda.behind = False, set()
         self.tables_changed()
         self.pace(1.0)
+        self.uncompared: set[tuple[NodeId, TreeName]] = set()
+        """After an unclean start, the trees that have yet to be pulled from each co-owner."""
+        if is_unclean_start:
+            shared = {(peer, name) for peer in self._agendas for name in self.list_shared(peer)}
+            self.uncompared = shared & previous.uncompared if previous else shared
+
+    def is_uncompared(self, peer: NodeId, key: ItemKey) -> bool:
+        return (peer, self.state.trees.name_of(key)) in self.uncompared and self.is_comparable(peer)
 
     def is_comparable(self, peer: NodeId) -> bool:
         """Return False if a peer's release is known to have no trees of registers."""
@@ -169,6 +179,7 @@ class RegisterPasses(Passes):
 
     def _match_when_durable(self, puller: Puller, names: Sequence[TreeName]) -> None:
         """A pass that copied nothing causes no sync: no collection rests on its matches."""
+        self.uncompared.difference_update((puller.peer, name) for name in names)
         if puller.fetched:
             super()._match_when_durable(puller, names)
         else:

@@ -158,6 +158,14 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/strong/test_corrupt_registers.py::test_pending_repairs_are_bounded",
     ),
     Bound(
+        "prepares that a node delays after a crash",
+        ("dynamo.strong.promise_delay:DELAYED_MAX",),
+        "the rest are answered at once",
+        "",
+        "unit/dynamo/strong/test_promise_delay.py::"
+        "test_prepares_beyond_the_bound_are_answered_at_once",
+    ),
+    Bound(
         "cached decoded records, and their size",
         (
             "dynamo.coordination.writes.record_cache:CACHED_RECORDS_MAX",

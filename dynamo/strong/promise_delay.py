@@ -1,0 +1,67 @@
+"""After a crash, an owner promises last until it has caught up (decision 070).
+
+A revert that loses less than one progress mark looks like a crash, but may have erased a vote. With
+an owner that missed the same write, this node could then form a quorum that overwrites it. Delaying
+its promise lets the other owners form the quorum first.
+
+Invariant: to a proposer this is only a slow link, so it can neither break nor block a round.
+"""
+
+from collections import deque
+from collections.abc import Callable
+
+from dynamo.component import Component, Decision
+from dynamo.messages.events import Source
+from dynamo.messages.strong import PrepareRequest
+from dynamo.model.keys import partition_of_key, table_of_key
+from dynamo.model.types import ItemKey, NodeId
+from dynamo.strong.requests import CoordinatorView
+
+DELAY_MS = 100.0
+"""Beyond the round trip to other regions. Raising it protects a write whose remaining holder is
+slower; lowering it speeds up the first rounds after most owners have crashed."""
+DELAYED_MAX = 16_384
+"""Prepares that wait. Further ones are answered at once."""
+
+
+class PromiseDelay(Component):
+    def __init__(
+        self,
+        state: CoordinatorView,
+        is_uncompared: Callable[[NodeId, ItemKey], bool],
+        answer: Callable[[Source, list[PrepareRequest]], list[Decision]],
+    ) -> None:
+        """`is_uncompared` returns whether an item awaits its first pass with a co-owner."""
+        self._state, self._is_uncompared, self._answer = state, is_uncompared, answer
+        self._delayed: deque[tuple[float, Source, PrepareRequest]] = deque()
+
+    def admit(
+        self, source: Source, requests: list[PrepareRequest], now_ms: float
+    ) -> list[PrepareRequest]:
+        """Return the requests to answer now, and keep the others."""
+        due_ms, admitted = now_ms + DELAY_MS + self._state.peers.round_trips.longest_ms, []
+        for request in requests:
+            if len(self._delayed) < DELAYED_MAX and self._should_wait(request.key):
+                self._delayed.append((due_ms, source, request))
+            else:
+                admitted.append(request)
+        return admitted
+
+    def deadline(self) -> float | None:
+        return self._delayed[0][0] if self._delayed else None
+
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        due: dict[Source, list[PrepareRequest]] = {}
+        while self._delayed and self._delayed[0][0] <= now_ms:
+            _, source, request = self._delayed.popleft()
+            due.setdefault(source, []).append(request)
+        return [each for source, requests in due.items() for each in self._answer(source, requests)]
+
+    def _should_wait(self, key: ItemKey) -> bool:
+        state = self._state
+        if (table := state.tables.get(table_of_key(key))) is None:
+            return False
+        owners = state.rings.ring.preference_list(partition_of_key(key), table.sides[0])
+        linked = [node for node in owners if node in state.peers.up]
+        has_quorum = 2 * len(linked) > len(owners)
+        return has_quorum and any(self._is_uncompared(node, key) for node in linked)
