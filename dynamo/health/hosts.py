@@ -81,9 +81,9 @@ def _describe_step(name: str, step_ms: int) -> Finding:
     return Finding(
         "warning",
         f"The clock of {name} was stepped ahead by {format_elapsed(round(step_ms / 1000))}, "
-        "so expired values are hidden but stay stored for an hour",
+        "or its machine was off that long, so expired values stay stored for up to an hour",
         "If the new time is wrong, correct it now, and those values reappear. If it is right, as "
-        "after a pause of a virtual machine, no action is needed.",
+        "after a shutdown or a pause of a virtual machine, no action is needed.",
         name,
     )
 

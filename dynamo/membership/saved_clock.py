@@ -15,6 +15,7 @@ class _Entry(msgspec.Struct, frozen=True):
     hold: Hold = ()
     deletion: DeletionClock | None = None
     host_boot: str = ""
+    time_ms: int = 0
 
 
 class SavedClock:
@@ -32,13 +33,14 @@ class SavedClock:
 
     def restore_deletion_clock(self, host_boot: str) -> None:
         """`host_boot` identifies the machine's boot, and is empty if that is unknown."""
-        self._host_boot = host_boot
+        self._host_boot, self._clock.saved_ms = host_boot, self._saved.time_ms
         if host_boot and host_boot == self._saved.host_boot:
             self._clock.deletion = self._saved.deletion
 
     def update(self) -> None:
         """Log a change. It is durable no later than any write that follows."""
-        entry = _Entry(self._clock.hold, self._clock.deletion, self._host_boot)
+        clock = self._clock
+        entry = _Entry(clock.hold, clock.deletion, self._host_boot, clock.saved_ms)
         if entry != self._saved:
             self._saved = entry
             self._store.put_meta(META_NAME, msgspec.msgpack.encode(entry))

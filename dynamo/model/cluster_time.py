@@ -24,7 +24,7 @@ from statistics import median_low
 from typing import Any, Final, Literal, NamedTuple
 
 from dynamo.model.clock_hold import Hold, add_step, choose_hold, drop_elapsed, find_behind_ms
-from dynamo.model.deletion_clock import DeletionClock
+from dynamo.model.deletion_clock import SAVE_INTERVAL_MS, DeletionClock
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import node_of
 from dynamo.util.tuples import new_tuple
@@ -96,6 +96,8 @@ class ClusterTime:
         self.is_one_machine: Callable[[], bool] = bool
         """Returns whether all members share this clock. Only then is there a `deletion` clock."""
         self.deletion: DeletionClock | None = None
+        self.saved_ms = 0
+        """With `deletion`, a recent time, from which that clock resumes after a reboot."""
         self.has_changed = False
         """Set when a clock may have jumped ahead, or `hold` or `deletion` changes. The caller
         clears it, saves both and compares clocks with its peers."""
@@ -313,16 +315,24 @@ class ClusterTime:
 
     def _move_deletion_clock(self, now_ms: float) -> None:
         """It sees a held step when the hold begins, so that the two delays end together."""
-        before = self.deletion
+        before = self.deletion, self.saved_ms
         if not self.is_one_machine():
-            self.deletion = None
+            self.deletion, self.saved_ms = None, 0
         elif self._is_confirmed:
             offset_ms = int(self._reference_ms + max(self._held_ms, 0) - self._suspended_ms)
-            uptime_ms, last = int(now_ms + self._suspended_ms), before or DeletionClock(offset_ms)
+            uptime_ms = int(now_ms + self._suspended_ms)
+            last = self.deletion or DeletionClock.start(
+                offset_ms, uptime_ms, self.saved_ms, STEP_HOLD_MS
+            )
             self.deletion = after = last.follow(offset_ms, uptime_ms, STEP_HOLD_MS)
             if after.pending_ms:
                 self._recheck_ms = min(self._recheck_ms, after.until_ms - self._suspended_ms)
-        self.has_changed |= self.deletion != before
+            time_ms = int(now_ms + self._reference_ms)
+            if abs(time_ms - self.saved_ms) >= SAVE_INTERVAL_MS:
+                self.saved_ms = time_ms
+            left_ms = self.saved_ms + SAVE_INTERVAL_MS - time_ms
+            self._recheck_ms = min(self._recheck_ms, now_ms + left_ms)
+        self.has_changed |= (self.deletion, self.saved_ms) != before
 
     def _check_saved_hold(self, clock_ms: float) -> None:
         """Drop the hold if the clock may have been corrected while the node was down."""

@@ -242,9 +242,7 @@ class AcceptorStore(Component):
         return self._prepare(source, requests)
 
     def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Decision]:
-        return self._prepare(
-            source, self.admit_prepares(source, [message], now.monotonic_ms)
-        )
+        return self._prepare(source, self.admit_prepares(source, [message], now.monotonic_ms))
 
     def _on_prepare_batch(
         self, source: Source, message: PrepareBatch, now: Instant

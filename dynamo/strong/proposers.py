@@ -53,6 +53,7 @@ from dynamo.strong.acceptor import Acceptor, Ballot
 from dynamo.strong.ballot_round import VoterSet, WriteRound
 from dynamo.strong.outbox import PaxosOutbox
 from dynamo.strong.register import (
+    NO_OPERATION,
     ChangeOutcome,
     Register,
     Verdict,
@@ -60,6 +61,7 @@ from dynamo.strong.register import (
     decide,
     decode_register,
     encode_register,
+    hide_value,
     mark_deleted,
     merge_absent,
 )
@@ -197,6 +199,12 @@ class Proposer:
             if node not in up and node != me:
                 return tuple([node for node in voter_set.nodes if node in up or node == me])
         return voter_set.nodes
+
+    def must_keep(self, expired: Register) -> bool:
+        """Return whether a value has expired only by a clock step that may still be undone."""
+        clocks = self._state.peers.clocks
+        deletion_ms = clocks.limit_deletion_ms(self._expiry_clock_ms())
+        return deletion_ms < expired.expires_ms and clocks.is_checked()
 
     def add(self, request: StrongRequest, now_ms: float) -> list[Effect]:
         """Queue a request for its item's next round."""
@@ -452,7 +460,13 @@ class Proposer:
             return self._drop(item, Failure(Code.CORRUPT_DATA, str(error)), now_ms)
         if expired is not register and not self._state.peers.clocks.is_checked():
             return self._drop(item, EXPIRY_UNCHECKED, now_ms)
-        register, waiting, item.waiting = expired, item.waiting, []
+        waiting, item.waiting = item.waiting, []
+        if expired is not register and self.must_keep(register) and not any(map(_writes, waiting)):
+            hidden = hide_value(register)
+            item.proposed = [(request, self._apply(hidden, request)[1]) for request in waiting]
+            waiting = []
+        else:
+            register = expired
         if len(waiting) > 1:
             waiting.sort(key=_batch_order)
         effects: list[Effect] = []
@@ -587,6 +601,13 @@ def _describe_phase(item: _ItemQueue, last: NodeId | None) -> Wait:
     if last is not None:
         nodes.insert(0, last)
     return Wait("accept" if item.round.is_proposed else "prepare", tuple(nodes))
+
+
+def _writes(request: StrongRequest) -> bool:
+    """Return whether a request can change an absent item, unlike a read or a touch."""
+    if request.change is None:
+        return request.reinstatement is not None
+    return request.change.operation != NO_OPERATION
 
 
 def _batch_order(request: StrongRequest) -> bytes:

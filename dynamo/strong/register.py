@@ -11,7 +11,8 @@ For change streams, each register names its *base*, the last register known to b
 carries the payloads in between (see `chain`). There are some only after a batched round or a round
 with an unknown result.
 
-Expiry is a change too. It is decided before it is reported, so all clients agree on it.
+Expiry is a change too. It is decided before it is reported, so all clients agree on it. Only
+while the clock of a one-machine cluster is in doubt is an expired value hidden instead.
 """
 
 from collections.abc import Callable
@@ -181,6 +182,11 @@ def apply_expiry(register: Register, wall_ms: Callable[[], int]) -> Register:
     changes, current, floor, outcomes, base, steps, _ = register
     steps = () if steps is None else (*steps, current)
     return Register(changes + 1, None, floor, outcomes, base, steps)
+
+
+def hide_value(register: Register) -> Register:
+    """Return what readers see of an expired value that must not be deleted yet (decision 334)."""
+    return register._replace(payload=None)
 
 
 def mark_deleted(register: Register, wall_ms: int) -> Register:

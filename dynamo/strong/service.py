@@ -52,7 +52,7 @@ from dynamo.strong.proposers import (
     Timers,
     quorum_failure,
 )
-from dynamo.strong.register import apply_expiry, decode_register
+from dynamo.strong.register import apply_expiry, decode_register, hide_value
 from dynamo.strong.requests import (
     INTERNAL_SOURCE,
     CoordinatorView,
@@ -397,7 +397,9 @@ class StrongCoordinator(Component):
             failure = Failure(Code.CORRUPT_DATA, str(error))
             return self._requests.fail(pending.request, failure, now_ms)
         if apply_expiry(register, self._expiry_clock_ms) is not register:
-            return self._propose(pending.request, now_ms)  # decide the expiry first
+            if not self._proposer.must_keep(register):
+                return self._propose(pending.request, now_ms)  # decide the expiry first
+            register = hide_value(register)
         outcome = read(pending.request, register)
         return self._requests.complete(pending.request, outcome, now_ms)
 

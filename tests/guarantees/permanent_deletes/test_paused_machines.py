@@ -9,10 +9,17 @@ from disk_cluster import SESSION, DiskCluster, done, small
 from dynamo.coordination.identity import Identity
 from dynamo.crdt.entries import Entry, Kind, encode_changes
 from dynamo.membership import upgrade
-from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
+from dynamo.messages.strong import (
+    STRONG_GET,
+    STRONG_PUT,
+    STRONG_TOUCH,
+    StrongGet,
+    StrongPut,
+    StrongTouch,
+)
 from dynamo.model import cluster_time
 from dynamo.protocol import PROTOCOL_12
-from dynamo.strong.register import ANY_VERSION
+from dynamo.strong.register import ANY_VERSION, NO_VALUE, Verdict
 
 NIGHT_MS, HOLD_MS = 8 * 3_600_000, 20_000
 
@@ -48,16 +55,27 @@ class Laptop(DiskCluster):
 
     def restart(self, ahead_ms: int) -> None:
         """Set the clock while all nodes are stopped."""
-        for node in self.machines:
+        for node in list(self.cores):
             self.stop(node)
         self.step(ahead_ms)
         for node in self.machines:
             self.start(node)
 
+    def reboot(self, ahead_ms: int, uptime_ms: int = 1000) -> None:
+        for node in self.machines:
+            self.stop(node)
+        self.wall_origin_ms += int(self.now_ms) - uptime_ms
+        self.host_boot, self.now_ms = f"{self.host_boot}+", uptime_ms
+        self.restart(ahead_ms)
+
+    def touch_strong(self, key: bytes) -> int:
+        fields = self._strong, key, b"", ANY_VERSION, NIGHT_MS
+        return self.ask("n1", StrongTouch(STRONG_TOUCH, self.next_id(), 0, 0, *fields)).verdict
+
     def count_deleted(self) -> int:
         return max(core.kernel.state.metrics.values_expired for core in self.cores.values())
 
-    def write(self, key: bytes, ttl_ms: int) -> None:
+    def write(self, key: bytes, ttl_ms: int, version: int = ANY_VERSION) -> None:
         """Write to three kinds of table, as a client that follows the cluster time."""
         local = self.now("n1")
         ahead_ms = self.cores["n1"].clock.convert(local).wall_ms - local.wall_ms
@@ -66,7 +84,7 @@ class Laptop(DiskCluster):
         for table, value in (SESSION, b"v"), (self._document, change):
             operation = self.operation(ahead_ms)
             done(self.put("n1", key, value, None, operation, table=table, ttl_ms=ttl_ms))
-        fields = self._strong, key, b"", ANY_VERSION, b"v", self.operation(ahead_ms), False
+        fields = self._strong, key, b"", version, b"v", self.operation(ahead_ms), False
         put = StrongPut(STRONG_PUT, self.next_id(), 0, 0, *fields, ttl_ms=ttl_ms)
         assert self.ask("n1", put).version
 
@@ -151,7 +169,8 @@ def test_a_step_that_is_followed_at_once_only_hides_values(nodes, falsify, corre
     laptop.write(b"k", 3_600_000)
     falsify(laptop, NIGHT_MS)
     laptop.pass_ms(HOLD_MS // 2)
-    assert laptop.values("n1", b"k", table=SESSION) == []
+    assert laptop.count_live(b"k") == 0
+    assert laptop.touch_strong(b"k") == Verdict.CONFLICT
     correct(laptop, 0)
     laptop.pass_ms(HOLD_MS)
     assert laptop.count_live(b"k") == 3 * nodes
@@ -170,11 +189,51 @@ def test_deletion_follows_a_step_that_lasts_despite_further_ones(nodes, pause) -
     assert 0 < laptop.count_deleted() <= 2
 
 
-def test_a_reboot_does_not_delay_deletion() -> None:
+def test_a_write_replaces_a_hidden_value() -> None:
     laptop = Laptop(1)
     laptop.write(b"k", 3_600_000)
-    laptop.host_boot = "second"
     laptop.restart(NIGHT_MS)
+    laptop.write(b"k", 5000, NO_VALUE)
+    laptop.check_lifetime(b"k", 5000)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("correct", [Laptop.step, Laptop.restart, Laptop.reboot])
+def test_a_wrong_clock_after_a_reboot_destroys_nothing(nodes, correct) -> None:
+    laptop = Laptop(nodes, host="")
+    laptop.write(b"k", 3_600_000)
+    laptop.reboot(NIGHT_MS)
+    laptop.pass_ms(HOLD_MS // 2)
+    assert laptop.count_live(b"k") == 0
+    correct(laptop, 600_000)  # the real downtime
+    laptop.pass_ms(HOLD_MS + 3000)
+    assert laptop.count_live(b"k") == 3 * nodes
+
+
+@pytest.mark.parametrize(
+    ("boots", "wait_ms"),
+    [
+        pytest.param([(120_000, 1000)], 0, id="a short downtime"),
+        pytest.param([(NIGHT_MS, 1000)], HOLD_MS, id="the time lasts"),
+        pytest.param([(NIGHT_MS, HOLD_MS)], 0, id="opened long after the boot"),
+        pytest.param([(NIGHT_MS, 1000), (2 * NIGHT_MS, 1000)], 0, id="a short run per boot"),
+    ],
+)
+def test_deletion_resumes_after_a_reboot(boots, wait_ms) -> None:
+    laptop = Laptop(1)
+    laptop.write(b"k", 60_000)
+    for ahead_ms, uptime_ms in boots:
+        laptop.reboot(ahead_ms, uptime_ms)
+        laptop.pass_ms(3000)
+    laptop.pass_ms(wait_ms)
+    assert laptop.count_deleted() == 2
+
+
+def test_a_long_run_before_a_reboot_does_not_count_as_downtime() -> None:
+    laptop = Laptop(1)
+    laptop.now_ms += NIGHT_MS
+    laptop.write(b"k", 60_000)
+    laptop.reboot(120_000)
     laptop.pass_ms(3000)
     assert laptop.count_deleted() == 2
 
