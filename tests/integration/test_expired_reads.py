@@ -13,6 +13,7 @@ import grpc
 import pytest
 import pytest_asyncio
 from cluster_process import until
+from structlog.testing import capture_logs
 from table_operations import collect
 
 from dynamo.config import builtin
@@ -24,6 +25,7 @@ from dynamo_ddb import clock as gateway_clock
 from dynamo_node import Embedded, LocalCluster, ThreadedCluster
 from dynamo_node.api.servers import run_servers
 from dynamo_node.runtime import node as runtime
+from dynamo_node.runtime.directory import identify_host_boot
 from dynamo_protos import kv_pb2, kv_pb2_grpc, strong_pb2, strong_pb2_grpc
 
 pytestmark = pytest.mark.slow
@@ -289,3 +291,19 @@ def test_an_embedded_store_keeps_time_across_a_pause_and_a_reopening(
         for minutes in 10, 90:
             db.table("logins").put(str(minutes), 1, ttl=f"{minutes}m")
     assert [*map(list_live, (5, 11, 85, 91))] == [[10, 90], [90], [90], []]
+
+
+@pytest.mark.skipif(not identify_host_boot(), reason="needs the id of the machine's boot")
+def test_runs_with_a_wrong_clock_warn_once_and_delete_nothing_that_they_read(
+    clocks: Clocks, tmp_path: Path
+) -> None:
+    def run(ahead_ms: int) -> tuple[bool, int, int]:
+        clocks.nodes_ms = ahead_ms
+        with capture_logs() as logs, sync.connect(Embedded(tmp_path)) as db:
+            table = open_table(db, "strong")
+            found = table.get(b"k").found, len(list(table.scan()))
+        return *found, sum("deletion_behind_ms" in entry for entry in logs)
+
+    with sync.connect(Embedded(tmp_path)) as db:
+        write(db, "strong", b"k", "1h")
+    assert [*map(run, (NIGHT_MS, NIGHT_MS, 0))] == [(False, 0, 1), (False, 0, 0), (True, 1, 0)]

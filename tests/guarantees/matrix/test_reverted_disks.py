@@ -412,3 +412,27 @@ def test_an_undetected_image_keeps_no_deleted_value_beside_a_new_one(kind: type[
         await expect_copies(table, KEPT + ["again"] * len(GONE))
 
     run_on_table(kind, scenario, **SHORT_DAYS)
+
+
+@pytest.mark.parametrize("witness", ["running", "crashed", "rebuilt"])
+def test_the_other_of_two_owners_detects_a_revert_across_a_collection(witness: str) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        await table.client.db.alter_table("items", n=2)
+        await table.start()
+        await table.client.put("key", "gone")
+        reverted, other = table.list_holders("gone")
+        images = take_images(table, reverted)
+        await table.client.delete("key")
+        await expect_copies(table, [])
+        if witness == "rebuilt":
+            table.machines[other].lose_disk()
+            await table.start(other)
+        revert(table, images)
+        if witness == "crashed":
+            await table.kill(other)
+            table.machines[other].start()
+        await table.start(reverted)
+        assert await table.client.get("key") == []
+        await expect_copies(table, [])
+
+    run_on_table(Strong, scenario, **SHORT_DAYS)

@@ -4,7 +4,6 @@ import time
 
 import pytest
 from doctor_checks import Doctor
-from structlog.testing import capture_logs
 
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.port import Segment
@@ -115,7 +114,7 @@ async def test_a_clock_that_went_wrong_between_runs_hides_items_and_deletes_none
     async with LocalCluster(1, tmp_path) as cluster, connect(cluster.seeds) as db:
         await db.transactions.create_table("t", expiry=Field("until", "number"))
         await db.transactions.table("t").put("k", {"until": time.time() + 3600})
-    with monkeypatch.context() as patch, capture_logs() as logs:
+    with monkeypatch.context() as patch:
         patch.setattr(node, "_read_clocks", read_wrong_clocks)
         async with LocalCluster(1, tmp_path) as cluster, connect(cluster.seeds) as db:
             assert await db.transactions.table("t").get("k") is None
@@ -124,6 +123,5 @@ async def test_a_clock_that_went_wrong_between_runs_hides_items_and_deletes_none
                 lambda report: engine.upkeep and "stepped ahead" in str(report["findings"])
             )
             await engine.upkeep.catch_up()
-    assert [each["log_level"] for each in logs if "deletion_behind_ms" in each] == ["warning"]
     async with LocalCluster(1, tmp_path) as cluster, connect(cluster.seeds) as db:
         assert await db.transactions.table("t").get("k")
