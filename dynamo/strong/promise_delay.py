@@ -62,6 +62,7 @@ class PromiseDelay(Component):
         if (table := state.tables.get(table_of_key(key))) is None:
             return False
         owners = state.rings.ring.preference_list(partition_of_key(key), table.sides[0])
-        linked = [node for node in owners if node in state.peers.up]
+        unresponsive = state.peers.list_unresponsive()
+        linked = [node for node in owners if node in state.peers.up and node not in unresponsive]
         has_quorum = 2 * len(linked) > len(owners)
         return has_quorum and any(self._is_uncompared(node, key) for node in linked)

@@ -175,6 +175,7 @@ class Proposer:
         """(promised next ballot, accepted ballot) of the last round won, by item."""
         self._prepared_absent: OrderedDict[ItemKey, WriteRound] = OrderedDict()
         """Rounds of absent items that have their promises, and await a request."""
+        self._unlinked: set[NodeId] = set()
         self._voter_sets: dict[tuple[PartitionId, tuple[int, int], int], VoterSet] = {}
         self._large_bytes = 0
         self._deferred: deque[_ItemQueue] = deque()
@@ -336,10 +337,15 @@ class Proposer:
         self._requeue(item)
         return self._retry_round(item, item.round, now_ms)
 
+    def follow_links(self, up: set[NodeId]) -> None:
+        """Drop the cached promises when a peer returns: it may have lost its vote for a rival."""
+        if self._unlinked and not self._unlinked.isdisjoint(up):
+            self._unlinked -= up
+            self._prepared.clear()
+            self._prepared_absent.clear()
+
     def on_link_lost(self, node: NodeId, now_ms: float) -> list[Effect]:
-        # The node may return without a later promise to a rival (`promise_delay`).
-        self._prepared.clear()
-        self._prepared_absent.clear()
+        self._unlinked.add(node)
         effects: list[Effect] = []
         for id in list(self._by_request_id):
             effects += self.refused(node, id, "link lost", now_ms)

@@ -176,6 +176,7 @@ class StrongCoordinator(Component):
         return otherwise(source, response, now)
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
+        self._proposer.follow_links(up)
         effects: list[Effect] = []
         for request in self._request_timers.due(now_ms):
             effects += self._expire(request, now_ms)

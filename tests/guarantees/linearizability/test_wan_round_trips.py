@@ -102,10 +102,10 @@ class WanLedger(Ledger):
         super().stop_node(name, reason)
 
 
-def missed_by_n2() -> WanLedger:
+def missed_by_n2(has_crashed: bool = True) -> WanLedger:
     """Return a cluster in which n2 was down during the last write."""
     ledger = WanLedger()
-    ledger.crash("n2")
+    (ledger.crash if has_crashed else ledger.stop)("n2")
     ledger.change("n1", b"b")
     ledger.start("n2")
     ledger.set_latencies(*UNEQUAL)
@@ -146,14 +146,19 @@ def test_slow_or_failed_owner_does_not_delay_the_others() -> None:
     assert [ledger.read(node) for node in NODES[:2]] == [ReadCost(1, 60.0)] * 2
 
 
-@pytest.mark.parametrize(("silent_ms", "took_ms"), [(0, 240), (1000, 180)])
+@pytest.mark.parametrize(
+    ("has_crashed", "silent_ms", "took_ms"), [(False, 0, 240), (True, 0, 280), (True, 1000, 180)]
+)
 def test_read_writes_back_when_two_owners_differ_and_one_is_silent(
-    monkeypatch: pytest.MonkeyPatch, silent_ms: float, took_ms: float
+    monkeypatch: pytest.MonkeyPatch, has_crashed: bool, silent_ms: float, took_ms: float
 ) -> None:
-    """The read waits one extra round trip unless n3 is already suspected, then runs both phases."""
+    """The read waits one extra round trip unless n3 is already suspected, then runs both phases.
+
+    Just after a crash, n2 also delays its own promise for an n3 that is not yet suspected.
+    """
     # A background probe syncs the log, which would count as a cost of the reads.
     monkeypatch.setattr(FitnessService, "_on_probe", lambda *_: [])
-    ledger = missed_by_n2()
+    ledger = missed_by_n2(has_crashed)
     ledger.hold("n3", "n1")
     ledger.hold("n3", "n2")
     ledger.pass_ms(silent_ms)
