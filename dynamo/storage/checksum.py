@@ -31,6 +31,11 @@ def split_checksum(key: bytes, data: bytes | memoryview) -> tuple[bytes, bool]:
     return bytes(data[:-CHECKSUM_BYTES]), residue != _RESIDUE
 
 
+def has_checksum(key: bytes, data: bytes | memoryview) -> bool:
+    """Return whether the checksum is right, inverted or not."""
+    return crc32(data, crc32(key)) in (_RESIDUE, _ALL_BITS)
+
+
 def has_inverted_checksum(key: bytes, data: bytes | memoryview) -> bool:
     return crc32(data, crc32(key)) == _ALL_BITS
 

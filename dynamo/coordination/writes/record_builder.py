@@ -68,6 +68,9 @@ COUNTER_MAX: Final = 1 << 62
 """A dot counter this high would take 2**30 restarts, so it must be forged."""
 _GROWTH_BYTES: Final = 512
 """An upper bound on what a write adds to a record besides its payload."""
+_UNCHECKED_FROM_BYTES: Final = 32 << 10
+"""A put this large trusts an item's absence. The check reads the two neighbouring rows, which hold
+whole values from this size on, and could block on the disk."""
 
 
 _EXPIRY_UNCHECKED = Failure(
@@ -257,6 +260,8 @@ def build_record(
         fast = None if non_owner else _try_overwrite(state, table, request, partition, key, data)
         if fast is not None:
             return fast
+        if data is None and not non_owner and _may_be_lost(state, table, request, key):
+            state.identity.forget(partition)  # the new dot must not cover the lost ones
         record, seen = _load_record(state, key, data, request.context)
     except InvalidContext as error:
         return Failure(Code.INVALID_CONTEXT, str(error))
@@ -293,6 +298,15 @@ def build_record(
             record = mark_retried(record, each, state.window)
         data = encode_record(record)
     return _finish_record(state, table, request, key, record, seen, data, base)
+
+
+def _may_be_lost(state: CoordinatorState, table: TableConfig, request: Put, key: ItemKey) -> bool:
+    """Return whether damage may hide values that this put should keep. Raises CorruptData."""
+    return (
+        table.conflict_rule != "lww"
+        and len(request.payload or b"") < _UNCHECKED_FROM_BYTES
+        and state.store.may_hide(key)
+    )
 
 
 def _loses_to_future(

@@ -65,6 +65,9 @@ class CheckpointTable(Protocol):
     def scan_keys(self, after: bytes, until: bytes, limit: int) -> list[bytes]:
         """Return the keys of `scan`, reading as little of the values as the layout allows."""
 
+    def may_hide(self, key: bytes) -> bool:
+        """Return whether damage may be why `get` finds no value. Raises CorruptData."""
+
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
         """Apply the items and metadata atomically and durably. Raises DiskFull, StorageFailed."""
 
@@ -108,6 +111,9 @@ class MemoryTable:
 
     def get(self, key: bytes, needed_bytes: int = 0) -> bytes | None:
         return self.values.get(key)
+
+    def may_hide(self, key: bytes) -> bool:
+        return False
 
     def scan(
         self, after: bytes, until: bytes, limit: int, *, reverse: bool = False
