@@ -33,10 +33,10 @@ from dynamo.messages.kv import (
     failed,
     failure_of,
 )
+from dynamo.operations.capacity import Capacity
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up_batch
 from dynamo.records.sessions import SessionReadCheck, choose_batch_r
-from dynamo_node.api.capacity import Capacity
 from dynamo_node.api.errors import to_error, to_failure
 from dynamo_node.api.operation_ids import WriteId
 from dynamo_node.api.service import (

@@ -28,6 +28,7 @@ from dynamo.messages.batch import (
     REPLICA_RECORDS,
 )
 from dynamo.messages.kv import GET, PUT, REPLICA_GET
+from dynamo.operations.capacity import Capacity
 from dynamo_client import (
     CannotDecode,
     Database,
@@ -44,7 +45,7 @@ from dynamo_client import (
 from dynamo_client._cluster import calls, discovery
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._requests.batch import items as items_module
-from dynamo_client._requests.batch.sub_batch import InFlightLimit, SubBatchSender
+from dynamo_client._requests.batch.sub_batch import SubBatchSender
 from dynamo_client.codecs import JSON, RAW
 
 KEYS = [f"key-{number}" for number in range(40)]
@@ -322,13 +323,12 @@ async def test_a_session_reads_its_own_batches(db: Database, cluster: FakeCluste
 
 
 async def test_in_flight_limit_is_fifo() -> None:
-    room = InFlightLimit(3)
-    await room.enter(2, 1.0)
-    with pytest.raises(TimeoutError):
-        await room.enter(2, 0.01)
-    await room.enter(1, 1.0)
-    room.leave(3)
-    await room.enter(3, 1.0)
+    room = Capacity(3)
+    assert await room.acquire(2, 1000)
+    assert not await room.acquire(2, 10)
+    assert await room.acquire(1, 1000)
+    room.release(3)
+    assert await room.acquire(3, 1000)
 
 
 async def test_one_batch_resumes_per_loop_iteration() -> None:
@@ -353,7 +353,7 @@ async def test_batch_that_times_out_in_the_queue_writes_nothing(
     db: Database, cluster: FakeCluster
 ) -> None:
     assert db._operations is not None
-    await db._operations._in_flight.enter(1024, 1.0)
+    await db._operations._in_flight.acquire(1024, 1000)
     with pytest.raises(DeadlineExceeded, match="other batches"):
         await db.table("cart").batch_put([("a", 1)], timeout_ms=20)
     assert cluster.requests(BATCH_PUT) == []

@@ -15,7 +15,7 @@ from in_memory_api import InMemoryApi
 
 from dynamo.config import builtin
 from dynamo.messages.batch import BatchGet, BatchPut
-from dynamo_node.api.capacity import Capacity
+from dynamo.operations.capacity import Capacity
 from dynamo_node.api.grpc.pipeline import executor, results, servicer, stream
 from dynamo_node.api.grpc.server import GrpcServer, start_grpc
 from dynamo_node.api.node_api import Request, Response

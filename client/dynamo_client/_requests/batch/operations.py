@@ -31,6 +31,7 @@ from dynamo.messages.batch import (
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
 from dynamo.messages.registry import parse
 from dynamo.model.types import TableId
+from dynamo.operations.capacity import Capacity
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.ring import partition_of, token_of
@@ -41,12 +42,7 @@ from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_qu
 from dynamo_client._requests.batch.fan_out import check_count, check_size
 from dynamo_client._requests.batch.grouped_puts import PutCoalescer
 from dynamo_client._requests.batch.items import BatchLocations, BatchRead, ReadResult
-from dynamo_client._requests.batch.sub_batch import (
-    IN_FLIGHT_ITEMS_MAX,
-    InFlightLimit,
-    SubBatch,
-    SubBatchSender,
-)
+from dynamo_client._requests.batch.sub_batch import IN_FLIGHT_ITEMS_MAX, SubBatch, SubBatchSender
 from dynamo_client._requests.batch.write import Write as Write
 from dynamo_client._requests.operations import (
     ItemLocation,
@@ -98,10 +94,8 @@ class BatchOperations(Operations):
 
     def __init__(self, router: Router, reads: Reads) -> None:
         super().__init__(router, reads)
-        self._in_flight, self._sender = (
-            InFlightLimit(IN_FLIGHT_ITEMS_MAX),
-            SubBatchSender(self._calls),
-        )
+        self._in_flight = Capacity(IN_FLIGHT_ITEMS_MAX)
+        self._sender = SubBatchSender(self._calls)
         self._decided = DecidedBallots()
         self.strong_puts = PutCoalescer(router)
 
@@ -154,7 +148,7 @@ class BatchOperations(Operations):
         try:
             results = await self._send_puts(puts)
         finally:
-            self._in_flight.leave(slots)
+            self._in_flight.release(slots)
         failed = [index for index, response in enumerate(results) if type(response) is not bytes]
         if failed:
             retries = [self._put_alone(puts, at, results[at], w, writes[at].ttl) for at in failed]
@@ -302,7 +296,7 @@ class BatchOperations(Operations):
         try:
             results = await self._coordinate(gets, [*range(len(items))])
         finally:
-            self._in_flight.leave(len(items))
+            self._in_flight.release(len(items))
         for index, raw in enumerate(results):
             response = _parse_response(raw, GET_RESPONSE)
             if isinstance(response, Failure):
@@ -537,11 +531,9 @@ class BatchOperations(Operations):
 
     async def _acquire_slots(self, items: int, deadline_ms: float) -> None:
         """Wait for in-flight capacity. Raises DeadlineExceeded."""
-        try:
-            await self._in_flight.enter(items, self.left_ms(deadline_ms) / 1000)
-        except TimeoutError:
+        if not await self._in_flight.acquire(items, self.left_ms(deadline_ms)):
             message = "timed out behind this client's other batches; send fewer at a time"
-            raise Failure(Code.DEADLINE_EXCEEDED, message).error() from None
+            raise Failure(Code.DEADLINE_EXCEEDED, message).error()
 
 
 def _scatter_responses(results: list[Any], answers: list[tuple[SubBatch, Any]]) -> list[Any]:

@@ -6,7 +6,7 @@ from functools import partial
 from inspect import unwrap
 
 from dynamo.errors import DynamoError, InvalidRequest
-from dynamo_node.api.capacity import Capacity
+from dynamo.operations.capacity import Capacity
 from dynamo_node.api.grpc.calls import get_optional
 from dynamo_node.api.grpc.kv import KvServicer, parse_read_options, render_item
 from dynamo_node.api.grpc.pipeline.ordering import Step

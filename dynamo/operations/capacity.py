@@ -1,4 +1,4 @@
-"""A first-come, first-served limit on the items that API callers have in flight."""
+"""A first-come, first-served limit on the items that a client or a node's API has in flight."""
 
 import asyncio
 from collections import OrderedDict
@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 class Capacity:
-    """A weighted semaphore. The limit on open calls bounds its queue."""
+    """A weighted semaphore. Each waiter is an open call with a deadline."""
 
     def __init__(self, items: int) -> None:
         self._free = items
@@ -22,20 +22,27 @@ class Capacity:
 
         If time runs out first, it is called with 0 and must raise its own deadline error.
         """
-        if not self._waiting and items <= self._free:
-            self._free -= items
-        else:
-            try:
-                async with asyncio.timeout(left_ms() / 1000):
-                    await self._wait(items)
-            except TimeoutError:
-                return await request(0)
+        if not await self.acquire(items, left_ms()):
+            return await request(0)
         try:
             return await request(left_ms())
         finally:
-            self._release(items)
+            self.release(items)
 
-    def _release(self, items: int) -> None:
+    async def acquire(self, items: int, timeout_ms: float) -> bool:
+        """Take room for `items`, or return False at the timeout. It suspends only to wait."""
+        if not self._waiting and items <= self._free:
+            self._free -= items
+            return True
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                await self._wait(items)
+        except TimeoutError:
+            return False
+        return True
+
+    def release(self, items: int) -> None:
+        """Return room for `items`, and admit the waiters that now fit."""
         self._free += items
         while self._waiting:
             granted, needed = next(iter(self._waiting.items()))
@@ -53,5 +60,5 @@ class Capacity:
             await granted
         except asyncio.CancelledError:
             self._waiting.pop(granted, None)
-            self._release(0 if granted.cancelled() else items)
+            self.release(0 if granted.cancelled() else items)
             raise
