@@ -17,13 +17,17 @@ END becomes WAIT while another attempt is pending. Hedging, backoff and the retr
 caller's job.
 
 Every attempt of a write carries the same operation id. The write's outcome is *open* once an
-attempt may have reached a node without being definitely rejected.
+attempt may have reached a node without being definitely rejected. From then on its retries are
+marked and its failures are `unknown`. Callers without `Attempts` use `mark_retry` and `keep_open`.
 """
 
 from enum import IntEnum
-from typing import Final
+from typing import Any, Final
 
 from dynamo.errors import Code, Failure
+from dynamo.messages.batch import BatchPut, BatchResponse
+from dynamo.messages.kv import Failed, Put
+from dynamo.messages.strong import StrongPut
 from dynamo.model.types import NodeId
 from dynamo.operations.overload import is_transient_overload
 
@@ -121,12 +125,33 @@ class Attempts:
             failure = Failure(Code.NOT_SERVING, "no coordinator answered")
         listed = {node for node, _ in failure.causes}
         causes = (*failure.causes, *(cause for cause in self.causes if cause[0] not in listed))
-        return failure._replace(causes=causes, unknown=self.is_write and self.is_open)
+        return failure._replace(causes=causes, unknown=self.is_open)
 
     def _elsewhere_or_end(self, elsewhere: bool) -> RetryStep:
         if elsewhere:
             return RetryStep.ELSEWHERE
         return RetryStep.WAIT if self.pending else RetryStep.END
+
+
+def mark_retry(request: Any, is_open: bool) -> Any:
+    """Return a request, or one write of a `BatchPut`, in the form in which it is sent again."""
+    if not is_open:
+        return request
+    if type(request) is tuple:
+        key, sort_key, context, payload, operation, _, ttl_ms = request
+        return key, sort_key, context, payload, operation, True, ttl_ms
+    if type(request) is BatchPut:
+        return request._replace(writes=tuple([mark_retry(each, True) for each in request.writes]))
+    return request._replace(retried=True) if type(request) in (Put, StrongPut) else request
+
+
+def keep_open(result: Any, is_open: bool) -> Any:
+    """Return a retry's result. If an earlier attempt is open, each failure in it is `unknown`."""
+    if not is_open:
+        return result
+    if type(result) is BatchResponse:
+        return result._replace(answers=tuple([keep_open(each, True) for each in result.answers]))
+    return result._replace(unknown=True) if type(result) in (Failure, Failed) else result
 
 
 def late_after(late: Failure, before: Failure | None) -> Failure:

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, DynamoError, InvalidRequest, ValueTooLarge
@@ -22,17 +22,7 @@ from dynamo.messages.batch import (
     BatchWriteFields,
     split_into_messages,
 )
-from dynamo.messages.kv import (
-    GET,
-    PUT,
-    Failed,
-    Get,
-    GetResponse,
-    Put,
-    PutResponse,
-    failed,
-    failure_of,
-)
+from dynamo.messages.kv import Failed, failed, failure_of
 from dynamo.operations.capacity import Capacity
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up_batch
@@ -54,8 +44,6 @@ from dynamo_node.api.service import (
 IN_FLIGHT_MAX = 1024
 """Batch items in flight; more wait. The node limits each client's items, and all API callers
 together are one client."""
-
-T = TypeVar("T")
 
 
 class ResponseBudget:
@@ -109,9 +97,8 @@ class BatchService:
         results: list[StoredItem | DynamoError] = []
         for index, response in enumerate(await self._send_all(messages, left_ms)):
             try:
-                if not isinstance(response, GetResponse):
-                    single = Get(GET, 0, timeout_ms, 0, table.id, *keys[index], r, strict, repair)
-                    response = await self._resend(response, single, GetResponse, left_ms)
+                if isinstance(response, Failed):
+                    raise to_error(failure_of(response))
                 budget.charge(index, response.payloads)
                 results.append(StoredItem(response.payloads, response.context, response.expires_ms))
             except DynamoError as error:
@@ -158,23 +145,19 @@ class BatchService:
         ]
         responses = await self._send_all(messages, left_ms)
         too_old: list[int] = []
-        for index, row, response in zip(ids, rows, responses, strict=True):
-            key, sort_key, context, payload, operation, _, ttl_ms = row
-            item = (table.id, key, sort_key)
-            try:
-                if not isinstance(response, PutResponse):
-                    single = Put(PUT, 0, timeout_ms, 0, *item, context, payload, operation, w)
-                    single = single._replace(strict=options.strict, retried=True, ttl_ms=ttl_ms)
-                    response = await self._resend(response, single, PutResponse, left_ms)
-            except DynamoError as error:
-                results[index] = ids[index].wrap_error(error)
-                if ids[index].restamp_after(error) is not None:
+        for index, response in zip(ids, responses, strict=True):
+            if isinstance(response, Failed):
+                refusal = to_error(failure_of(response))
+                results[index] = ids[index].wrap_error(refusal)
+                if ids[index].restamp_after(refusal) is not None:
                     too_old.append(index)
                 continue
             results[index] = WriteReceipt(response.context, ids[index].text)
             if options.session is not None:
+                write = writes[index]
+                item = (table.id, write.key, write.sort_key)
                 options.session.used(table, is_write=True)
-                options.session.wrote(item, response.context, gone=payload is None)
+                options.session.wrote(item, response.context, gone=write.payload is None)
 
         async def put_alone(index: int) -> None:
             put = partial(self._api.put, table_name, writes[index], options)
@@ -221,23 +204,6 @@ class BatchService:
         ]
         parts = await asyncio.gather(*[self._send(single, left_ms) for single in singles])
         return list(chain.from_iterable(parts))
-
-    async def _resend(
-        self,
-        response: Failed,
-        single: Get | Put,
-        response_type: type[T],
-        left_ms: Callable[[], int],
-    ) -> T:
-        """Resend an item as `single` if a ring change interrupted it; else raise its failure."""
-        first = failure_of(response)
-        if first.code != Code.WRONG_RING or left_ms() <= 0:
-            raise to_error(first)
-        try:
-            return await self._api.send(single, response_type, left_ms())
-        except DynamoError as error:
-            second = to_failure(error)
-            raise to_error(second._replace(unknown=first.unknown or second.unknown)) from None
 
 
 def check_item_count(count: int) -> None:

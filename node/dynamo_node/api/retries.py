@@ -11,11 +11,11 @@ from typing import Any
 
 from dynamo.coordination.failures import OWNER_SILENT
 from dynamo.errors import Code
-from dynamo.messages.batch import BatchGet, BatchPut, BatchResponse, BatchWriteFields
-from dynamo.messages.kv import Failed, Put, failure_of
+from dynamo.messages.batch import BatchGet, BatchPut, BatchResponse
+from dynamo.messages.kv import Failed, failure_of
 from dynamo.messages.stream import Watch
-from dynamo.messages.strong import StrongPut
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
+from dynamo.operations.retries import keep_open, mark_retry
 from dynamo_node.api.node_api import Request, Response
 
 RETRY_MS = 20
@@ -47,18 +47,18 @@ class _Retries:
 
     async def send(self, message: Request) -> Response:
         """Send the message until it succeeds, fails permanently or runs out of time."""
-        unknown = False
+        is_open = False
         while True:
-            response = await self._send_once(message, max(self._left_ms(), 1))
+            answer = await self._send_once(message, max(self._left_ms(), 1))
+            response: Response = keep_open(answer, is_open)
             if not isinstance(response, Failed):
                 return response
-            unknown |= response.unknown
             # Watches hold their slots indefinitely, so waiting for one is pointless.
             is_final = isinstance(message, Watch) and not _is_misrouted(response)
             if is_final or not await self._back_off(response):
-                return response._replace(unknown=unknown)
-            if unknown and isinstance(message, Put | StrongPut):
-                message = message._replace(retried=True)
+                return response
+            is_open = response.unknown
+            message = mark_retry(message, is_open)
 
     async def complete_batch(
         self, batch: BatchPut | BatchGet, done: BatchResponse
@@ -78,7 +78,7 @@ class _Retries:
                     batch._replace(items=tuple(batch.items[at] for at in pending))
                 )
             else:
-                writes = tuple(_mark_retry(batch.writes[at], results[at]) for at in pending)
+                writes = tuple(mark_retry(batch.writes[at], results[at].unknown) for at in pending)
                 response = await self.send(batch._replace(writes=writes))
             latest = (
                 response.answers
@@ -86,9 +86,7 @@ class _Retries:
                 else [response] * len(pending)
             )
             for index, result in zip(pending, latest, strict=True):
-                if isinstance(result, Failed) and results[index].unknown:
-                    result = result._replace(unknown=True)
-                results[index] = result
+                results[index] = keep_open(result, results[index].unknown)
 
     async def _back_off(self, response: Failed) -> bool:
         """Sleep before a retry; return False at once if a retry cannot help."""
@@ -118,8 +116,3 @@ def _is_overload(response: object) -> bool:
     if not isinstance(response, Failed) or response.code == Code.RATE_LIMITED:
         return False
     return is_transient_overload(failure_of(response))
-
-
-def _mark_retry(write: BatchWriteFields, previous: Failed) -> BatchWriteFields:
-    key, sort_key, context, payload, operation, retried, ttl_ms = write
-    return key, sort_key, context, payload, operation, retried or previous.unknown, ttl_ms

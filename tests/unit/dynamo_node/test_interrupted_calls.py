@@ -34,7 +34,9 @@ class ScriptedNode:
         self.messages.append(message)
         return self.answers.pop(0)
 
-    call = __call__
+    async def call(self, message: Any, deadline_ms: int) -> Any:
+        return await send_with_retries(self, message, deadline_ms)
+
     table_by_name = builtin(1).table
 
 
@@ -57,9 +59,16 @@ async def test_ring_change_is_reported_at_the_deadline() -> None:
     assert await send_with_retries(ScriptedNode(INTERRUPTED), PUT_ONE, 10) == INTERRUPTED
 
 
-async def test_interrupted_batch_item_stays_unknown() -> None:
-    node = ScriptedNode(BatchResponse(BATCH_RESPONSE, 0, (INTERRUPTED,)), FULL)  # type: ignore[arg-type]
+def as_item(answer: Any) -> BatchResponse:
+    return BatchResponse(BATCH_RESPONSE, 0, (answer,))
+
+
+@pytest.mark.parametrize("second", [FULL, as_item(FULL)])
+@pytest.mark.parametrize("first", [INTERRUPTED, as_item(INTERRUPTED)])
+async def test_interrupted_batch_item_stays_unknown(first: Any, second: Any) -> None:
+    node = ScriptedNode(first, second)
     batches = BatchService(ApiService(node, OperationIds(1, 500, lambda: 0), 1))
     (result,) = await batches.put("cart", [ItemWrite(b"key", b"", b"v")], WriteOptions(), 10_000)
     failure = render_failure(result)
     assert (failure.code, failure.outcome) == (Code.OVERLOADED, kv_pb2.OUTCOME_UNKNOWN)
+    assert [message.writes[0][5] for message in node.messages] == [False, True]

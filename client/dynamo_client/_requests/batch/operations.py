@@ -33,7 +33,7 @@ from dynamo.messages.registry import parse
 from dynamo.model.types import TableId
 from dynamo.operations.capacity import Capacity
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
-from dynamo.operations.retries import MARGIN_MS
+from dynamo.operations.retries import MARGIN_MS, keep_open, mark_retry
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types
 from dynamo_client._cluster.peer import Peer
@@ -359,11 +359,11 @@ class BatchOperations(Operations):
         lost = [at for at in failed if self._can_fail_over(puts.places.at(at), results[at])]
         if lost:
             for at in lost:
-                puts.items[at] = _mark_retry(puts.items[at], results[at])
+                puts.items[at] = mark_retry(puts.items[at], results[at].unknown)
             later = await self._coordinate(puts, lost)
             self._take_contexts(puts, lost, later)
             for at in lost:
-                results[at] = _combine_attempts(results[at], later[at])
+                results[at] = keep_open(later[at], results[at].unknown)
         return results
 
     def _can_fail_over(self, place: ItemLocation, failure: Failure) -> bool:
@@ -559,15 +559,3 @@ def _parse_response(response: Any, kind: int) -> Any:
     if message[0] != kind:
         raise ProtocolViolation(f"unexpected response of kind {message[0]}")
     return message
-
-
-def _mark_retry(write: BatchWriteFields, failure: Failure) -> BatchWriteFields:
-    key, sort_key, context, payload, operation, _, ttl_ms = write
-    return key, sort_key, context, payload, operation, failure.unknown, ttl_ms
-
-
-def _combine_attempts(before: Failure, response: Any) -> Any:
-    """Return the second result, with an unknown outcome if the first attempt may have applied."""
-    if isinstance(response, Failure):
-        return response._replace(unknown=response.unknown or before.unknown)
-    return response
