@@ -26,7 +26,7 @@ from dynamo.operations.backoff import Backoff
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_12
 from dynamo.records.operation_token import decode_operation
-from dynamo.records.restamping import required_stamp, restamp
+from dynamo.records.restamping import may_restamp, required_stamp, restamp
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
@@ -726,11 +726,7 @@ class StrongTable(Generic[V, MaybeV]):
                     raise InvalidRequest(_KEEP_NEEDS_UPGRADE)
                 trailer = (0,)
                 continue
-            if (
-                response.code is not Code.WRITE_TOO_OLD
-                or response.unknown
-                or ahead_ms > AHEAD_MS_MAX
-            ):
+            if not may_restamp(response) or ahead_ms > AHEAD_MS_MAX:
                 raise write_error(response, place, operation)
             ahead_ms, stamp_min = 2 * ahead_ms or 1, required_stamp(response.message)
         if response.verdict == CONFLICT:

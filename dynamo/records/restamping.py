@@ -37,6 +37,16 @@ def required_stamp(message: str) -> int:
     return 0 if match is None else int(match[1])
 
 
+def may_restamp(failure: Failure, *, is_keyed: bool = False, is_repeatable: bool = False) -> bool:
+    """Return whether a failed write may be repeated under a new id with a later stamp.
+
+    `is_repeatable`: the application chose the id, and may have sent it elsewhere too. `is_keyed`:
+    the id comes from an idempotency key, so its attempts match whatever their stamps.
+    """
+    may_apply_twice = (failure.unknown or is_repeatable) and not is_keyed
+    return failure.code == Code.WRITE_TOO_OLD and not may_apply_twice
+
+
 def restamp(operation: OperationId, stamp: int) -> OperationId:
     """Return the id with its stamp raised to at least `stamp`."""
     if stamp <= operation_stamp(operation):

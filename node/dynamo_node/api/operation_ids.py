@@ -9,7 +9,7 @@ from dynamo.model.types import OperationId, TableId
 from dynamo.records.idempotency import is_keyed, keyed_operation
 from dynamo.records.operation_token import decode_operation, encode_operation
 from dynamo.records.record import operation_id, operation_stamp
-from dynamo.records.restamping import required_stamp, restamp
+from dynamo.records.restamping import may_restamp, required_stamp, restamp
 from dynamo_node.api.errors import RequestFailed, to_failure
 
 IDEMPOTENCY_KEY_BYTES_MAX = 1024
@@ -28,20 +28,15 @@ class WriteId(NamedTuple):
     """The caller chose the id, so another attempt may have succeeded at another node."""
 
     def restamp_after(self, error: DynamoError) -> "WriteId | None":
-        """Return the id with the stamp that `error` asks for, or None if no retry is safe.
-
-        A caller's packed id never changes, because its other attempts would not match.
-        """
-        failure = to_failure(error)
-        if failure.code != Code.WRITE_TOO_OLD:
+        """Return the id with the stamp that `error` asks for, or None if no retry is safe."""
+        failure, has_key = to_failure(error), is_keyed(self.operation)
+        if not may_restamp(failure, is_keyed=has_key, is_repeatable=self.is_repeatable):
             return None
         operation = restamp(self.operation, required_stamp(failure.message))
         if operation == self.operation:
             return None
-        if is_keyed(operation):  # its attempts match whatever their stamps
+        if has_key:
             return self._replace(operation=operation)
-        if self.is_repeatable or failure.unknown:
-            return None
         token = decode_operation(self.text)._replace(operation=operation)
         return self._replace(text=encode_operation(*token), operation=operation)
 
