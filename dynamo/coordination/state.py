@@ -199,7 +199,7 @@ class CoordinatorState:
 
     def needed(self, partition: PartitionId, table: TableConfig, quorum: int) -> int:
         """Return how many owners must respond to meet `quorum` before and after a change."""
-        return quorum + self.rings.extra(partition, table.serving) + table.extra
+        return self.rings.needed(partition, table, table.serving, quorum)
 
     def choose_ttl_ms(self, table: TableConfig, requested_ms: int) -> int:
         """Return the TTL of a write, counted from the cluster time; 0 or less for none."""

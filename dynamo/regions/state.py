@@ -67,5 +67,5 @@ class RegionState(NamedTuple):
         if table is None or not placement:
             return (), 0
         owners = self.rings.owners(partition, placement)
-        needed = table.w + table.extra + self.rings.extra(partition, placement)
+        needed = self.rings.needed(partition, table, placement, table.w)
         return owners, min(needed, len(owners))

@@ -14,6 +14,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from dynamo.model.placements import Placement
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import has_workers
 from dynamo.ring.ring import Region, Ring
@@ -108,8 +109,15 @@ class Rings:
         moving = None if self.target is None else self._find_moving(partition, n)
         return self.ring.preference_list(partition, n) if moving is None else moving.nodes
 
+    def needed(self, partition: PartitionId, table: TableConfig, n: Placement, size: int) -> int:
+        """Return how many of `owners(partition, n)` make a quorum for an R or W of `size`.
+
+        It holds before and after a change of the ring or of the table's N.
+        """
+        return size + table.extra + (0 if self.target is None else self.extra(partition, n))
+
     def extra(self, partition: PartitionId, n: Placement) -> int:
-        """Return the responses needed in addition to R or W."""
+        """Return what a partition's move adds to its quorums. Requests use `needed`."""
         moving = None if self.target is None else self._find_moving(partition, n)
         return 0 if moving is None else moving.extra
 

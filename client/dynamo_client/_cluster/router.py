@@ -134,10 +134,6 @@ class Router:
         """Return a member and start connecting to it; None if its address is unknown."""
         return self._connect_peer(node) if node in self.view.addresses else None
 
-    def extra(self, partition: PartitionId, n: int) -> int:
-        """Return how many responses beyond R a read needs while the partition moves."""
-        return self.view.rings.extra(partition, n)
-
     def list_local_peers(self) -> list[Peer]:
         """Return the nodes of the region in use; all nodes, without regions."""
         return [peer for peer in self.links.peers.values() if self.regions.is_local(peer)]

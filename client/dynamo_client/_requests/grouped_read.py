@@ -45,18 +45,19 @@ class GroupedRead(ReplicaRead):
         "_quorum",
         "_records",
         "_refused",
+        "_table",
         "_was_rejected",
         "first_deadline_ms",
         "futures",
     )
 
     def __init__(
-        self, router: Router, key: ItemKey, n: int, quorum: int, deadline_ms: float
+        self, router: Router, key: ItemKey, table: TableConfig, quorum: int, deadline_ms: float
     ) -> None:
         """`key` is any of the items, for its owners."""
         completion: Any = _Completion(self)
-        super().__init__(router, key, partition_of_key(key), n, quorum, deadline_ms, completion)
-        self._quorum, self.first_deadline_ms = quorum, deadline_ms
+        super().__init__(router, key, partition_of_key(key), table, quorum, deadline_ms, completion)
+        self._table, self._quorum, self.first_deadline_ms = table, quorum, deadline_ms
         self._keys: list[ItemKey] = []
         self.futures: list[Future] = []
         self._records: list[Found] = []
@@ -156,7 +157,7 @@ class GroupedRead(ReplicaRead):
             return
         partition = partition_of_key(key)
         read = ReplicaRead(
-            self._router, key, partition, self._n, self._quorum, self.deadline_ms, future
+            self._router, key, partition, self._table, self._quorum, self.deadline_ms, future
         )
         read._generation = self._generation  # N and R are those of the group's ring
         read.is_counted = bool(self._read.asked)
@@ -215,7 +216,7 @@ class ReadCoalescer:
             if self._is_strong:
                 group = RegisterGroup(self._router, table, key, quorum, deadline_ms)
             else:
-                group = GroupedRead(self._router, key, table.serving, quorum, deadline_ms)
+                group = GroupedRead(self._router, key, table, quorum, deadline_ms)
             self._groups[name] = group
         elif not 0 <= deadline_ms - group.first_deadline_ms <= DEADLINE_SPREAD_MS:
             self._groups.pop(name).begin(self._calls.now_ms())

@@ -22,6 +22,7 @@ from dynamo.messages.kv import (
     ReplicaRefused,
 )
 from dynamo.messages.registry import parse
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
@@ -61,16 +62,17 @@ class ReplicaRead:
         router: Router,
         key: ItemKey,
         partition: PartitionId,
-        n: int,
+        table: TableConfig,
         r: int,
         deadline_ms: float,
         future: Future | None = None,
     ) -> None:
-        self.id = 0
+        """`table` must come from the router's current view."""
+        self.id, n = 0, table.serving
         self._router, self._calls = router, router.calls
         self.future: Future = self._calls.future() if future is None else future
         self.key, self._partition, self._n, self.deadline_ms = key, partition, n, deadline_ms
-        self._read = QuorumRead(r + router.extra(partition, n))
+        self._read = QuorumRead(router.view.rings.needed(partition, table, n, r))
         self._generation = router.generation
         self._sent_ms: dict[Peer, float] = {}
         self._digest_peers: list[Peer] = []

@@ -64,7 +64,7 @@ class RegisterRead(ReplicaRead):
     ) -> None:
         """`table` is what `find_direct_table` has returned, without an `await` since."""
         partition = partition_of_key(keys[0])
-        super().__init__(router, keys[0], partition, table.serving, quorum, deadline_ms, future)
+        super().__init__(router, keys[0], partition, table, quorum, deadline_ms, future)
         self.keys = keys
         self._ballots: list[tuple[Any, ...]] = []
         self._values: Any = None

@@ -34,8 +34,7 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
     deadline_ms = calls.now_ms() + TRANSFER_TIMEOUT_MS
     while True:
         table = router.view.table_by_id(table.id)
-        quorum = table.r + table.extra
-        read = ReplicaRead(router, key, partition_of_key(key), table.serving, quorum, deadline_ms)
+        read = ReplicaRead(router, key, partition_of_key(key), table, table.r, deadline_ms)
         answer = await calls.run(read, calls.now_ms())
         if isinstance(answer, QuorumRead):
             break

@@ -191,12 +191,12 @@ class BatchOperations(Operations):
         for_digests: dict[Peer, list[int]] = {}
         router, places, missing = self._router, batch.places, batch.missing
         table = router.view.table_by_id(batch.handle.table)  # it may have been altered since
-        n, quorum = table.serving, as_quorum("R", batch.r, table) + table.extra
+        n, quorum = table.serving, as_quorum("R", batch.r, table)
         doubtful = self._suspect_peers() | batch.refusing
         # With R = 1, read the first owner: it receives single writes before the others.
         for group in self._group_by_owners(places, pending, n, quorum > 1):
             partition = places.partitions[group[0]]
-            needed = quorum + router.extra(partition, n)
+            needed = router.view.rings.needed(partition, table, n, quorum)
             owners = [peer for peer in router.owners(partition, n) if peer.link is not None]
             if len(owners) < needed:
                 continue
