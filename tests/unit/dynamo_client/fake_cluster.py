@@ -102,13 +102,17 @@ class FakeNode:
         if not self.is_up:
             return
         self.is_up = False
+        await self.refuse_clients()
+        for other in self.cluster.nodes:
+            self.cluster.unlink(self.name, other, "killed")
+        self.cluster.schedule_work()
+
+    async def refuse_clients(self) -> None:
+        """Close the listener and all client connections, until `start`."""
         for link in list(self._links.values()):
             link.abort("killed")
         await self._set.close("killed")
         self._set = LinkSet(Callbacks(self._hello, self._opened, self._received, self._lost))
-        for other in self.cluster.nodes:
-            self.cluster.unlink(self.name, other, "killed")
-        self.cluster.schedule_work()
 
     def number(self, link: Link) -> int:
         """Return a client connection's number."""
@@ -244,10 +248,10 @@ def leave_puts_unknown(cluster: FakeCluster) -> None:
         node.rule(PUT, lose_or_reject)
 
 
-async def linked(db: Database) -> None:
-    """Wait until the client is connected to all nodes."""
+async def linked(db: Database, *names: str) -> None:
+    """Wait until the client is connected to these nodes; by default, to all."""
     assert db._router is not None, "the database is closed"
-    while any(peer.link is None for peer in db._router.links.peers.values()):
+    while any(db._router.links.peers[at].link is None for at in names or db._router.links.peers):
         await asyncio.sleep(0)
 
 
