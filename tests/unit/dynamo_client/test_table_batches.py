@@ -357,3 +357,13 @@ async def test_batch_that_times_out_in_the_queue_writes_nothing(
     with pytest.raises(DeadlineExceeded, match="other batches"):
         await db.table("cart").batch_put([("a", 1)], timeout_ms=20)
     assert cluster.requests(BATCH_PUT) == []
+
+
+async def test_closing_the_client_leaves_a_sent_batch_unknown(cluster: FakeCluster) -> None:
+    arrived = asyncio.Event()
+    for node in cluster.nodes.values():
+        node.rule(BATCH_PUT, lambda *_: arrived.set())
+    async with connect(cluster.seeds) as db:
+        writing = asyncio.ensure_future(db.table("cart").batch_put([("a", 1)]))
+        await arrived.wait()
+    assert [type(error) for error in await writing] == [OutcomeUnknown]

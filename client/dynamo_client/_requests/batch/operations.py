@@ -15,6 +15,7 @@ from dynamo.errors import (
     DynamoError,
     Failure,
     InvalidRequest,
+    OutcomeUnknown,
     ProtocolViolation,
 )
 from dynamo.messages.batch import (
@@ -422,7 +423,9 @@ class BatchOperations(Operations):
                 handle, place.key, place.sort_key, payload, covered, w, time_limit, tried
             )
         except DynamoError as error:
-            return error
+            # A put that could not start, as on a closed client, says nothing about the batch.
+            is_open = failure.unknown and not isinstance(error, OutcomeUnknown)
+            return write_error(failure, place, operation) if is_open else error
         if is_overloaded:
             self._calls.retries.record_recovery()
         return context
