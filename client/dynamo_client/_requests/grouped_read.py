@@ -8,16 +8,16 @@ A group chooses replicas, hedges and fails over exactly like a single read. The 
 table form a `RegisterGroup` instead.
 """
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
+from dynamo.coordination.reads.quorum_read import find_unconfirmed
 from dynamo.errors import Code, Failure, ProtocolViolation
-from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
+from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS, ReplicaRecords
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.registry import parse
 from dynamo.model.keys import partition_of_key
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
-from dynamo.records.codec import DIGEST_BYTES
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router
@@ -32,19 +32,15 @@ GROUP_ITEMS_MIN: Final = 3
 DEADLINE_SPREAD_MS: Final = 5.0
 """A group has the latest deadline of its reads, at most this much after the earliest."""
 
-Found: TypeAlias = tuple[bytes | None, ...]
-
 
 class GroupedRead(ReplicaRead):
     """Reads items with the same owners. Each item's future gets the agreed record (None if there
     is none), or the result of a single read."""
 
     __slots__ = (
-        "_digests",
         "_keys",
         "_quorum",
-        "_records",
-        "_refused",
+        "_responses",
         "_table",
         "_was_rejected",
         "first_deadline_ms",
@@ -60,9 +56,8 @@ class GroupedRead(ReplicaRead):
         self._table, self._quorum, self.first_deadline_ms = table, quorum, deadline_ms
         self._keys: list[ItemKey] = []
         self.futures: list[Future] = []
-        self._records: list[Found] = []
-        self._digests: list[Found] = []
-        self._refused: set[int] = set()
+        self._responses: list[tuple[ReplicaRecords, bool]] = []
+        """Each response, and whether it has digests."""
         self._was_rejected = False
 
     def add(self, key: ItemKey, deadline_ms: float) -> Future:
@@ -100,8 +95,7 @@ class GroupedRead(ReplicaRead):
             return
         took_ms = now_ms - self._sent_ms.pop(peer)
         peer.record_response(took_ms)
-        (self._digests if peer in self._digest_peers else self._records).append(response.found)
-        self._refused.update(response.refused)
+        self._responses.append((response, peer in self._digest_peers))
         if self._read.answer(peer.node, None):
             self._calls.hedging.record_response(took_ms - peer.rtt_ms)
             self._calls.finish(self, self._read)
@@ -130,14 +124,10 @@ class GroupedRead(ReplicaRead):
                     future.set_result(result)
 
     def _resolve_items(self, now_ms: float) -> None:
-        records, disputed = self._records[0], self._refused
-        for other in self._records[1:]:
-            disputed.update(_find_differences(records, other))
-        if self._digests:
-            digests = tuple([None if data is None else data[:DIGEST_BYTES] for data in records])
-            for other in self._digests:
-                disputed.update(_find_differences(digests, other))
-        disputed.update(range(len(records), len(self._keys)))  # they did not fit the response
+        records = next(each.found for each, are_digests in self._responses if not are_digests)
+        disputed = set(range(len(records), len(self._keys)))  # they did not fit the response
+        for (_, _, found, refused), are_digests in self._responses:
+            disputed.update(find_unconfirmed(records, found, refused, are_digests=are_digests))
         for index, future in enumerate(self.futures):
             if index in disputed:
                 self._read_alone(index, now_ms)
@@ -243,9 +233,3 @@ class ReadCoalescer:
             return False
         calls.call_soon(self.flush)
         return True
-
-
-def _find_differences(expected: Found, found: Found) -> list[int]:
-    if found == expected:
-        return []
-    return [at for at, each in enumerate(expected) if at >= len(found) or found[at] != each]

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from dynamo.component import Component, Decision, Handler
+from dynamo.coordination.reads.quorum_read import find_unconfirmed
 from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.grouped import PendingBatch
@@ -27,7 +28,7 @@ from dynamo.messages.kv import GET_RESPONSE, GetResponse, failed
 from dynamo.model.load import READ, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.protocol import PROTOCOL_10
-from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_context, live_payloads
+from dynamo.records.codec import decode_record, encode_context, live_payloads
 from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.record import EMPTY_RECORD, reader_context
 from dynamo.util.timers import TimerWheel
@@ -195,12 +196,8 @@ class GroupedGets(Component):
         return self._complete(group, [node], now.monotonic_ms)
 
     def _find_unconfirmed(self, group: _Group, message: ReplicaRecords) -> list[int]:
-        positions, found = list(message.refused), message.found
-        for position, (_, _, record) in enumerate(group.items):
-            digest = None if record is None else record[:DIGEST_BYTES]
-            if position >= len(found) or found[position] != digest:
-                positions.append(position)
-        return positions
+        records = [record for _, _, record in group.items]
+        return find_unconfirmed(records, message.found, message.refused, are_digests=True)
 
     def _split(self, id: int, now_ms: float) -> list[Decision]:
         """Continue all of a group's items as single gets."""

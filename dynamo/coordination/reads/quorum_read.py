@@ -6,6 +6,7 @@
 follows riak_kv_get_core).
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from dynamo.model.table_config import ConflictRule
@@ -18,6 +19,28 @@ from dynamo.records.record import (
     merge,
     supersedes,
 )
+
+
+def find_unconfirmed(
+    records: Sequence[bytes | None],
+    found: tuple[bytes | None, ...],
+    refused: tuple[int, ...],
+    *,
+    are_digests: bool,
+) -> list[int]:
+    """Return the positions of the `records` that a replica's `ReplicaRecords` does not confirm.
+
+    The replica differs on them, refused them or left them off. A read of many items may return a
+    record without merging only if every replica of its quorum confirms it.
+    """
+    if are_digests:
+        records = [None if data is None else data[:DIGEST_BYTES] for data in records]
+    if not refused and found == tuple(records):
+        return []
+    count = len(found)
+    return [
+        at for at, each in enumerate(records) if at >= count or found[at] != each or at in refused
+    ]
 
 
 class MergedRead(NamedTuple):

@@ -3,20 +3,17 @@
 A `ItemLocation` is allocated only for an item that falls back to a single operation (decision 027).
 """
 
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
+from dynamo.coordination.reads.quorum_read import find_unconfirmed
 from dynamo.errors import DynamoError, ValueTooLarge
-from dynamo.messages.batch import BATCH_BYTES_MAX
+from dynamo.messages.batch import BATCH_BYTES_MAX, ReplicaRecords
 from dynamo.model.keys import item_key
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
-from dynamo.records.codec import DIGEST_BYTES
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._requests.operations import ItemLocation, TableHandle
 from dynamo_client.item import Item
-
-REFUSED: Final = 1000
-"""A count of missing responses that can never reach zero, which forces a single read."""
 
 ReadResult: TypeAlias = Item | DynamoError
 
@@ -62,8 +59,6 @@ class BatchRead:
         self.has_documents = places.table.conflict_rule == "crdt"
         self.keys = places.item_keys()
         self.records: list[bytes | None] = [None] * len(self.keys)
-        self.missing = [REFUSED] * len(self.keys)
-        """How many more matching responses each item needs."""
         self.found: list[ReadResult | None] = [None] * len(self.keys)
         self.newest = self.failures = 0
         """The highest timestamp seen, and the number of rounds in which a replica failed."""
@@ -71,30 +66,22 @@ class BatchRead:
         """Replicas that rejected some items, for example while rebuilding. They are tried last."""
         self._bytes = 0
 
-    def take_records(
-        self,
-        items: list[int],
-        digest_count: int,
-        found: tuple[bytes | None, ...],
-        refused: tuple[int, ...],
-    ) -> None:
-        """Store the records of a response, which follow `digest_count` digests."""
-        records, missing = self.records, self.missing
-        for at in range(digest_count, len(found)):
-            index = items[at]
-            records[index] = found[at]
-            missing[index] -= 1
-        for at in refused:
-            if at < len(items):
-                self.missing[items[at]] += REFUSED
+    def take_agreed(self, responses: list[tuple[list[int], int, ReplicaRecords]]) -> set[int]:
+        """Store one round's records, and return the items that none of its responses disputes.
 
-    def compare(self, items: list[int], found: tuple[bytes | None, ...]) -> None:
-        """Count the digests that match the stored records."""
-        records, missing = self.records, self.missing
-        for at, index in enumerate(items[: len(found)]):
-            record = records[index]
-            if found[at] == (None if record is None else record[:DIGEST_BYTES]):
-                missing[index] -= 1
+        Each response follows its request's items and the number of digests, which come first.
+        """
+        records, agreed = self.records, set[int]()
+        for items, digest_count, (_, _, found, refused) in responses:
+            positions = [at for at in range(digest_count, len(found)) if at not in refused]
+            for at in positions:
+                records[items[at]] = found[at]
+            agreed.update([items[at] for at in positions])
+        for items, digest_count, (_, _, found, refused) in responses:
+            expected = [records[index] for index in items[:digest_count]]
+            for at in find_unconfirmed(expected, found[:digest_count], refused, are_digests=True):
+                agreed.discard(items[at])
+        return agreed
 
     def take(self, index: int, found: ReadResult, size: int) -> None:
         """Store an item's result, or ValueTooLarge once the batch exceeds its byte limit."""

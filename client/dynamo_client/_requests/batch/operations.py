@@ -27,6 +27,7 @@ from dynamo.messages.batch import (
     REPLICA_GETS,
     REPLICA_RECORDS,
     BatchWriteFields,
+    ReplicaRecords,
     split_into_messages,
 )
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
@@ -182,15 +183,31 @@ class BatchOperations(Operations):
         """Read the replicas once; return the items that failed or did not fit a response."""
         sub_batches = self._plan_replica_reads(batch, pending)
         answers = await self._sender.send_all(sub_batches)
-        return self._apply_replica_responses(
-            batch, pending, [*zip(sub_batches, answers, strict=True)]
-        )
+        retries: set[int] = set()
+        responses: list[tuple[list[int], int, ReplicaRecords]] = []
+        for sub_batch, response in zip(sub_batches, answers, strict=True):
+            if isinstance(response, Failure):
+                retries.update(sub_batch.items)
+                if not response.unknown:  # a rejection, not a timeout
+                    self._router.recheck_ring()
+                continue
+            responses.append((sub_batch.items, sub_batch.body[0], response))
+            retries.update(sub_batch.items[len(response.found) :])
+            if response.refused and sub_batch.peer not in batch.refusing:
+                batch.refusing.add(sub_batch.peer)
+                retries.update(sub_batch.items)
+        batch.failures += len(responses) < len(answers)
+        wall_ms = self._clock.wall_ms(self._calls.now_ms())
+        # Exactly a quorum was asked, so an item needs the response of each of its replicas.
+        for index in sorted(batch.take_agreed(responses) - retries):
+            self._resolve_item(batch, index, wall_ms)
+        return sorted(retries)
 
     def _plan_replica_reads(self, batch: BatchRead, pending: list[int]) -> list[SubBatch]:
         """Request each item's record from one owner, and its digest from R - 1 others."""
         for_records: dict[Peer, list[int]] = {}
         for_digests: dict[Peer, list[int]] = {}
-        router, places, missing = self._router, batch.places, batch.missing
+        router, places = self._router, batch.places
         table = router.view.table_by_id(batch.handle.table)  # it may have been altered since
         n, quorum = table.serving, as_quorum("R", batch.r, table)
         doubtful = self._suspect_peers() | batch.refusing
@@ -206,46 +223,12 @@ class BatchOperations(Operations):
             owners.sort(key=doubtful.__contains__)
             for index, peer in enumerate(owners[:needed]):
                 (for_digests if index else for_records).setdefault(peer, []).extend(group)
-            for at in group:
-                missing[at] = needed
         sub_batches: list[SubBatch] = []
         for peer in {**for_records, **for_digests}:
             sub_batches += self._split_replica_read(
                 batch, peer, for_digests.get(peer, []), for_records.get(peer, [])
             )
         return sub_batches
-
-    def _apply_replica_responses(
-        self, batch: BatchRead, pending: list[int], responses: list[tuple[SubBatch, Any]]
-    ) -> list[int]:
-        """Resolve the items that have a quorum, and return those to retry."""
-        retries: set[int] = set()
-        has_failed = False
-        for sub_batch, response in responses:
-            if isinstance(response, Failure):
-                retries.update(sub_batch.items)
-                has_failed = True
-                if not response.unknown:  # a rejection, not a timeout
-                    self._router.recheck_ring()
-            else:
-                retries.update(sub_batch.items[len(response.found) :])
-                if response.refused and sub_batch.peer not in batch.refusing:
-                    batch.refusing.add(sub_batch.peer)
-                    retries.update(sub_batch.items)
-        batch.failures += has_failed
-        for sub_batch, response in responses:
-            if not isinstance(response, Failure):
-                batch.take_records(
-                    sub_batch.items, sub_batch.body[0], response.found, response.refused
-                )
-        for sub_batch, response in responses:
-            if not isinstance(response, Failure):
-                batch.compare(sub_batch.items[: sub_batch.body[0]], response.found)
-        wall_ms, missing = self._clock.wall_ms(self._calls.now_ms()), batch.missing
-        for index in pending:
-            if missing[index] == 0 and index not in retries:
-                self._resolve_item(batch, index, wall_ms)
-        return sorted(retries)
 
     def _suspect_peers(self) -> set[Peer]:
         now_ms, peers = self._calls.now_ms(), self._router.links.peers.values()
