@@ -13,6 +13,8 @@ The core passes errors as `Failure` values; clients and API servers turn them in
 from enum import IntEnum
 from typing import NamedTuple
 
+from dynamo.reasons import Reason, parse_reason, parse_required_stamp
+
 
 class DynamoError(Exception):
     """The base of all dynamo-kv errors. `kind` is a stable label for scripts."""
@@ -213,6 +215,18 @@ class Failure(NamedTuple):
     unknown: bool = False
     """Whether the write may have been applied despite the failure."""
     retry_after_ms: int = 0
+
+    # These are derived because the tuple is sent and stored, and releases reject a longer one.
+
+    @property
+    def reason(self) -> Reason | None:
+        """The cause, where `code` alone does not say what to do next."""
+        return parse_reason(self.message)
+
+    @property
+    def required_stamp(self) -> int:
+        """The lowest stamp that the item accepts after WRITE_TOO_OLD; 0 if none was named."""
+        return parse_required_stamp(self.message)
 
     def sentence(self) -> str:
         """Format the failure as one line."""

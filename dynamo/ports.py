@@ -10,6 +10,7 @@ from collections.abc import Collection, Hashable
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from dynamo.model.types import ItemKey, PartitionId
+from dynamo.reasons import Reason
 
 if TYPE_CHECKING:  # The client imports this module, and only nodes have the forest's zlib-ng.
     from dynamo.due.index import DueIndex
@@ -17,7 +18,7 @@ if TYPE_CHECKING:  # The client imports this module, and only nodes have the for
 
 MEMORY_FULL = "memory full"
 """The store refuses all writes, including deletes, until a checkpoint frees memory."""
-DISK_FULL = "disk full"
+DISK_FULL = Reason.DISK_FULL.value
 """The store refuses writes that need more space; deletes use a reserve."""
 
 BARRIER = "barrier"

@@ -26,7 +26,7 @@ from dynamo.operations.backoff import Backoff
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_12
 from dynamo.records.operation_token import decode_operation
-from dynamo.records.restamping import may_restamp, required_stamp, restamp
+from dynamo.records.restamping import may_restamp, restamp
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
@@ -728,7 +728,7 @@ class StrongTable(Generic[V, MaybeV]):
                 continue
             if not may_restamp(response) or ahead_ms > AHEAD_MS_MAX:
                 raise write_error(response, place, operation)
-            ahead_ms, stamp_min = 2 * ahead_ms or 1, required_stamp(response.message)
+            ahead_ms, stamp_min = 2 * ahead_ms or 1, response.required_stamp
         if response.verdict == CONFLICT:
             raise Conflict(self._parse_item(response))
         applied: StrongResponse = response

@@ -6,6 +6,7 @@ from typing import Final
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.errors import Code, Failure
 from dynamo.ports import BEHIND, UNKNOWN_TABLE
+from dynamo.reasons import Reason
 
 UNREACHABLE: Final = "unreachable"
 TIMED_OUT: Final = "no answer in time"
@@ -14,7 +15,7 @@ EPOCH_MISMATCH: Final = (BEHIND, UNKNOWN_TABLE)
 """Causes with which a healthy replica rejects requests while a new epoch propagates."""
 
 NO_OWNER: Final = "no owner of the key is reachable"
-OWNER_SILENT: Final = "the owner did not answer"
+OWNER_SILENT: Final = Reason.OWNER_SILENT.value
 RING_CHANGED: Final = Failure(Code.WRONG_RING, "the ring has changed; refresh it and retry")
 ARRIVED_LATE: Final = Failure(
     Code.DEADLINE_EXCEEDED, "the request arrived after its deadline; retry with a longer timeout"

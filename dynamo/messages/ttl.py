@@ -6,6 +6,7 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.permissions import WRITE_ITEM
 from dynamo.messages.registry import Recovery, declare
 from dynamo.model.types import TableId
+from dynamo.reasons import Reason
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 
 FOREVER_MS = -1
@@ -63,7 +64,7 @@ def validate_put_ttl(ttl_ms: int) -> Failure | None:
 def is_refused_by_old_node(failure: Failure) -> bool:
     """Return whether a node before protocol 12 did not understand KEEP_MS or an expiry time."""
     is_final = failure.code is Code.INVALID_REQUEST and not failure.unknown
-    return is_final and "a time to live of -" in failure.message
+    return is_final and failure.reason is Reason.NEGATIVE_TTL
 
 
 def validate_touch_ttl(ttl_ms: int, table_ttl_ms: int) -> Failure | None:

@@ -19,8 +19,6 @@ refused for longer after a step; lowering it: stamps go backward more often."""
 IMPLAUSIBLE_AHEAD_MS: Final = 366 * 86_400_000
 """A stamp this far ahead of all known clocks is an invalid request rather than a clock jump.
 Lowering it: smaller jumps cause errors that clients do not retry."""
-STAMP_AHEAD: Final = "ahead of this node's clock"
-"""A protocol value: a client that finds it in a failure resynchronizes its clock."""
 
 
 class HybridClock:

@@ -4,6 +4,7 @@ from typing import Final
 
 from dynamo.errors import Code, Failure, Unavailable
 from dynamo.ports import DISK_FULL, MEMORY_FULL
+from dynamo.reasons import Reason
 
 BACKOFF_MS_MIN: Final = 20.0
 BACKOFF_MS_MAX: Final = 400.0
@@ -19,7 +20,7 @@ def is_transient_overload(failure: Failure) -> bool:
     A full disk does not. A full memtable at a replica is reported as a missed quorum.
     """
     if failure.code == Code.OVERLOADED:
-        return DISK_FULL not in failure.message
+        return failure.reason is not Reason.DISK_FULL
     if failure.code == Code.RATE_LIMITED:
         return True
     return failure.code == Code.QUORUM_NOT_REACHED and any(
@@ -32,7 +33,7 @@ def is_disk_full(error: BaseException) -> bool:
     if not isinstance(error, Unavailable):
         return False
     causes = {cause for _, cause in error.failure.causes}
-    return DISK_FULL in error.failure.message or causes == {DISK_FULL}
+    return error.failure.reason is Reason.DISK_FULL or causes == {DISK_FULL}
 
 
 class OverloadBackoff:

@@ -6,17 +6,11 @@ A caller that knows that no attempt was applied repeats the write under a new id
 Invariant: watermarks never fall and a packed id never changes, so deduplication is unaffected.
 """
 
-import re
-from typing import Final
-
 from dynamo.errors import Code, Failure
 from dynamo.model.types import ItemKey, OperationId
+from dynamo.reasons import Reason
 from dynamo.records.codec import decode_context, encode_context, parse_context
 from dynamo.records.record import Record, operation_stamp
-
-_REMEDY: Final = "unless an earlier attempt was applied, use a new operation id with stamp "
-"""A protocol value: failures have no field for the stamp, so callers parse the message."""
-_REQUIRED_STAMP: Final = re.compile(_REMEDY + r"(\d{1,19})")
 
 
 def newest_stamp(record: Record) -> int:
@@ -28,13 +22,7 @@ def newest_stamp(record: Record) -> int:
 
 def refuse_old_write(problem: str, newest: int) -> Failure:
     """Return a refusal that asks for a stamp just above the item's `newest`."""
-    return Failure(Code.WRITE_TOO_OLD, f"{problem}; {_REMEDY}{newest + 1}")
-
-
-def required_stamp(message: str) -> int:
-    """Return the stamp that a failure's message asks for, or 0 if it names none."""
-    match = _REQUIRED_STAMP.search(message)
-    return 0 if match is None else int(match[1])
+    return Failure(Code.WRITE_TOO_OLD, f"{problem}; {Reason.STAMP_TOO_OLD} {newest + 1}")
 
 
 def may_restamp(failure: Failure, *, is_keyed: bool = False, is_repeatable: bool = False) -> bool:

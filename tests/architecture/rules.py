@@ -32,6 +32,7 @@ LAYERS: dict[int, tuple[str, ...]] = {
         "metrics",
         "model",
         "protocol",
+        "reasons",
         "util",
     ),
     1: ("ring", "records", "merkle", "crdt", "due"),

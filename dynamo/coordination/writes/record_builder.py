@@ -26,11 +26,12 @@ from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidReq
 from dynamo.messages.kv import OutcomeRequest, Put
 from dynamo.messages.ttl import FOREVER_MS, KEEP_MS, NOT_REPORTED, validate_put_ttl
 from dynamo.model.causal_history import Dot
-from dynamo.model.hlc import IMPLAUSIBLE_AHEAD_MS, LOGICAL_BITS, STAMP_AHEAD, stamp_ms
+from dynamo.model.hlc import IMPLAUSIBLE_AHEAD_MS, LOGICAL_BITS, stamp_ms
 from dynamo.model.keys import table_of_key
 from dynamo.model.system_tables import SHARED_ROWS, find_shared_name
 from dynamo.model.types import ItemKey, OperationId, PartitionId, Stamp
 from dynamo.ports import MEMORY_FULL
+from dynamo.reasons import Reason
 from dynamo.records.codec import (
     DIGEST_BYTES,
     decode_context,
@@ -189,7 +190,7 @@ def check_operation_id(
     operation_ms, skew_ms = stamp_ms(operation_stamp(operation)), state.timing.skew_ms_max
     if operation_ms - wall_ms <= skew_ms or _follows_item(state, request):
         return None
-    message = f"the operation's stamp is {operation_ms - wall_ms} ms {STAMP_AHEAD}"
+    message = f"the operation's stamp is {operation_ms - wall_ms} ms {Reason.STAMP_AHEAD}"
     ahead_of_all_ms = operation_ms - state.peers.clocks.latest_ms(wall_ms)
     if ahead_of_all_ms > IMPLAUSIBLE_AHEAD_MS:
         return Failure(Code.INVALID_REQUEST, message)

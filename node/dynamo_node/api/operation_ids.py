@@ -9,7 +9,7 @@ from dynamo.model.types import OperationId, TableId
 from dynamo.records.idempotency import is_keyed, keyed_operation
 from dynamo.records.operation_token import decode_operation, encode_operation
 from dynamo.records.record import operation_id, operation_stamp
-from dynamo.records.restamping import may_restamp, required_stamp, restamp
+from dynamo.records.restamping import may_restamp, restamp
 from dynamo_node.api.errors import RequestFailed, to_failure
 
 IDEMPOTENCY_KEY_BYTES_MAX = 1024
@@ -32,7 +32,7 @@ class WriteId(NamedTuple):
         failure, has_key = to_failure(error), is_keyed(self.operation)
         if not may_restamp(failure, is_keyed=has_key, is_repeatable=self.is_repeatable):
             return None
-        operation = restamp(self.operation, required_stamp(failure.message))
+        operation = restamp(self.operation, failure.required_stamp)
         if operation == self.operation:
             return None
         if has_key:

@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import Any
 
-from dynamo.coordination.failures import OWNER_SILENT
 from dynamo.errors import Code
 from dynamo.messages.batch import BatchGet, BatchPut, BatchResponse
 from dynamo.messages.kv import Failed, failure_of
 from dynamo.messages.stream import Watch
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import keep_open, mark_retry
+from dynamo.reasons import Reason
 from dynamo_node.api.node_api import Request, Response
 
 RETRY_MS = 20
@@ -107,8 +107,9 @@ def _is_misrouted(response: object) -> bool:
     """Return whether another attempt would go to other nodes."""
     if not isinstance(response, Failed):
         return False
-    is_owner_lost = response.code == Code.NOT_SERVING and response.message == OWNER_SILENT
-    return is_owner_lost or response.code == Code.WRONG_RING
+    if response.code == Code.NOT_SERVING:
+        return failure_of(response).reason is Reason.OWNER_SILENT
+    return response.code == Code.WRONG_RING
 
 
 def _is_overload(response: object) -> bool:

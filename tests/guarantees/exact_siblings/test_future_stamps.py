@@ -6,10 +6,11 @@ import pytest
 from disk_cluster import CART, SESSION, DiskCluster, done, small
 
 from dynamo.errors import Code
+from dynamo.messages.kv import failure_of
 from dynamo.model.types import OperationId, TableId
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import RetryWindow, operation_stamp
-from dynamo.records.restamping import required_stamp, restamp
+from dynamo.records.restamping import restamp
 from dynamo.strong.register import ANY_VERSION, EMPTY, RegisterChange, decide
 
 KEY = b"alice"
@@ -28,7 +29,7 @@ def write_a_day_ahead(cluster: DiskCluster, count: int, table: TableId) -> list[
 def restamp_after_refusal(cluster: DiskCluster, table: TableId) -> OperationId:
     refusal = cluster.put("n2", KEY, b"refused", table=table)
     assert (refusal.code, refusal.unknown) == (Code.WRITE_TOO_OLD, False)
-    return restamp(cluster.operation(), required_stamp(refusal.message))
+    return restamp(cluster.operation(), failure_of(refusal).required_stamp)
 
 
 @pytest.mark.parametrize(("table", "count"), [(CART, 80), (SESSION, 80), (SESSION, 1)])

@@ -16,6 +16,7 @@ from dynamo.errors import (
     Unavailable,
 )
 from dynamo.messages.kv import Failed, failed, failure_of
+from dynamo.reasons import Reason
 
 
 def all_kinds(kind: type[DynamoError]) -> list[type[DynamoError]]:
@@ -71,3 +72,25 @@ def test_unavailable_reports_the_write_outcome() -> None:
     assert str(error) == "quorum not reached: needed 2, got 1 of 3 asked (n2: gone, n3: slow)"
     assert error.outcome == "not applied"
     assert QuorumNotReached(failure._replace(unknown=True)).outcome == "unknown"
+
+
+@pytest.mark.parametrize(
+    ("message", "reason", "stamp"),
+    [
+        ("this node is rejecting writes: memory full; retry later", None, 0),
+        ("this node is rejecting writes: disk full; retry later", Reason.DISK_FULL, 0),
+        ("the operation's stamp is 900 ms ahead of this node's clock", Reason.STAMP_AHEAD, 0),
+        ("the owner did not answer", Reason.OWNER_SILENT, 0),
+        ("a time to live of -2 ms is not within 1 to 9", Reason.NEGATIVE_TTL, 0),
+        (
+            "too old; unless an earlier attempt was applied, use a new operation id with stamp 42",
+            Reason.STAMP_TOO_OLD,
+            42,
+        ),
+    ],
+)
+def test_the_phrases_of_releases_are_understood(
+    message: str, reason: Reason | None, stamp: int
+) -> None:
+    failure = Failure(Code.NOT_SERVING, message)
+    assert (failure.reason, failure.required_stamp) == (reason, stamp)
