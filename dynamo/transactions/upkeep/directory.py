@@ -63,6 +63,12 @@ class Directory:
     def record_write(self, entry: Slot) -> None:
         self._written[entry] = None
 
+    def check_entry(self, entry: Slot, payload: bytes | None) -> None:
+        """Announce a local entry whose write may have gone unseen, if it differs from this copy."""
+        stored = None if payload is None else unpack(payload, Definition)
+        if stored != self.definitions.get(entry.key[:-1].decode(errors="replace")):
+            self.record_write(entry)
+
     async def refresh(self) -> bool:
         """Announce the entries written here, and read those announced. True if `tables` is new."""
         catalog = self._engine.catalog

@@ -59,6 +59,8 @@ class ReplicaObserver:
             if changes is None or placement != self._placement:
                 self._placement = placement
                 self._scan_for_changes(self._logged)
+            if changes is None and catalog:
+                self._scan_for_changes({catalog})
             slots, tables, has_more = changes or Changes([], set(), False)
             self.written |= tables
             for slot in slots:
@@ -93,14 +95,19 @@ class ReplicaObserver:
 
     async def _scan(self, id: int) -> AsyncIterator[None]:
         """Yield after each local read."""
+        is_catalog = id == self._replicas.find_table(layout.CATALOG)
         for partition in range(self._replicas.partitions):
-            if id not in self._directory.tables:
+            if not is_catalog and id not in self._directory.tables:
                 return
             if self._replicas.find_rank(id, partition) is not None:
                 slot = None
                 while rows := await self._replicas.read_rows(id, partition, slot):
                     for slot, payload in rows:
-                        await self._show(slot, payload, is_write=False)
+                        if is_catalog:
+                            with self._failures.catch("the catalog"):
+                                self._directory.check_entry(slot, payload)
+                        else:
+                            await self._show(slot, payload, is_write=False)
                         yield
                 yield
 

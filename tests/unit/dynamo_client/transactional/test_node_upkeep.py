@@ -1,6 +1,7 @@
 """The nodes' upkeep in virtual time: its delays, and its cost in requests and rows."""
 
 import asyncio
+from functools import partial
 
 import pytest
 from memory_registers import MemoryCluster, read_whole_log, virtually
@@ -204,6 +205,46 @@ async def test_a_backfill_outlives_a_node(is_noticed):
         assert (lag.backfill_lag_seconds > 20) != is_noticed
         await wait_for_index(client)
     assert len([each async for each in table.query_index("by-kind", "a")]) == 100
+
+
+@pytest.mark.parametrize("early", [1, 2, 3])
+@virtually
+async def test_an_index_added_while_nodes_first_read_the_catalog_is_built_at_once(early):
+    """The `early` nodes read the table's entry before the index is added, the others after."""
+    cluster, client, _ = await create(20)
+    added = asyncio.Event()
+
+    async def read_slowly(read_page, is_early, *arguments):
+        if not is_early:
+            await added.wait()
+        page = await read_page(*arguments)
+        await added.wait()
+        return page
+
+    async with run_nodes(cluster) as nodes:
+        for number, node in enumerate(nodes.all):
+            node.store.read_page = partial(read_slowly, node.store.read_page, number < early)
+        await passing(1)
+        await add_index(client)
+        added.set()
+        started_s = asyncio.get_running_loop().time()
+        await wait_for_index(client)
+        assert asyncio.get_running_loop().time() - started_s < 10
+
+
+@virtually
+async def test_a_table_change_in_a_gap_of_the_change_index_reaches_every_node():
+    cluster, client, _ = await create(20, -5)
+    async with run_nodes(cluster, 5) as nodes:
+        await passing(5)
+        for node in nodes.all:
+            node.read_changes = lambda tables: None
+        await client.alter_table("t", lambda spec: spec._replace(expiry=UNTIL))
+        for node in nodes.all:
+            del node.read_changes
+            node.position = -1
+        await passing(7)
+        assert count_items(cluster) == 0
 
 
 @pytest.mark.parametrize("uses_service", [False, True])
