@@ -23,19 +23,27 @@ UNCOMPILED := $(addprefix tests/unit/dynamo/,membership process testing ring/tes
     $(wildcard tests/unit/dynamo_client/test_cli_*.py) tests/unit/dynamo_client/test_transfer.py
 # CPU-bound tests in virtual time.
 VIRTUAL := tests/simulation tests/properties tests/guarantees/scenarios tests/guarantees/paper tests/unit/dynamo/membership tests/unit/dynamo/testing
+# The process tests that `make test` includes: the guarantees, and the data of earlier releases.
+ESSENTIAL := tests/guarantees tests/integration/test_chaos.py tests/compatibility/test_released_data.py
+# The long tests that every change must pass.
+OPERATIONS := $(addprefix tests/integration/,test_ring_changes.py test_continuous_backup.py \
+    test_workers.py::test_a_node_runs_restarts_and_resizes_its_workers)
+UPGRADE = tests/upgrade/test_rolling_upgrade.py::test_upgrade_roll_back_and_finalize_without_a_failed_operation[$(RELEASE)]
+HAS_RELEASE = $(shell git cat-file -e '$(RELEASE)^{commit}' 2>/dev/null && echo yes)
 FAST := tests/architecture tests/guarantees $(addprefix tests/unit/,dynamo dynamo_client dynamo_node)
 SOURCES := setup.py $(shell find dynamo node client bench services protos -name '*.py')
 NICE := nice -n 15
-# Runs a stage of `make test` and prints how long it took.
-TIMED = sh -c 'began=$$(date +%s); "$$@"; status=$$?; echo "$$0 took $$(($$(date +%s) - began)) s"; exit $$status' $@
-PYTEST_STAGE := -q -n 2 --dist worksteal --durations 10
+# Runs a stage and prints how long it took. Stages run side by side, so each line names its stage.
+TIMED = bash -c 'echo "$$0: started"; "$$@" 2>&1 | while IFS= read -r line || [ -n "$$line" ]; do echo "$$0: $$line"; done; \
+    status=$${PIPESTATUS[0]}; echo "$$0: took $$SECONDS s"; exit $$status' $@
+PYTEST_STAGE = -q -n 2 --dist worksteal --durations 10 --junit-xml build/reports/$@.xml
 SEEDS ?= 5000
 SECONDS_PER_CELL ?= 10
 
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run wheel portable-wheel test test-all test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run wheel portable-wheel test test-all test-system test-operations test-long essential processes foreground peers-extra test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
 run: $(RUNNABLE)
 	@$(BIN)/dynamo-node up --data data
@@ -59,15 +67,26 @@ portable-wheel: $(if $(WHEEL),,wheel) | $(BIN)/pip
 	PATH="$(CURDIR)/$(BIN):$$PATH" auditwheel repair --plat $(MANYLINUX) --wheel-dir dist/portable $(or $(WHEEL),dist/dynamo_kv-*.whl)
 
 # Install first. Then run the real-time tests, with the CPU-bound work beside them at low priority.
-test: tidy javascript compiler
-	@$(MAKE) --no-print-directory -j 2 real background
+test: tidy
+	@$(MAKE) --no-print-directory -j 2 foreground background
+
+# The other process tests, with the compiled core's build and tests beside them.
+test-system: compiler
+	@$(MAKE) --no-print-directory -j 2 processes test-compiled-if-possible
+
+# A ring change, workers, a continuous backup and a rolling upgrade from RELEASE, on real processes.
+test-operations: $(INSTALLED)
+	@$(if $(HAS_RELEASE),:,echo "Skipped: the rolling upgrade needs the commit $(RELEASE); use a full clone.")
+	$(BIN)/pytest $(PYTEST_STAGE) -m long $(if $(HAS_RELEASE),'$(UPGRADE)') $(OPERATIONS)
 
 test-fast: tidy
 	$(BIN)/pytest -q -m 'not (slow or long or integration)' -n 2 --dist worksteal $(FAST)
 
 # Adds the long tests (more seeds, the larger process tests) and all Hypothesis examples.
 test-all: export ALL_EXAMPLES = 1
-test-all: test
+test-all: test test-system test-long
+
+test-long: $(INSTALLED)
 	$(BIN)/pytest -q -m long -n 3 --dist worksteal
 
 # Tests against other programs; CONTRIBUTING.md lists them.
@@ -87,8 +106,11 @@ test-lowest:
 	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) hypothesis localstripe pytest-xdist
 	$(LOWEST)/bin/pytest -q -m 'not long' -n 2 -W ignore::DeprecationWarning $(LOWEST_TESTED)
 
-background: $(INSTALLED) compiler
-	@$(MAKE) --no-print-directory -j 1 types docs compiled-if-possible virtual test-compiled-if-possible
+foreground: $(INSTALLED)
+	@$(MAKE) --no-print-directory -j 1 real essential
+
+background: $(INSTALLED)
+	@$(MAKE) --no-print-directory -j 1 types docs virtual
 
 check: tidy types
 
@@ -99,8 +121,14 @@ tidy: $(INSTALLED)
 types: $(INSTALLED)
 	@$(TIMED) $(NICE) $(BIN)/mypy
 
-real: $(INSTALLED) javascript
-	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'not long' $(VIRTUAL:%=--ignore=%)
+real: $(INSTALLED)
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'not (long or integration)' $(VIRTUAL:%=--ignore=%)
+
+essential: $(INSTALLED)
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'integration and not long' $(ESSENTIAL)
+
+processes: $(INSTALLED)
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'integration and not long' $(addprefix --ignore=,$(VIRTUAL) $(ESSENTIAL))
 
 virtual: $(INSTALLED)
 	@$(TIMED) $(NICE) $(BIN)/pytest $(PYTEST_STAGE) -m 'not long' -p no:cacheprovider $(VIRTUAL)
@@ -151,10 +179,12 @@ paper: $(MEASURED)
 
 # Compares with Redis and etcd, if they are installed, and with Cassandra, if CASSANDRA_HOME is set.
 COMMA := ,
-peers: $(MEASURED)
-	$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[dev,peers]'
+peers: $(MEASURED) peers-extra
 	$(BENCH) peers --only dynamo-kv,strong,redis,etcd$(if $(CASSANDRA_HOME),$(COMMA)cassandra) \
 	    --page docs/internals/other-stores.md $(if $(CASSANDRA_HOME),--cassandra-home $(CASSANDRA_HOME))
+
+peers-extra: $(INSTALLED)
+	$(PIP_INSTALL) -c requirements.lock -e '.[dev,peers]'
 
 # Real nodes killed, stopped, wiped and cut off under load; docs/internals/chaos.md. Repeat: make chaos SEED=42.
 # SECURE=1 turns on TLS, authorization and encryption at rest.
@@ -201,11 +231,6 @@ docs: $(INSTALLED)
 protos: $(INSTALLED)
 	PYTHON=$(CURDIR)/$(BIN)/python protos/generate.sh
 
-# The JavaScript gRPC test needs npm. CI installs it; elsewhere the test is skipped without it.
-javascript:
-	@if [ -n "$$CI" ] && [ "$$(id -u)" = 0 ] && ! command -v npm >/dev/null; then \
-	    apt-get update -q && apt-get install -qy --no-install-recommends nodejs npm; fi
-
 # --no-compile halves the install time; bytecode is written on first import. localstripe, which is
 # pure Python, publishes no wheel.
 PIP_INSTALL := $(BIN)/pip install --quiet --no-compile --disable-pip-version-check
@@ -235,11 +260,8 @@ HAS_COMPILER = echo '\#include <Python.h>' | \
     cc -E -o /dev/null -I "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("include"))')" - 2>/dev/null
 
 # Compiling needs a C compiler and Python's headers; CI installs them, elsewhere this is skipped.
-compiled-if-possible: $(INSTALLED) compiler
-	@! $(HAS_COMPILER) || $(TIMED) $(NICE) $(MAKE) --no-print-directory $(TESTED)/.built
-
 test-compiled-if-possible: $(INSTALLED) compiler
-	@if $(HAS_COMPILER); then $(MAKE) --no-print-directory test-compiled; \
+	@if [ -n "$$CI" ] || $(HAS_COMPILER); then $(NICE) $(MAKE) --no-print-directory test-compiled; \
 	    else echo "Skipped: the tests of the compiled core need a C compiler and Python's headers."; fi
 
 compiler: $(INSTALLED)
@@ -248,7 +270,7 @@ compiler: $(INSTALLED)
 
 # The core's own tests, against the wheel instead of the source.
 test-compiled: $(TESTED)/.built
-	@DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(TIMED) $(NICE) $(BIN)/python -P $(BIN)/pytest \
+	@DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(TIMED) $(BIN)/python -P $(BIN)/pytest \
 	    $(PYTEST_STAGE) -p no:cacheprovider -o pythonpath=tests/support \
 	    -m 'compiled or not (slow or long or integration)' $(COMPILED_TESTED) $(UNCOMPILED:%=--ignore=%)
 

@@ -6,6 +6,7 @@ import os
 import pytest
 import structlog
 from example_counts import scale_examples
+from forbidden_skips import pytest_runtest_makereport as pytest_runtest_makereport
 from hypothesis import HealthCheck, settings
 
 # Hypothesis's time limits would measure the machine's load rather than the code.

@@ -1,0 +1,58 @@
+"""The CI scripts fail when a program is missing or a stage fails."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.slow, pytest.mark.integration]
+
+ROOT = Path(__file__).parents[2]
+SKIPPING_TESTS = """
+import pytest
+
+@pytest.mark.skipif(True, reason="needs helm")
+def test_marked(): ...
+
+def test_called(): pytest.skip("needs nginx")
+
+def test_inapplicable(): pytest.skip("this engine has no checkpoints")
+"""
+
+
+def run(*command: str | Path, cwd: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    env = os.environ | variables
+    return subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, timeout=120)
+
+
+@pytest.mark.parametrize(
+    ("setting", "summary"), [("", "3 skipped"), ("1", "1 failed, 1 skipped, 1 error")]
+)
+def test_a_skip_fails_only_if_it_is_forbidden(tmp_path: Path, setting: str, summary: str) -> None:
+    (tmp_path / "test_skipping.py").write_text(SKIPPING_TESTS)
+    done = run(
+        *(sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "forbidden_skips"),
+        cwd=tmp_path,
+        PYTHONPATH=str(ROOT / "tests/support"),
+        FAIL_ON_SKIP=setting,
+    )
+    assert summary in done.stdout
+    assert done.returncode == bool(setting)
+
+
+def test_a_missing_program_is_named_by_its_package() -> None:
+    done = run("sh", "-c", ". .ci/programs.sh; require sh no-such-program=its-package", cwd=ROOT)
+    assert (done.returncode, done.stderr.split(":")[-1].split()) == (1, ["its-package"])
+
+
+@pytest.mark.parametrize("failing", ["test-all", "sim", "nothing"])
+def test_the_nightly_run_goes_on_after_a_failed_stage(tmp_path: Path, failing: str) -> None:
+    make = tmp_path / "make"
+    make.write_text(f'#!/bin/sh\necho "$@"\ncase "$*" in *{failing}*) exit 1;; esac\n')
+    make.chmod(0o755)
+    path, stages = f"{tmp_path}:{os.environ['PATH']}", ("tests", "seeds")
+    done = run(ROOT / ".ci/nightly", *stages, cwd=tmp_path, PATH=path, FIRST="7", MINUTES="2")
+    assert done.stdout.splitlines() == ["--keep-going test-all", "sim FIRST=7 MINUTES=2"]
+    assert done.returncode == (failing != "nothing")
