@@ -181,6 +181,48 @@ def test_a_clock_step_counts_until_a_renewal_succeeds(
     Simulation(0, SHAPE).run(scenario)
 
 
+def test_a_holder_allows_for_its_own_clock_running_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(sim: Simulation, db: Database) -> None:
+        counted_s = locks.read_suspended_s() + 0.995 * 3600
+        with pytest.raises(LeaseLost):
+            async with db.strong("locks").lock("k", ttl="1h"):
+                monkeypatch.setattr(locks, "read_suspended_s", lambda: counted_s)
+
+    Simulation(0, SHAPE).run(scenario)
+
+
+def test_a_clock_step_is_a_loss_if_the_release_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(sim: Simulation, db: Database) -> None:
+        holder = Holder(sim)
+        await holder.wait_for_lock()
+        stepped_ms = locks.read_wall_offset_ms() + 2 * TTL_MS
+        monkeypatch.setattr(locks, "read_wall_offset_ms", lambda: stepped_ms)
+        holder.finish.set()
+        with cut_off(sim, "c2"), pytest.raises(LeaseLost):
+            await holder.task
+
+    Simulation(0, SHAPE).run(scenario)
+
+
+@simulated
+async def test_a_distant_holder_keeps_its_lock(sim: Simulation, db: Database) -> None:
+    async with db.strong("locks").lock("k", ttl=TTL) as lock:
+        for node in sim.cluster.machines:
+            sim.cluster.network.route(node, CLIENT).wan_ms = 80.0
+        await sim.passing(2 * TTL_MS)
+        assert lock.is_held
+
+
+@simulated
+async def test_a_lost_lease_does_not_hide_a_cancellation(sim: Simulation, db: Database) -> None:
+    holder = Holder(sim)
+    await holder.wait_for_lock()
+    await db.strong("locks").delete("k")
+    holder.task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await holder.task
+
+
 @simulated
 async def test_a_deleted_item_ends_the_lease(sim: Simulation, db: Database) -> None:
     table = db.strong("locks")

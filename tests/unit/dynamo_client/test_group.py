@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from cluster_thread import cluster_thread
 from fake_cluster import fake_cluster
+from virtual_loop import passing, run_virtually
 
 from dynamo.errors import Code, Failure
 from dynamo_client import Database, InvalidRequest, OutcomeUnknown, connect, sync
@@ -205,6 +206,34 @@ async def test_idle_consumer_survives_one_failed_heartbeat(monkeypatch: pytest.M
     monkeypatch.setattr("dynamo_client.streams.group._clock_ms", lambda: stream.polls * 20_000)
     async with Group("cart", "mailer", leases, lambda *_, **__: stream, slices=1) as changes:
         assert await anext(changes) == "change"
+
+
+def test_a_consumer_without_a_lease_holds_back_its_buffered_changes() -> None:
+    class ReadyStream(IdleStream):
+        ready = True
+
+        def take(self) -> str:
+            return "change"
+
+    class WaitingStream(IdleStream):
+        async def more(self) -> None:
+            await asyncio.Future()
+
+    async def consume() -> None:
+        leases, streams = Leases(), [ReadyStream(), WaitingStream()]
+        options = {"existing": True, "slices": 2, "lease_ms": 1000}
+        async with Group("cart", "g", leases, lambda *_, **__: streams.pop(), **options) as changes:
+            leases.are_lost = True
+            await passing(1)
+            delivery = asyncio.ensure_future(anext(changes))
+            await passing(5)
+            assert not delivery.done()
+            leases.are_lost = False
+            assert await delivery == "change"
+        assert changes.slices == ()
+        assert asyncio.all_tasks() == {asyncio.current_task()}, "no stream is polled any more"
+
+    run_virtually(consume())
 
 
 async def test_invalid_group_options_are_rejected(db: Database) -> None:
