@@ -37,7 +37,6 @@ NICE := nice -n 15
 TIMED = bash -c 'echo "$$0: started"; "$$@" 2>&1 | while IFS= read -r line || [ -n "$$line" ]; do echo "$$0: $$line"; done; \
     status=$${PIPESTATUS[0]}; echo "$$0: took $$SECONDS s"; exit $$status' $@
 PYTEST_STAGE = -q -n 2 --dist worksteal --durations 10 --junit-xml build/reports/$@.xml
-SEEDS ?= 5000
 SECONDS_PER_CELL ?= 10
 
 # The tests start hundreds of processes, which start faster from bytecode.
@@ -133,10 +132,12 @@ processes: $(INSTALLED)
 virtual: $(INSTALLED)
 	@$(TIMED) $(NICE) $(BIN)/pytest $(PYTEST_STAGE) -m 'not long' -p no:cacheprovider $(VIRTUAL)
 
-# 5,000 runs take over an hour on two cores. Options: SEEDS=150, or SEED=42 with SHRINK=1 to
-# minimize a failure. REGIONS=1 gives each cluster two or three regions.
+# 5,000 seeds take hours; docs/internals/testing.md has the options. Fewer: SEEDS=150; one: SEED=42;
+# new ones for a limited time: FIRST=100000 MINUTES=60.
 sim: $(INSTALLED)
-	$(BIN)/python -m dynamo.testing $(if $(REGIONS),--regions) $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink),--seeds $(SEEDS) --jobs 2)
+	PYTHONPATH=tests/support $(BIN)/python -m cluster_simulation $(strip $(SEED:%=--seed %) $(SEEDS:%=--seeds %) \
+	    $(FIRST:%=--first %) $(MINUTES:%=--minutes %) $(ONLY:%=--only %) $(JOBS:%=--jobs %) \
+	    $(if $(REGIONS),--regions) $(if $(TRACE),--trace) $(if $(SHRINK),--shrink))
 
 # Coverage-guided fuzzing of the handshake, the frames, a node's connection and the DynamoDB parsers, in one process.
 FUZZ_SECONDS ?= 30
@@ -156,7 +157,7 @@ sim-shop: $(INSTALLED)
 # Transactional tables under client and node faults, 200 seeds. Fewer: SEEDS=20; one: SEED=42.
 sim-transactions: SEEDS = 200
 sim-transactions: $(INSTALLED)
-	PYTHONPATH=tests/support $(BIN)/python -m transaction_simulation $(if $(SEED),--first $(SEED) --seeds 1,--seeds $(SEEDS))
+	PYTHONPATH=tests/support $(BIN)/python -m transaction_simulation $(if $(SEED),--first $(SEED) --seeds 1,--seeds $(SEEDS) $(FIRST:%=--first %))
 
 # Benchmarks use the compiled core unless CORE=source.
 CORE ?= compiled

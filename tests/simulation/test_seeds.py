@@ -6,11 +6,10 @@ from functools import partial
 
 import pytest
 
-from dynamo.operations.retries import RetryStep
 from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
 from dynamo.testing.runner.runs import RunSummary, run_seed, run_seeds
-from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
+from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.swarm import draw_config
 
 SEEDS, QUICK_SEEDS, CHUNK = 150, 10, 10
@@ -53,17 +52,3 @@ def test_every_kind_of_fault_is_drawn_often() -> None:
     kinds = Counter(kind for seed in range(SEEDS) for kind in draw_config(seed).kinds)
     assert set(kinds) == {*KINDS, *DiskFaults.SILENT}
     assert min(kinds.values()) >= SEEDS // 5
-
-
-@pytest.mark.slow
-def test_policy_clients_reach_every_retry_step() -> None:
-    config = ScenarioConfig(operations=600, policy_clients=12, kinds=("partition", "pause", "loss"))
-    unreached = {f"retry step {step.name.lower()}" for step in RetryStep}
-    for seed in range(10):
-        result = Scenario(seed, config).run()
-        assert not result.violation
-        unreached -= set(result.outcomes)
-        if not unreached:
-            break
-    assert not unreached
-    assert any(draw_config(seed).policy_clients for seed in range(QUICK_SEEDS))

@@ -28,12 +28,6 @@ def test_guarantees_hold(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, 5])
-def test_guarantees_hold_with_batched_reads(seed: int) -> None:
-    assert not run_seed(seed, draw_plan(seed)._replace(reads_together=True)).violations
-
-
-@pytest.mark.long
 def test_many_seeds_hit_every_fault_and_recovery() -> None:
     counts = Counter[str]()
     for seed in range(3, 40):
@@ -54,6 +48,7 @@ def test_many_seeds_hit_every_fault_and_recovery() -> None:
         "deleted items collected",
         "log records of expiries",
         "snapshots",
+        "items read in batches",
     }
     assert expected <= counts.keys()
 

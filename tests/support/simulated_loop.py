@@ -7,16 +7,19 @@ callbacks belong to the `ClientProcess` of their context, which can be paused or
 """
 
 import asyncio
+import logging
 import selectors
 import socket
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import pytest
 
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.network import DIALER, Connection, Messages
 from dynamo.testing.cluster.world import World
@@ -65,6 +68,7 @@ class Simulation:
 
     def __init__(self, seed: int, shape: ScenarioConfig, *, begins_ms: float = 0.0) -> None:
         self.world = World(seed)
+        self.world.has_cold_disks = shape.cold_disks
         self.world.run_until(begins_ms)
         self._until_ms = begins_ms + shape.limit_ms
         config = build_cluster_config(shape, shape.nodes + shape.spares)
@@ -75,6 +79,8 @@ class Simulation:
         """Simulated nodes maintain transactional tables only within `run_upkeep`."""
         self.reads_together = False
         """Unless set, each register has a read of its own, which a scenario can delay."""
+        self.get_protocol: Callable[[str], int] = lambda node: PROTOCOL_MAX
+        """Returns the newest version that a node offers to clients."""
 
     def check_reported_outcome(self, *_: object) -> None:
         """Ignore write results: these tests check what clients read."""
@@ -128,6 +134,18 @@ class Simulation:
             await self.passing(GRAIN_MS)
 
 
+@contextmanager
+def fail_on_logged_errors() -> Iterator[None]:
+    """Fail at the end if a callback or background task has logged an unexpected exception."""
+    errors: list[logging.LogRecord] = []
+    handler = logging.Handler(logging.ERROR)
+    handler.emit = errors.append
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(logging.getLogger(), "handlers", [handler])
+        yield
+    assert not errors, logging.Formatter().format(errors[0])
+
+
 class _Bridge:
     """Relays messages between a real client link and a simulated connection."""
 
@@ -141,8 +159,9 @@ class _Bridge:
             raise ConnectionRefusedError(f"{node} is not reached")
         connection = cluster.network.connect((client.name, node), (self, process))
         process.links.accept_client(connection)
+        hello = Hello("node", node, cluster.config.fingerprint(), durability="fsync")
         callbacks = Callbacks(
-            lambda _: Hello("node", node, cluster.config.fingerprint(), durability="fsync"),
+            lambda _: hello._replace(version_max=simulation.get_protocol(node)),
             lambda *_: None,
             lambda _, messages: connection.send(DIALER, tuple(messages)),
             lambda *_: connection.close(DIALER, "the client has left"),

@@ -15,10 +15,24 @@ from dynamo.messages.transactions import (
     TransactionResponse,
 )
 from dynamo.model.types import NodeId
+from dynamo.testing.cluster.node import Process
 from dynamo.transactions.service.server import TransactionService
 from dynamo.transactions.service.wire import pack_error, unpack_request
 from dynamo.transactions.storage.envelope import pack
 from dynamo_client import connect
+
+
+async def respond(
+    node: Process, service: TransactionService, source: Source, message: TransactionRequest
+) -> None:
+    """Serve one request, and send the response from `node`."""
+    request = unpack_request(message.body)
+    try:
+        kind, body = "", pack(await service.serve(Administrator(), request, message.deadline_ms))
+    except DynamoError as error:
+        kind, body = pack_error(error)
+    response = TransactionResponse(TRANSACTION_RESPONSE, message.id, kind, body)
+    node.post(node.links.send, source, (response,))
 
 
 class NodeService:
@@ -39,18 +53,7 @@ class NodeService:
     def _accept(
         self, service: TransactionService, source: Source, message: TransactionRequest
     ) -> None:
-        node = self._machine.process
-
-        async def respond() -> None:
-            request = unpack_request(message.body)
-            try:
-                reply = await service.serve(Administrator(), request, message.deadline_ms)
-                kind, body = "", pack(reply)
-            except DynamoError as error:
-                kind, body = pack_error(error)
-            response = TransactionResponse(TRANSACTION_RESPONSE, message.id, kind, body)
-            node.post(node.links.send, source, (response,))
-
-        task = asyncio.create_task(respond(), context=self.process.context)
+        responding = respond(self._machine.process, service, source, message)
+        task = asyncio.create_task(responding, context=self.process.context)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

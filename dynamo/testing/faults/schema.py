@@ -89,8 +89,7 @@ class SchemaChanges:
         operator.post(operator.feed, Received(OPERATOR, tuple(puts)))
 
     def _choose_extra_table(self) -> TableConfig | None:
-        used = {table.id for table in self._cluster.config.tables}
-        extras = [t for t in self._cluster.topology.schema.tables if t.id not in used]
+        extras = [t for t in self._cluster.topology.schema.tables if t.name.startswith("extra-")]
         return self._rng.choice(extras) if extras else None
 
 

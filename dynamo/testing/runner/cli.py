@@ -32,7 +32,7 @@ def simulate(
     summary = RunSummary(" --regions" if regions else "")
     draw = draw_region_config if regions else draw_config
     if seed is not None and shortest:
-        _print_shortest(seed, draw(seed))
+        print_shortest(seed, draw(seed))
     if seed is not None:
         config = draw(seed)
         print(f"seed {seed}: {describe_config(config)}")
@@ -47,7 +47,8 @@ def simulate(
     raise typer.Exit(1 if summary.failed else 0)
 
 
-def _print_shortest(seed: int, config: ScenarioConfig) -> None:
+def print_shortest(seed: int, config: ScenarioConfig) -> None:
+    """Minimize a failing run, print it and exit. Return if the run passes."""
     shrunk = shrink(seed, config)
     if shrunk is None:
         return

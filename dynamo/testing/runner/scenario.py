@@ -35,7 +35,6 @@ from dynamo.testing.workloads.document_ttl import DOCUMENT_TTL_TABLE, DocumentTt
 from dynamo.testing.workloads.documents import DocumentWorkload
 from dynamo.testing.workloads.queries import QUERY_ITEMS, QueryClient
 from dynamo.testing.workloads.replays import Replays
-from dynamo.testing.workloads.retry_policy import RetryPolicyClient
 from dynamo.testing.workloads.ttl import TTL_TABLE, TtlClient, TtlWorkload
 from dynamo.testing.workloads.watch import Watcher
 from dynamo.testing.workloads.workload import DEFAULT_MIX, Mix, Workload
@@ -73,8 +72,6 @@ class ScenarioConfig(NamedTuple):
 
     operations: int = 2000
     clients: int = 12
-    policy_clients: int = 0
-    """How many of the clients use the production retry policy."""
     keys: int = 20
     nodes: int = 0
     """Initial members; 0 draws 3 to 5 from the seed."""
@@ -193,12 +190,10 @@ class Scenario:
         self.ttl_workload = TtlWorkload(
             self.cluster, _build_ttl_clients(self.cluster, config, self.counts), config.wrong_clock
         )
-        self.clients: list[Client] = []
-        for i in range(config.clients):
-            kind = RetryPolicyClient if i < config.policy_clients else Client
-            self.clients.append(
-                kind(self.cluster, i + 1, self.counts, config.early_outcomes, config.duplicates)
-            )
+        self.clients = [
+            Client(self.cluster, i + 1, self.counts, config.early_outcomes, config.duplicates)
+            for i in range(config.clients)
+        ]
         script = config.script
         self.workload = Workload(
             self.clients,

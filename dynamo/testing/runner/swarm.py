@@ -43,7 +43,6 @@ def draw_config(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
             get_blocking=Random(f"{seed} blocking repair").choice((0.0, 0.0, 20.0)),
             batch=Random(f"{seed} batches").choice((0.0, 0.0, 20.0)),
         ),
-        policy_clients=Random(f"{seed} retry policy").choice((0, 0, 4)),
         tables=_draw_tables(rng, nodes),
         partitions=rng.choice((32, 64)),
         limits=_draw_limits(rng),

@@ -130,7 +130,7 @@ class Client:
             operation = keyed_operation(stamp, operation)
         write = history.invoke(operation, payload, context, self.world.now)
         self.world.note(self.name, "begins", write, "replacing", bin(context.seen))
-        self._start_write(write, context, then)
+        self._attempt(write, context, then, "")
         if is_duplicated:
             write.duplicated = True
             write.uncertain += 1
@@ -170,11 +170,6 @@ class Client:
             w=0,
             retried=retried,
         )
-
-    def _start_write(
-        self, write: Write, context: Context, then: Callable[[Context | None], None]
-    ) -> None:
-        self._attempt(write, context, then, "")
 
     def _attempt(
         self,

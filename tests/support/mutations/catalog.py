@@ -21,7 +21,6 @@ from dynamo.merkle.forest import Forest
 from dynamo.messages.events import Ack, Send, Source
 from dynamo.messages.kv import REPLICA_RECORD, ReplicaPut, ReplicaRecord, ReplicaRefused
 from dynamo.model.types import Actor, NodeId
-from dynamo.operations.retries import Attempts
 from dynamo.records import record as records
 from dynamo.records.record import CausalContext, Record, RetryWindow, Value
 from dynamo.repair.gc import tombstones
@@ -383,13 +382,6 @@ MUTATIONS = {
             (Client, "_attempt", _new_operation),
             # This check finds a write by its id, and the history keeps only the last one.
             (Scenario, "check_reported_outcome", lambda *_: None),
-        ),
-    ),
-    "retry policy forgets a lost attempt": Mutation(
-        "A write that may have been applied is reported as not applied.",
-        ((Attempts, "is_open", property(lambda self: bool(self.pending))),),
-        SMALL._replace(
-            policy_clients=12, operations=1500, kinds=("crash", "partition", "slow disk")
         ),
     ),
     "lww by arrival": Mutation(

@@ -5,7 +5,6 @@ the snapshot ─▶ restore into a new cluster ─▶ sweep ─▶ check
 """
 
 import asyncio
-import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
@@ -19,7 +18,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from mutations.mutation import Mutation, Patch, apply_mutation
-from simulated_loop import AS_OVER_TCP, CLIENT, Simulation
+from simulated_loop import AS_OVER_TCP, CLIENT, Simulation, fail_on_logged_errors
 from simulated_regions import CART, THREE_REGIONS
 
 from dynamo.config import Limits
@@ -134,6 +133,7 @@ def draw_plan(seed: int) -> Plan:
         has_upkeep=seed % 3 != 2,
         old_gateways=rng.choice((0, 0, 1)),
         served_gateways=(2, 0, 1, 9)[seed % 4],
+        reads_together=rng.random() < 0.5,
     )
 
 
@@ -304,6 +304,13 @@ def _observe_engine(counts: Counter[str]) -> Iterator[None]:
         counts[name.format(getattr(result, "value", result))] += 1
         return result
 
+    read_direct = ClusterStore.read_direct
+
+    async def count_batched(*arguments: Any, **options: Any) -> Any:
+        found = await read_direct(*arguments, **options)
+        counts.update("items read in batches" for each in found if each is not None)
+        return found
+
     observed = (
         (IntentRecovery, "read_status", "recovery: met the intent of a transaction that is {}"),
         (IntentRecovery, "abort", "recovery: decided a transaction, which is {}"),
@@ -313,13 +320,9 @@ def _observe_engine(counts: Counter[str]) -> Iterator[None]:
         (backfill.SharedBackfill, "advance", "upkeep: backfill, swept={}"),
         (ClusterStore, "_was_applied", "recovery: a lost response, applied={}"),
     )
-    errors: list[logging.LogRecord] = []
-    handler = logging.Handler(logging.ERROR)
-    handler.emit = errors.append
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(logging.getLogger(), "handlers", [handler])
+    with pytest.MonkeyPatch.context() as patch, fail_on_logged_errors():
+        patch.setattr(ClusterStore, "read_direct", count_batched)
         for owner, method, name in observed:
             counted = partial(tally, name, getattr(owner, method))
             patch.setattr(owner, method, lambda *arguments, call=counted: call(*arguments))
         yield
-    assert not errors, logging.Formatter().format(errors[0])

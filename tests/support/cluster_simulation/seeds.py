@@ -1,0 +1,150 @@
+"""Draw a seed's scenario, cluster and releases, and run it."""
+
+import traceback
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from enum import StrEnum
+from random import Random
+from typing import NamedTuple
+
+import pytest
+from older_protocols import Releases
+from request_simulation.scenario import Plan, RequestScenario, draw_plan
+
+from cluster_simulation.exercised import observe_nodes
+from dynamo.kernel import cold_reads
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.testing.cluster.store import Violation
+from dynamo.testing.cluster.world import Trace
+from dynamo.testing.runner.region_swarm import draw_region_config, draw_strong_region_config
+from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
+from dynamo.testing.runner.strong_scenario import (
+    StrongScenario,
+    draw_collection_config,
+    draw_resize_config,
+    draw_strong_config,
+)
+from dynamo.testing.runner.swarm import describe_config, draw_config
+
+COLD_SHARE, WORKERS_SHARE, OLDER_SHARE, BURST_SHARE = 0.25, 0.15, 0.3, 0.3
+NODES_WITH_WORKERS = 4
+"""Larger clusters get no workers, because the work grows with the square of the machines."""
+WARM_KEYS = 2
+"""Runs use so few keys that the default would keep all of them warm."""
+
+
+class Family(StrEnum):
+    """The scenarios: model clients on plain or on strong tables, or the production callers."""
+
+    PLAIN = "plain"
+    STRONG = "strong"
+    REQUESTS = "requests"
+
+
+ROTATION = (Family.PLAIN, Family.REQUESTS, Family.STRONG, Family.REQUESTS, Family.PLAIN)
+"""Its length is odd, because the strong configurations vary with `seed % 4`."""
+
+
+class Setup(NamedTuple):
+    seed: int
+    family: Family
+    plan: Plan
+    """Model clients use only its cluster."""
+    releases: Releases = Releases()
+
+    def describe(self) -> str:
+        cluster, (protocol, old_nodes) = self.plan.cluster, self.releases
+        if self.family is Family.REQUESTS:
+            kinds = ", ".join(sorted({path.kind for path in self.plan.paths}))
+            text = f"{cluster.nodes} nodes, {kinds}; {cluster.tracks} tracks of "
+            text += ", ".join(cluster.kinds)
+        else:
+            text = describe_config(cluster)
+        text += f"; {cluster.workers} workers" if cluster.workers > 1 else ""
+        text += "; cold disks" if cluster.cold_disks else ""
+        text += f"; protocol {protocol} on {', '.join(old_nodes)}" if old_nodes else ""
+        return f"seed {self.seed} ({self.family}): {text}"
+
+    @contextmanager
+    def apply(self, counts: Counter[str]) -> Iterator[None]:
+        """Apply the settings that a `ScenarioConfig` cannot hold."""
+        with pytest.MonkeyPatch.context() as patch, self.releases.apply(counts):
+            patch.setattr(cold_reads, "WARM_KEYS_MAX", WARM_KEYS)
+            yield
+
+
+class Result(NamedTuple):
+    seed: int
+    violation: str
+    """Empty if the run passed."""
+    counts: Counter[str]
+
+
+def choose_family(seed: int, regions: bool = False) -> Family:
+    family = ROTATION[seed % len(ROTATION)]
+    return Family.PLAIN if regions and family is Family.REQUESTS else family
+
+
+def draw_setup(seed: int, regions: bool = False) -> Setup:
+    family, rng = choose_family(seed, regions), Random(f"{seed} setup")
+    if regions:
+        draw = draw_region_config if family is Family.PLAIN else draw_strong_region_config
+        return Setup(seed, family, Plan(draw(seed)))
+    # Model clients do not negotiate, and use the features of protocol 12.
+    oldest = PROTOCOL_MIN if family is Family.REQUESTS else PROTOCOL_12
+    protocol = rng.randrange(oldest, PROTOCOL_MAX) if rng.random() < OLDER_SHARE else PROTOCOL_MAX
+    if family is Family.REQUESTS:
+        plan = draw_plan(seed, protocol)
+    else:
+        plan = Plan(_draw_model_config(seed, family, rng))
+    cluster = plan.cluster._replace(cold_disks=rng.random() < COLD_SHARE)
+    # A wrong clock tolerates only network faults, and `DeadNodes` replaces single machines.
+    allows_workers = protocol >= PROTOCOL_11 and not cluster.wrong_clock
+    if rng.random() < WORKERS_SHARE and allows_workers and cluster.nodes <= NODES_WITH_WORKERS:
+        kinds = (*cluster.kinds, "workers", "workers")
+        cluster = cluster._replace(workers=2, spares=1, deaths=0, kinds=kinds)
+    names = [f"n{at + 1}" for at in range(cluster.nodes)]
+    old_nodes = rng.sample(names, rng.randint(1, len(names))) if protocol < PROTOCOL_MAX else ()
+    releases = Releases(protocol, tuple(sorted(old_nodes)))
+    return Setup(seed, family, plan._replace(cluster=cluster), releases)
+
+
+def _draw_model_config(seed: int, family: Family, rng: Random) -> ScenarioConfig:
+    if family is Family.STRONG:
+        return rng.choice((draw_strong_config, draw_collection_config, draw_resize_config))(seed)
+    config = draw_config(seed)
+    return config._replace(mix=config.mix._replace(burst=30.0 * (rng.random() < BURST_SHARE)))
+
+
+def run_setup(setup: Setup, trace: Trace | None = None) -> Result:
+    """Run to completion or to the first violation."""
+    counts = Counter({f"seeds: {setup.family}": 1})
+    with setup.apply(counts), observe_nodes(counts, setup.family is Family.REQUESTS):
+        run = _run_requests if setup.family is Family.REQUESTS else _run_model
+        violation, faults = run(setup, counts, trace)
+    counts.update({f"faults: {kind}": count for kind, count in faults.items()})
+    return Result(setup.seed, violation, +counts)
+
+
+def _run_model(
+    setup: Setup, counts: Counter[str], trace: Trace | None
+) -> tuple[str, dict[str, int]]:
+    scenario = Scenario if setup.family is Family.PLAIN else StrongScenario
+    result = scenario(setup.seed, setup.plan.cluster, trace).run()
+    counts.update({f"{setup.family} model: {name}": n for name, n in result.outcomes.items()})
+    return result.violation, result.faults
+
+
+def _run_requests(
+    setup: Setup, counts: Counter[str], trace: Trace | None
+) -> tuple[str, dict[str, int]]:
+    scenario, violation = RequestScenario(setup.seed, setup.plan, setup.releases, trace), ""
+    try:
+        scenario.run()
+    except Violation as error:
+        violation = str(error)
+    except Exception:
+        violation = traceback.format_exc()
+    counts.update(scenario.counts)
+    return violation, scenario.simulation.faults.counts

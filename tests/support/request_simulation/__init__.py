@@ -1,0 +1,1 @@
+"""The real client, `ApiService` and `NodeStore` on a simulated cluster under faults."""
