@@ -193,7 +193,7 @@ class BatchService:
             return (await self._slots.run(count, send, left_ms)).answers
         except DynamoError as error:
             failure = to_failure(error)
-        if failure.code != Code.PERMISSION_DENIED or count == 1:
+        if failure.code != Code.PERMISSION_DENIED or failure.unknown or count == 1:
             return [failed(0, failure)] * count
         # One forbidden key denies a whole message, but each item has a result of its own.
         singles = [
