@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from fake_cluster import FakeCluster, fake_cluster, linked
+from mutations.request_rules import expect_detection
 
 from dynamo.messages.anti_entropy import COMPARE_NODES, LIST_ITEMS, READ_ITEMS, READ_SKETCH
 from dynamo.messages.batch import REPLICA_GETS, REPLICA_PUTS
@@ -72,7 +73,7 @@ async def cluster() -> AsyncIterator[FakeCluster]:
 @READS
 @pytest.mark.parametrize("change", [None, raise_n, remove_member])
 @pytest.mark.parametrize("name", ["cart", "ledger"])
-async def test_a_client_that_reaches_mostly_stale_owners_reads_every_write(
+async def test_stale_owners_hide_no_write(
     cluster: FakeCluster, name: str, change: Any, read: Any
 ) -> None:
     if change is not None:
@@ -89,7 +90,7 @@ async def test_a_client_that_reaches_mostly_stale_owners_reads_every_write(
 
 @READS
 @CHANGES
-async def test_only_coordinators_read_strong_items_during_a_change(
+async def test_a_change_suspends_direct_strong_reads(
     cluster: FakeCluster, change: Any, read: Any
 ) -> None:
     async with connect(cluster.seeds) as db:
@@ -101,7 +102,7 @@ async def test_only_coordinators_read_strong_items_during_a_change(
     assert not cluster.requests(REGISTER_GETS)
 
 
-async def test_concurrent_gets_share_no_quorum_while_data_moves(cluster: FakeCluster) -> None:
+async def test_a_move_suspends_grouped_gets(cluster: FakeCluster) -> None:
     async with connect(cluster.seeds) as db:
         await remove_member(db, "cart")
     cluster.settle()
@@ -109,3 +110,38 @@ async def test_concurrent_gets_share_no_quorum_while_data_moves(cluster: FakeClu
         await linked(db)
         assert await get_concurrently(db.table("cart")) == KEYS
     assert not cluster.requests(REPLICA_GETS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("mutation", "test", "arguments"),
+    [
+        ("one replica is trusted", test_stale_owners_hide_no_write, ("cart", None, get_batch)),
+        (
+            "quorums ignore a change of N",
+            test_stale_owners_hide_no_write,
+            ("cart", raise_n, get_each),
+        ),
+        (
+            "quorums ignore a change of N",
+            test_stale_owners_hide_no_write,
+            ("cart", raise_n, get_batch),
+        ),
+        (
+            "quorums ignore a move",
+            test_stale_owners_hide_no_write,
+            ("cart", remove_member, get_batch),
+        ),
+        ("gets are grouped during a move", test_a_move_suspends_grouped_gets, ()),
+        (
+            "strong reads ignore a move",
+            test_a_change_suspends_direct_strong_reads,
+            (remove_member, get_batch),
+        ),
+    ],
+)
+async def test_mutation_is_detected(
+    cluster: FakeCluster, mutation: str, test: Any, arguments: Any
+) -> None:
+    with expect_detection(mutation):
+        await test(cluster, *arguments)

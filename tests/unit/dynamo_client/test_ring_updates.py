@@ -14,7 +14,7 @@ from dynamo.ports import BEHIND
 from dynamo.ring import Ring, plan
 from dynamo.ring.joint import Rings
 from dynamo.wire import Link
-from dynamo_client import Database, OutcomeUnknown, connect
+from dynamo_client import Database, InvalidRequest, OutcomeUnknown, Unavailable, connect
 from dynamo_client._cluster import router
 
 
@@ -87,6 +87,21 @@ async def test_moving_partition_reads_old_and_new_owners(
     asked = [node.name for node in cluster.nodes.values() if node.requests(REPLICA_GET)]
     assert len(asked) == 3, "R = 2 and one more"
     assert {*asked} <= {*rings.owners(place.partition, 3)}
+
+
+@pytest.mark.parametrize(("epoch", "error"), [(1, InvalidRequest), (2, Unavailable)])
+async def test_an_invalid_quorum_is_the_callers_fault_unless_the_table_changed(
+    db: Database, cluster: FakeCluster, epoch: int, error: type[Exception]
+) -> None:
+    def refuse_twice(node: FakeNode, link: Link, message: Raw) -> None:
+        is_first = len(cluster.requests(PUT)) == 1
+        adopt(db, cluster.ring.at(epoch))
+        refuse(Failure(Code.NOT_SERVING if is_first else Code.INVALID_QUORUM))(node, link, message)
+
+    for node in cluster.nodes.values():
+        node.rule(PUT, refuse_twice)
+    with pytest.raises(error, match="lowered" if epoch > 1 else None):
+        await db.table("cart").put("alice", 1, w=3)
 
 
 async def test_stale_node_is_retried_until_the_deadline(db: Database, cluster: FakeCluster) -> None:

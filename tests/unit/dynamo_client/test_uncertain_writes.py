@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 from fake_cluster import FakeNode, Raw, fake_cluster, linked, lost_answer, refuse
+from mutations.request_rules import expect_detection
 
 from dynamo.errors import Code, DynamoError, Failure
 from dynamo.messages.batch import BATCH_PUT
@@ -51,3 +52,13 @@ async def test_a_refused_retry_leaves_the_outcome_unknown(write: Any, refusal: F
     (operation, is_marked), *retries = attempts
     assert not is_marked
     assert set(retries) == {(operation, True)}, "each retry is marked, and keeps the id"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "mutation",
+    ["a failover forgets an attempt", "a single retry forgets its batch", "retries are not marked"],
+)
+async def test_mutation_is_detected(mutation: str) -> None:
+    with expect_detection(mutation):
+        await test_a_refused_retry_leaves_the_outcome_unknown(put_in_batch, REFUSALS[0])

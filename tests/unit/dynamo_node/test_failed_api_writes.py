@@ -1,9 +1,11 @@
 """P8 in the node's API and transaction store, when a write fails or its outcome is unknown."""
 
+import asyncio
 from typing import Any
 
 import pytest
 from in_memory_api import InMemoryApi
+from mutations.request_rules import expect_detection
 
 from dynamo.config import builtin
 from dynamo.errors import Code, DynamoError, Failure
@@ -35,6 +37,7 @@ class FailingApi(InMemoryApi):
         if self.failure is None or message.kind not in (PUT, BATCH_PUT, STRONG_PUT):
             return await super().call(message, deadline_ms)
         response, self.failure = failed(0, self.failure), None
+        await asyncio.sleep(0)
         if response.unknown:
             await super().call(message, deadline_ms)
         if message.kind == BATCH_PUT:
@@ -82,7 +85,8 @@ async def test_an_old_write_gets_a_new_id_only_if_it_was_not_applied(
     newest = operation_stamp(api.ids.generate()) + 100
     node.failure = refuse_old_write("too old", newest)._replace(unknown=is_unknown)
     result = await write(api, ItemWrite(b"k", b"", b"v"))
-    assert result.failure.unknown if is_unknown else not isinstance(result, DynamoError)
+    assert isinstance(result, DynamoError) == is_unknown
+    assert not is_unknown or result.failure.unknown
     found = await api.get(node.config.table("cart"), b"k", b"", ReadOptions(), TIMEOUT_MS)
     assert [*found.payloads] == [b"v"]
 
@@ -107,3 +111,41 @@ async def test_rows_that_failed_are_written_again(
     node.failure = NO_QUORUM
     await store.put_rows(rows, deadline_ms)
     assert [(slot, await store.get_row(slot, deadline_ms)) for slot, _ in rows] == rows
+
+
+async def test_writes_that_get_the_same_new_stamp_stay_distinct(
+    node: FailingApi, api: ApiService
+) -> None:
+    refusal = refuse_old_write("too old", operation_stamp(api.ids.generate()) + 100)
+
+    async def write(value: bytes) -> None:
+        node.failure = refusal
+        await api.put("cart", ItemWrite(b"k", b"", value), WriteOptions(), TIMEOUT_MS)
+
+    await asyncio.gather(write(b"a"), write(b"b"))
+    found = await api.get(node.config.table("cart"), b"k", b"", ReadOptions(), TIMEOUT_MS)
+    assert sorted(found.payloads) == [b"a", b"b"]
+
+
+@pytest.mark.parametrize("code", [Code.QUORUM_NOT_REACHED, Code.PERMISSION_DENIED])
+async def test_each_item_of_an_uncertain_batch_is_uncertain(
+    node: FailingApi, api: ApiService, code: Code
+) -> None:
+    failures = [Failure(code, unknown=True)]
+
+    async def fail_whole_message(message: Any, deadline_ms: int) -> Any:
+        return failed(0, failures.pop() if failures else Failure(code))
+
+    node.call = fail_whole_message
+    writes = [ItemWrite(key, b"", b"v") for key in (b"a", b"b")]
+    errors = await BatchService(api).put("cart", writes, WriteOptions(), TIMEOUT_MS)
+    assert [error.failure.unknown for error in errors] == [True, True]
+
+
+async def test_mutations_are_detected(node: FailingApi, api: ApiService, store: NodeStore) -> None:
+    with expect_detection("an uncertain write gets a new id"):
+        await test_an_old_write_gets_a_new_id_only_if_it_was_not_applied(node, api, put, True)
+    with expect_detection("an uncertain swap is sent again"):
+        await test_a_swap_does_not_conflict_with_its_own_first_attempt(node, store, True)
+    with expect_detection("failed rows are ignored"):
+        await test_rows_that_failed_are_written_again(node, store, 3)

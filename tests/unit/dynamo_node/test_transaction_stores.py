@@ -71,6 +71,12 @@ async def test_registers(store):
     assert counted == Stored(None, first.version + 1)
 
 
+async def test_a_read_through_a_coordinator_counts_deletions(cluster):
+    """Otherwise a transaction would miss an item that was created and deleted since its read."""
+    async with connect(cluster.seeds, tls=cluster.tls, reads="server") as db:
+        await test_registers(db.transactions._engine.store)
+
+
 @pytest.mark.parametrize("strong", [True, False])
 async def test_pages(store, strong):
     table = await create(store, "pages", strong)

@@ -201,6 +201,7 @@ class Point(TypedDict):
         (Price, Price(5), "Price.cents reads back as another value"),
         (Login, Login(password="x"), "Login.password reads back as another value"),
         (Point, {"x": 1, "y": 2}, "Point reads back with fewer keys"),
+        (tuple[msgspec.defstruct("Empty", []), Point], ({}, {"x": 1, "y": 2}), "fewer keys"),
     ],
 )
 def test_a_value_that_reads_back_differently_warns(value_type, value, loss):

@@ -241,6 +241,12 @@ class Open(pydantic.BaseModel, extra="allow"):
         (dict[str, Line], {"a": TEA, "b": TEA}, lambda old: {"a": Line("tea")}, {"a": TEA}),
         (dict[str, Any], {"a": 1, "b": 2}, lambda old: {"a": 1}, {"a": 1}),
         (pydantic.RootModel[list[LineModel]], [TEA], lambda old: old, [TEA]),
+        (
+            pydantic.RootModel[dict[str, LineModel]],
+            {"a": TEA, "b": JAM},
+            lambda old: type(old)({"a": old.root["b"], "b": old.root["a"]}),
+            {"a": JAM, "b": TEA},
+        ),
         (Card | Cash, {"type": "Card", "bank": "x"}, lambda old: Cash(), {"type": "Cash"}),
         (Row, ["Row", TEA, 7, 8], lambda old: Row(Line("tea")), ["Row", TEA, 7, 8]),
         (Point, {"x": 1, "y": 2}, lambda old: {"x": 3}, {"x": 3, "y": 2}),

@@ -1,0 +1,54 @@
+"""Mutations of the rules that the client and the node's API apply to requests.
+
+Each changes one expression. The tests that import them show which scenario detects each.
+"""
+
+import inspect
+from collections.abc import Iterator
+from contextlib import contextmanager
+from textwrap import dedent
+from typing import Any
+
+import pytest
+
+from dynamo.coordination.reads.quorum_read import find_unconfirmed
+from dynamo.operations.retries import keep_open, mark_retry
+from dynamo.records.restamping import may_restamp
+from dynamo.ring.joint import Rings
+from dynamo_client._requests.batch.operations import BatchOperations
+from dynamo_client._requests.grouped_read import ReadCoalescer
+from dynamo_client._requests.register_read import find_direct_table
+from dynamo_node.transactions.store import NodeStore, _translate
+from mutations.mutation import Mutation, apply_mutation
+
+EDITS: dict[str, tuple[Any, str, str]] = {
+    "one replica is trusted": (find_unconfirmed, "found[at] != each", "False"),
+    "quorums ignore a change of N": (Rings.needed, "table.extra", "0"),
+    "quorums ignore a move": (Rings.needed, "self.extra(partition, n)", "0"),
+    "gets are grouped during a move": (ReadCoalescer.add, "self._router.view.rings.target", "None"),
+    "strong reads ignore a move": (find_direct_table, "view.rings.target", "None"),
+    "a failover forgets an attempt": (keep_open, "not is_open", "True"),
+    "a single retry forgets its batch": (
+        BatchOperations._put_alone,
+        "(operation, failure.unknown)",
+        "(operation, False)",
+    ),
+    "retries are not marked": (mark_retry, "not is_open", "True"),
+    "an uncertain write gets a new id": (may_restamp, "failure.unknown", "False"),
+    "an uncertain swap is sent again": (_translate, "error.failure.unknown", "False"),
+    "failed rows are ignored": (NodeStore._write_rows, "raise result", "pass"),
+}
+"""(function, text in its source, replacement)"""
+
+
+@contextmanager
+def expect_detection(name: str) -> Iterator[None]:
+    """Apply a mutation, and require that an assertion of the test, not of the product, fails."""
+    function, correct, wrong = EDITS[name]
+    source, scope = dedent(inspect.getsource(function)), dict(function.__globals__)
+    assert source.count(correct) == 1, f"the mutation {name!r} no longer fits the code"
+    exec(source.replace(correct, wrong), scope)
+    patch = function, "__code__", scope[function.__name__].__code__
+    with apply_mutation(Mutation(name, (patch,))), pytest.raises(AssertionError) as raised:
+        yield
+    assert raised.traceback[-1].name.startswith("test_")
