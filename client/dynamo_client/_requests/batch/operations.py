@@ -15,6 +15,7 @@ from dynamo.errors import (
     DynamoError,
     Failure,
     InvalidRequest,
+    OutcomeUnknown,
     ProtocolViolation,
 )
 from dynamo.messages.batch import (
@@ -26,13 +27,15 @@ from dynamo.messages.batch import (
     REPLICA_GETS,
     REPLICA_RECORDS,
     BatchWriteFields,
+    ReplicaRecords,
     split_into_messages,
 )
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
 from dynamo.messages.registry import parse
 from dynamo.model.types import TableId
+from dynamo.operations.capacity import Capacity
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
-from dynamo.operations.retries import MARGIN_MS
+from dynamo.operations.retries import MARGIN_MS, keep_open, mark_retry
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types
 from dynamo_client._cluster.peer import Peer
@@ -41,12 +44,7 @@ from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_qu
 from dynamo_client._requests.batch.fan_out import check_count, check_size
 from dynamo_client._requests.batch.grouped_puts import PutCoalescer
 from dynamo_client._requests.batch.items import BatchLocations, BatchRead, ReadResult
-from dynamo_client._requests.batch.sub_batch import (
-    IN_FLIGHT_ITEMS_MAX,
-    InFlightLimit,
-    SubBatch,
-    SubBatchSender,
-)
+from dynamo_client._requests.batch.sub_batch import IN_FLIGHT_ITEMS_MAX, SubBatch, SubBatchSender
 from dynamo_client._requests.batch.write import Write as Write
 from dynamo_client._requests.operations import (
     ItemLocation,
@@ -98,10 +96,8 @@ class BatchOperations(Operations):
 
     def __init__(self, router: Router, reads: Reads) -> None:
         super().__init__(router, reads)
-        self._in_flight, self._sender = (
-            InFlightLimit(IN_FLIGHT_ITEMS_MAX),
-            SubBatchSender(self._calls),
-        )
+        self._in_flight = Capacity(IN_FLIGHT_ITEMS_MAX)
+        self._sender = SubBatchSender(self._calls)
         self._decided = DecidedBallots()
         self.strong_puts = PutCoalescer(router)
 
@@ -154,7 +150,7 @@ class BatchOperations(Operations):
         try:
             results = await self._send_puts(puts)
         finally:
-            self._in_flight.leave(slots)
+            self._in_flight.release(slots)
         failed = [index for index, response in enumerate(results) if type(response) is not bytes]
         if failed:
             retries = [self._put_alone(puts, at, results[at], w, writes[at].ttl) for at in failed]
@@ -187,22 +183,38 @@ class BatchOperations(Operations):
         """Read the replicas once; return the items that failed or did not fit a response."""
         sub_batches = self._plan_replica_reads(batch, pending)
         answers = await self._sender.send_all(sub_batches)
-        return self._apply_replica_responses(
-            batch, pending, [*zip(sub_batches, answers, strict=True)]
-        )
+        retries: set[int] = set()
+        responses: list[tuple[list[int], int, ReplicaRecords]] = []
+        for sub_batch, response in zip(sub_batches, answers, strict=True):
+            if isinstance(response, Failure):
+                retries.update(sub_batch.items)
+                if not response.unknown:  # a rejection, not a timeout
+                    self._router.recheck_ring()
+                continue
+            responses.append((sub_batch.items, sub_batch.body[0], response))
+            retries.update(sub_batch.items[len(response.found) :])
+            if response.refused and sub_batch.peer not in batch.refusing:
+                batch.refusing.add(sub_batch.peer)
+                retries.update(sub_batch.items)
+        batch.failures += len(responses) < len(answers)
+        wall_ms = self._clock.wall_ms(self._calls.now_ms())
+        # Exactly a quorum was asked, so an item needs the response of each of its replicas.
+        for index in sorted(batch.take_agreed(responses) - retries):
+            self._resolve_item(batch, index, wall_ms)
+        return sorted(retries)
 
     def _plan_replica_reads(self, batch: BatchRead, pending: list[int]) -> list[SubBatch]:
         """Request each item's record from one owner, and its digest from R - 1 others."""
         for_records: dict[Peer, list[int]] = {}
         for_digests: dict[Peer, list[int]] = {}
-        router, places, missing = self._router, batch.places, batch.missing
+        router, places = self._router, batch.places
         table = router.view.table_by_id(batch.handle.table)  # it may have been altered since
-        n, quorum = table.serving, as_quorum("R", batch.r, table) + table.extra
+        n, quorum = table.serving, as_quorum("R", batch.r, table)
         doubtful = self._suspect_peers() | batch.refusing
         # With R = 1, read the first owner: it receives single writes before the others.
         for group in self._group_by_owners(places, pending, n, quorum > 1):
             partition = places.partitions[group[0]]
-            needed = quorum + router.extra(partition, n)
+            needed = router.view.rings.needed(partition, table, n, quorum)
             owners = [peer for peer in router.owners(partition, n) if peer.link is not None]
             if len(owners) < needed:
                 continue
@@ -211,46 +223,12 @@ class BatchOperations(Operations):
             owners.sort(key=doubtful.__contains__)
             for index, peer in enumerate(owners[:needed]):
                 (for_digests if index else for_records).setdefault(peer, []).extend(group)
-            for at in group:
-                missing[at] = needed
         sub_batches: list[SubBatch] = []
         for peer in {**for_records, **for_digests}:
             sub_batches += self._split_replica_read(
                 batch, peer, for_digests.get(peer, []), for_records.get(peer, [])
             )
         return sub_batches
-
-    def _apply_replica_responses(
-        self, batch: BatchRead, pending: list[int], responses: list[tuple[SubBatch, Any]]
-    ) -> list[int]:
-        """Resolve the items that have a quorum, and return those to retry."""
-        retries: set[int] = set()
-        has_failed = False
-        for sub_batch, response in responses:
-            if isinstance(response, Failure):
-                retries.update(sub_batch.items)
-                has_failed = True
-                if not response.unknown:  # a rejection, not a timeout
-                    self._router.recheck_ring()
-            else:
-                retries.update(sub_batch.items[len(response.found) :])
-                if response.refused and sub_batch.peer not in batch.refusing:
-                    batch.refusing.add(sub_batch.peer)
-                    retries.update(sub_batch.items)
-        batch.failures += has_failed
-        for sub_batch, response in responses:
-            if not isinstance(response, Failure):
-                batch.take_records(
-                    sub_batch.items, sub_batch.body[0], response.found, response.refused
-                )
-        for sub_batch, response in responses:
-            if not isinstance(response, Failure):
-                batch.compare(sub_batch.items[: sub_batch.body[0]], response.found)
-        wall_ms, missing = self._clock.wall_ms(self._calls.now_ms()), batch.missing
-        for index in pending:
-            if missing[index] == 0 and index not in retries:
-                self._resolve_item(batch, index, wall_ms)
-        return sorted(retries)
 
     def _suspect_peers(self) -> set[Peer]:
         now_ms, peers = self._calls.now_ms(), self._router.links.peers.values()
@@ -302,7 +280,7 @@ class BatchOperations(Operations):
         try:
             results = await self._coordinate(gets, [*range(len(items))])
         finally:
-            self._in_flight.leave(len(items))
+            self._in_flight.release(len(items))
         for index, raw in enumerate(results):
             response = _parse_response(raw, GET_RESPONSE)
             if isinstance(response, Failure):
@@ -365,11 +343,11 @@ class BatchOperations(Operations):
         lost = [at for at in failed if self._can_fail_over(puts.places.at(at), results[at])]
         if lost:
             for at in lost:
-                puts.items[at] = _mark_retry(puts.items[at], results[at])
+                puts.items[at] = mark_retry(puts.items[at], results[at].unknown)
             later = await self._coordinate(puts, lost)
             self._take_contexts(puts, lost, later)
             for at in lost:
-                results[at] = _combine_attempts(results[at], later[at])
+                results[at] = keep_open(later[at], results[at].unknown)
         return results
 
     def _can_fail_over(self, place: ItemLocation, failure: Failure) -> bool:
@@ -428,7 +406,9 @@ class BatchOperations(Operations):
                 handle, place.key, place.sort_key, payload, covered, w, time_limit, tried
             )
         except DynamoError as error:
-            return error
+            # A put that could not start, as on a closed client, says nothing about the batch.
+            is_open = failure.unknown and not isinstance(error, OutcomeUnknown)
+            return write_error(failure, place, operation) if is_open else error
         if is_overloaded:
             self._calls.retries.record_recovery()
         return context
@@ -537,11 +517,9 @@ class BatchOperations(Operations):
 
     async def _acquire_slots(self, items: int, deadline_ms: float) -> None:
         """Wait for in-flight capacity. Raises DeadlineExceeded."""
-        try:
-            await self._in_flight.enter(items, self.left_ms(deadline_ms) / 1000)
-        except TimeoutError:
+        if not await self._in_flight.acquire(items, self.left_ms(deadline_ms)):
             message = "timed out behind this client's other batches; send fewer at a time"
-            raise Failure(Code.DEADLINE_EXCEEDED, message).error() from None
+            raise Failure(Code.DEADLINE_EXCEEDED, message).error()
 
 
 def _scatter_responses(results: list[Any], answers: list[tuple[SubBatch, Any]]) -> list[Any]:
@@ -567,15 +545,3 @@ def _parse_response(response: Any, kind: int) -> Any:
     if message[0] != kind:
         raise ProtocolViolation(f"unexpected response of kind {message[0]}")
     return message
-
-
-def _mark_retry(write: BatchWriteFields, failure: Failure) -> BatchWriteFields:
-    key, sort_key, context, payload, operation, _, ttl_ms = write
-    return key, sort_key, context, payload, operation, failure.unknown, ttl_ms
-
-
-def _combine_attempts(before: Failure, response: Any) -> Any:
-    """Return the second result, with an unknown outcome if the first attempt may have applied."""
-    if isinstance(response, Failure):
-        return response._replace(unknown=response.unknown or before.unknown)
-    return response
