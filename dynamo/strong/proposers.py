@@ -205,7 +205,7 @@ class Proposer:
         """Return whether a value has expired only by a clock step that may still be undone."""
         clocks = self._state.peers.clocks
         deletion_ms = clocks.limit_deletion_ms(self._expiry_clock_ms())
-        return deletion_ms < expired.expires_ms and clocks.is_checked()
+        return bool(deletion_ms < expired.expires_ms and clocks.is_checked())
 
     def add(self, request: StrongRequest, now_ms: float) -> list[Effect]:
         """Queue a request for its item's next round."""
