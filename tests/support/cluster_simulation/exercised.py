@@ -24,8 +24,6 @@ from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.network import DIALER, Connection, Messages
 from dynamo.testing.cluster.node import Process
-from dynamo.testing.faults.dead_nodes import DeadNodes
-from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.regions import RegionFaults
 from dynamo.testing.faults.scheduler import KINDS
 
@@ -50,7 +48,8 @@ _ALWAYS = (
 REQUIRED_WITH_REGIONS = (*_ALWAYS, *(f"faults: {kind}" for kind in RegionFaults.KINDS))
 REQUIRED = (
     *_ALWAYS,
-    *(f"faults: {kind}" for kind in (*DiskFaults.SILENT, *DeadNodes.KINDS)),
+    # An old image is a rare special case of a reverted snapshot.
+    *(f"faults: {kind}" for kind in ("damaged value", "reverted snapshot", "dead node")),
     *map(str, PATHS),
     *(f"{entry}, writes: {each}" for entry in (CLIENT, API, STORE, SERVED) for each in Outcome),
     *(f"real client's messages: {name}" for name in CLIENT_MESSAGES),

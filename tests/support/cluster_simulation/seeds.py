@@ -17,6 +17,7 @@ from dynamo.kernel import cold_reads
 from dynamo.protocol import PROTOCOL_11, PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.cluster.world import Trace
+from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.runner.region_swarm import draw_region_config, draw_strong_region_config
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.runner.strong_scenario import (
@@ -112,9 +113,13 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
 
 def _draw_model_config(seed: int, family: Family, rng: Random) -> ScenarioConfig:
     if family is Family.STRONG:
-        return rng.choice((draw_strong_config, draw_collection_config, draw_resize_config))(seed)
-    config = draw_config(seed)
-    return config._replace(mix=config.mix._replace(burst=30.0 * (rng.random() < BURST_SHARE)))
+        config = rng.choice((draw_strong_config, draw_collection_config, draw_resize_config))(seed)
+    else:
+        config = draw_config(seed)
+        config = config._replace(mix=config.mix._replace(burst=30.0 * (rng.random() < BURST_SHARE)))
+    # These are tried more often, because their preconditions seldom hold.
+    silent = tuple(kind for kind in config.kinds if kind in DiskFaults.SILENT)
+    return config._replace(kinds=config.kinds + 4 * silent)
 
 
 def run_setup(setup: Setup, trace: Trace | None = None) -> Result:
