@@ -40,8 +40,8 @@ def simulate(
         raise typer.BadParameter("--trace and --shrink need --seed")
     if seed is not None and (seeds or first or only or minutes < inf):
         raise typer.BadParameter("--seed excludes --seeds, --first, --minutes and --only")
-    if regions and only is Family.REQUESTS:
-        raise typer.BadParameter("the requests scenario has no regions; omit --only or --regions")
+    if regions and only not in (None, Family.PLAIN):
+        raise typer.BadParameter(f"the {only} scenario has no regions; omit --only or --regions")
     if not minutes > 0:
         raise typer.BadParameter(f"--minutes must be positive, not {minutes}")
     if seed is not None:

@@ -43,13 +43,14 @@ CLIENT_MESSAGES = (
 )
 _ALWAYS = (
     *(f"faults: {kind}" for kind in KINDS),
-    *(JOINED, LEFT, "plain model: get ok", "strong model: change applied"),
+    *(JOINED, LEFT, "plain model: get ok"),
 )
 REQUIRED_WITH_REGIONS = (*_ALWAYS, *(f"faults: {kind}" for kind in RegionFaults.KINDS))
 REQUIRED = (
     *_ALWAYS,
     # An old image is a rare special case of a reverted snapshot.
     *(f"faults: {kind}" for kind in ("damaged value", "reverted snapshot", "dead node")),
+    "strong model: change applied",
     *map(str, PATHS),
     *(f"{entry}, writes: {each}" for entry in (CLIENT, API, STORE, SERVED) for each in Outcome),
     *(f"real client's messages: {name}" for name in CLIENT_MESSAGES),

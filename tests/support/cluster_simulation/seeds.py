@@ -18,7 +18,7 @@ from dynamo.protocol import PROTOCOL_11, PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.cluster.world import Trace
 from dynamo.testing.faults.disk import DiskFaults
-from dynamo.testing.runner.region_swarm import draw_region_config, draw_strong_region_config
+from dynamo.testing.runner.region_swarm import draw_region_config
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.runner.strong_scenario import (
     StrongScenario,
@@ -83,15 +83,13 @@ class Result(NamedTuple):
 
 
 def choose_family(seed: int, regions: bool = False) -> Family:
-    family = ROTATION[seed % len(ROTATION)]
-    return Family.PLAIN if regions and family is Family.REQUESTS else family
+    return Family.PLAIN if regions else ROTATION[seed % len(ROTATION)]
 
 
 def draw_setup(seed: int, regions: bool = False) -> Setup:
     family, rng = choose_family(seed, regions), Random(f"{seed} setup")
     if regions:
-        draw = draw_region_config if family is Family.PLAIN else draw_strong_region_config
-        return Setup(seed, family, Plan(draw(seed)))
+        return Setup(seed, family, Plan(draw_region_config(seed)))
     # Model clients do not negotiate, and use the features of protocol 12.
     oldest = PROTOCOL_MIN if family is Family.REQUESTS else PROTOCOL_12
     protocol = rng.randrange(oldest, PROTOCOL_MAX) if rng.random() < OLDER_SHARE else PROTOCOL_MAX
