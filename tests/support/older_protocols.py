@@ -61,7 +61,11 @@ class Releases(NamedTuple):
 
         def downgrade(link: Connection, side: int, sent: Messages, reliable: bool = False) -> None:
             if not reliable and self.get_protocol(*link.names) < PROTOCOL_MAX:
-                self._check_kinds(link.names[side], sent)
+                try:
+                    self._check_kinds(link.names[side], sent)
+                except Violation:
+                    patch.setattr(Connection, "send", send)  # a second one would abort the cleanup
+                    raise
                 counts[f"messages on older links: protocol {self.protocol}"] += len(sent)
                 if self.protocol < PROTOCOL_12:
                     sent = tuple(map(drop_new_fields, sent))
