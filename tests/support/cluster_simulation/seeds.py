@@ -17,7 +17,8 @@ from dynamo.kernel import cold_reads
 from dynamo.protocol import PROTOCOL_11, PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.cluster.world import Trace
-from dynamo.testing.runner.region_swarm import draw_region_config, draw_strong_region_config
+from dynamo.testing.faults.disk import DiskFaults
+from dynamo.testing.runner.region_swarm import draw_region_config
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.runner.strong_scenario import (
     StrongScenario,
@@ -82,15 +83,13 @@ class Result(NamedTuple):
 
 
 def choose_family(seed: int, regions: bool = False) -> Family:
-    family = ROTATION[seed % len(ROTATION)]
-    return Family.PLAIN if regions and family is Family.REQUESTS else family
+    return Family.PLAIN if regions else ROTATION[seed % len(ROTATION)]
 
 
 def draw_setup(seed: int, regions: bool = False) -> Setup:
     family, rng = choose_family(seed, regions), Random(f"{seed} setup")
     if regions:
-        draw = draw_region_config if family is Family.PLAIN else draw_strong_region_config
-        return Setup(seed, family, Plan(draw(seed)))
+        return Setup(seed, family, Plan(draw_region_config(seed)))
     # Model clients do not negotiate, and use the features of protocol 12.
     oldest = PROTOCOL_MIN if family is Family.REQUESTS else PROTOCOL_12
     protocol = rng.randrange(oldest, PROTOCOL_MAX) if rng.random() < OLDER_SHARE else PROTOCOL_MAX
@@ -112,9 +111,13 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
 
 def _draw_model_config(seed: int, family: Family, rng: Random) -> ScenarioConfig:
     if family is Family.STRONG:
-        return rng.choice((draw_strong_config, draw_collection_config, draw_resize_config))(seed)
-    config = draw_config(seed)
-    return config._replace(mix=config.mix._replace(burst=30.0 * (rng.random() < BURST_SHARE)))
+        config = rng.choice((draw_strong_config, draw_collection_config, draw_resize_config))(seed)
+    else:
+        config = draw_config(seed)
+        config = config._replace(mix=config.mix._replace(burst=30.0 * (rng.random() < BURST_SHARE)))
+    # These are tried more often, because their preconditions seldom hold.
+    silent = tuple(kind for kind in config.kinds if kind in DiskFaults.SILENT)
+    return config._replace(kinds=config.kinds + 4 * silent)
 
 
 def run_setup(setup: Setup, trace: Trace | None = None) -> Result:
