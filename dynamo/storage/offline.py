@@ -9,7 +9,7 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData
 from dynamo.storage.checksum import verify_checksum
 from dynamo.storage.files import OsFiles
-from dynamo.storage.table import heap, long_keys
+from dynamo.storage.table import heap, long_keys, meta_rows
 from dynamo.storage.table.checkpoint import STATE_PREFIX, Position, read_position, read_state
 from dynamo.storage.table.key_usage import read_key_usage
 from dynamo.storage.table.pages import PageFile, Tree
@@ -101,7 +101,8 @@ class OfflineStore:
 
     def _read_metadata(self) -> Position | None:
         table = MemoryTable()
-        table.meta = {name.decode(errors="replace"): data for name, data in self._items(b"meta")}
+        rows = meta_rows.join(self._items(b"meta"))
+        table.meta = {name.decode(errors="replace"): data for name, data in rows}
         with self._reporting():
             read_key_usage(table.get_meta, self._codec.keyring)
         for stored_name in table.meta:

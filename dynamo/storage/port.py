@@ -71,6 +71,8 @@ class ValueFormats(NamedTuple):
     is_finalized: bool = False
     """No node can return to a release that reads only plain values."""
     compressed_tables: frozenset[int] = frozenset()
+    splits_states: bool = False
+    """No node can return to a release that would lose the states that are saved in pieces."""
 
 
 MetaCheck = Callable[[Callable[[str], bytes | None]], bool]

@@ -16,10 +16,10 @@ import lmdb
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage import system
 from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
-from dynamo.storage.table import absence, long_keys
+from dynamo.storage.table import absence, long_keys, meta_rows
 from dynamo.storage.table.heap import HEAD_BYTES, HEAP, Heap, RepackProgress, is_pointer, read_head
 from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
-from dynamo.storage.table.pages import HEADER_PAGES, PageFile, Roots, parse_tree
+from dynamo.storage.table.pages import HEADER_PAGES, PAGE_HEADER_BYTES, PageFile, Roots, parse_tree
 from dynamo.storage.table.port import Items, TableUsage
 
 MAP_BYTES = 1 << 40
@@ -62,6 +62,7 @@ class LmdbTable:
         self._roots: Roots | None = None
         self.heap: Heap | None = None
         """Present from `start_packing` on."""
+        self._split_prefixes: tuple[str, ...] = ()
         make_directory(path)
         self._open()
 
@@ -153,7 +154,9 @@ class LmdbTable:
                         self.heap.release(writing, self._read_rows(writing, items))
                     self._write_rows(writing, self.heap.pack(writing, items))
                 for name, value in meta.items():
-                    writing.put(name.encode(), value, db=self._meta)
+                    is_split = name.startswith(self._split_prefixes)
+                    piece_bytes = self._page_bytes - PAGE_HEADER_BYTES if is_split else None
+                    meta_rows.write(writing.cursor(self._meta), name.encode(), value, piece_bytes)
         except lmdb.Error as error:
             self._raise(error)
         self._commits += 1
@@ -172,6 +175,9 @@ class LmdbTable:
             except lmdb.Error as error:
                 self._raise(error)
             self._commits += 1
+
+    def split_meta(self, prefixes: tuple[str, ...]) -> None:
+        self._split_prefixes = prefixes
 
     def repack(self, after: bytes, until: bytes, size: int, share: float) -> bytes | None:
         """Rewrite about `size` bytes of the values in segments of which less than `share` is live.
@@ -216,11 +222,11 @@ class LmdbTable:
         except (lmdb.Error, OSError) as error:
             self._raise(error)
 
-    def get_meta(self, name: str) -> memoryview | None:
+    def get_meta(self, name: str) -> bytes | memoryview | None:
         if self._seen_commits != self._commits:
             self.refresh()
         try:
-            return self._reading.get(name.encode(), db=self._meta)
+            return meta_rows.read(self._reading.cursor(self._meta), name.encode())
         except lmdb.Error as error:
             self._raise(error)
 
@@ -270,11 +276,11 @@ class LmdbTable:
         try:
             with self._environment.begin() as reading:
                 rows = reading.cursor(self._meta)
-                has_row = rows.set_range(after + b"\x00")
-                while has_row and bytes_max > 0:
-                    found[rows.key()] = value = rows.value()
-                    bytes_max -= len(value)
-                    has_row = rows.next()
+                has_rows = rows.set_range(after + meta_rows.AFTER_PIECES)
+                for name, value in meta_rows.join(rows if has_rows else ()):
+                    found[name] = value
+                    if (bytes_max := bytes_max - len(value)) <= 0:
+                        break
         except lmdb.Error as error:
             self._raise(error)
         return found

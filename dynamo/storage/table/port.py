@@ -74,6 +74,9 @@ class CheckpointTable(Protocol):
     def start_packing(self) -> None:
         """Store later writes in the dense layout, which needs `WRAPPED_FORMAT`. Like a `write`."""
 
+    def split_meta(self, prefixes: tuple[str, ...]) -> None:
+        """Write later metadata with such names in pieces, which releases up to 0.4.0 overlook."""
+
     def get_meta(self, name: str) -> bytes | memoryview | None:
         """Return a metadata value; a view is valid until the next call."""
 
@@ -139,6 +142,9 @@ class MemoryTable:
 
     def start_packing(self) -> None:
         """Do nothing: a dict has no pages."""
+
+    def split_meta(self, prefixes: tuple[str, ...]) -> None:
+        """Do nothing, for the same reason."""
 
     def get_meta(self, name: str) -> bytes | None:
         return self.meta.get(name)

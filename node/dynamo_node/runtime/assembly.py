@@ -32,7 +32,7 @@ from dynamo.membership.topology import Topology
 from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_10
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_13
 from dynamo.repair.recovery.boot import (
     FORGOT,
     IDENTITY,
@@ -257,8 +257,8 @@ async def _open_core(
 
 def _select_formats(core: NodeCore) -> ValueFormats:
     compressed = [table.id for table in core.config.tables if table.compression != "none"]
-    is_finalized = core.reconfiguration.upgrades.versions.active >= PROTOCOL_10
-    return ValueFormats(is_finalized, frozenset(compressed))
+    active = core.reconfiguration.upgrades.versions.active
+    return ValueFormats(active >= PROTOCOL_10, frozenset(compressed), active >= PROTOCOL_13)
 
 
 def _erase_vacated_tables(core: NodeCore, store: Engine, me: NodeId) -> None:

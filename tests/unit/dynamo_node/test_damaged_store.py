@@ -38,7 +38,7 @@ class DamagedTable:
         self._real = real = LmdbTable(path)
         self.get, self.scan, self.get_meta = real.get, real.scan, real.get_meta
         self.refresh, self.close = real.refresh, real.close
-        self.start_packing = real.start_packing
+        self.start_packing, self.split_meta = real.start_packing, real.split_meta
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
         if items and self.damaged:

@@ -13,7 +13,7 @@ from dynamo.storage.offline import read_store
 from dynamo.storage.port import ValueFormats
 
 OPTIONS = EngineOptions(segment_bytes=1 << 17, slice_bytes=1 << 16, disk_reserve_bytes=0)
-PLAIN, PACKED = ValueFormats(), ValueFormats(is_finalized=True)
+PLAIN, PACKED = ValueFormats(), ValueFormats(is_finalized=True, splits_states=True)
 ALL = (ItemKey(b""), ItemKey(b"\xff" * 8), 1 << 30)
 
 

@@ -27,10 +27,11 @@ def test_file_that_ends_in_unwritten_pages_is_healthy(
     store.write({b"keep": b"1"})
     store.engine.close_clean()
     table = LmdbTable(f"{tmp_path}/table")
+    gone = b"g" * 600  # only the writes of long keys are applied in order
     with monkeypatch.context() as unpadded:
         unpadded.setattr(os, "ftruncate", lambda *_: None)
         for size in (1, 1, 1, 1, 500_000):  # the small ones fill the free list
-            table.write([(b"gone", bytes(size)), (b"gone", None)], {})
+            table.write([(gone, bytes(size)), (gone, None)], {})
             table.refresh()
     table.close()
     assert missing_bytes(store) > 0

@@ -97,21 +97,23 @@ class _Load:
         self._live.append((start_s + LIFETIME_S, key, options))
 
 
-async def measure_churn(cluster: LargeCluster, churn: Churn, run_s: float) -> AsyncIterator[Check]:
+async def measure_churn(
+    cluster: LargeCluster, churn: Churn, run_s: float, share: float
+) -> AsyncIterator[Check]:
     await cluster.load(0, cluster.dataset.keys)
     samples: list[_Sample] = []
     async with connect(*cluster.nodes.seeds, codec=RAW) as database:
         load = _Load(cluster, cluster.open_table(database), churn)
         peak = await closed_loop([load.put_permanent] * PEAK_WRITERS, min(PEAK_S, run_s / 4))
         yield Check("peak rate of puts of new keys", peak.ops_per_s, "/s", "", True)
-        began_s, offsets = time.monotonic(), arrivals(Random(1), peak.ops_per_s / 2, run_s)
+        began_s, offsets = time.monotonic(), arrivals(Random(1), peak.ops_per_s * share, run_s)
         async with asyncio.TaskGroup() as group:
             group.create_task(open_loop(load.operate, offsets, began_s, time.monotonic))
             for number in range(1, SAMPLES + 1):
                 await asyncio.sleep(began_s + run_s * number / SAMPLES - time.monotonic())
                 samples.append(await _sample(cluster, load))
         stats = compute_stats(load.latencies_s, time.monotonic() - began_s, load.errors)
-    yield Check("requests, at half of that", stats.ops_per_s, "/s", "", True)
+    yield Check(f"requests, at {share:.0%} of that", stats.ops_per_s, "/s", "", True)
     yield Check("their p99", stats.p99_ms, "ms", "", True)
     yield Check(
         f"failed {dict(load.errors) or ''}".strip(), load.errors.total(), "", "0", not load.errors

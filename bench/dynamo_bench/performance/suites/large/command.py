@@ -68,6 +68,9 @@ def large(
         ),
     ] = None,
     minutes: Annotated[float, typer.Option(min=0.01, max=1440, help="Duration of --churn.")] = 15.0,
+    share: Annotated[
+        float, typer.Option(min=0.01, max=1, help="The load of --churn, as a share of the peak.")
+    ] = 0.5,
 ) -> None:
     """Measure load rate, memory, restart, rebuild and join with many keys. Linux only."""
     phases: list[Phase] = [
@@ -77,11 +80,13 @@ def large(
         growth.measure_join,
     ]
     if churn is None:
-        refuse_options(context, ["minutes"], "applies only with --churn")
+        refuse_options(context, ["minutes", "share"], "applies only with --churn")
     if churn or is_strong:
         refuse_options(context, ["seconds"], "does not apply with --strong or --churn")
         phases = [
-            partial(measure_churn, churn=churn, run_s=60 * minutes) if churn else measure_strong
+            partial(measure_churn, churn=churn, run_s=60 * minutes, share=share)
+            if churn
+            else measure_strong
         ]
     dataset = Dataset(keys, value_bytes, is_random, is_strong)
     uvloop.run(_run(dataset, phases, directory, as_json, TIMING if churn else "local"))
