@@ -35,6 +35,8 @@ LOW_DISK_WASTE_BYTES_MIN = 1 << 20
 """The same while the disk is low."""
 FLUSH_AFTER_CHECKS = 10
 """Disk checks (one per second) until deletes are flushed. Lowering it: more checkpoints."""
+DEFERRED_FLUSH_AFTER_CHECKS = 60
+"""The same under sustained writes: with expiring items, the memtable always has deletes."""
 LOW_DISK_FLUSH_AFTER_CHECKS = 2
 """The same while the disk is low; then any write counts, since tombstones free space too."""
 WRITES_FLUSH_AFTER_CHECKS = 300
@@ -214,6 +216,8 @@ class Compactor:
 
     def _has_waiting_deletes(self) -> bool:
         delay = LOW_DISK_FLUSH_AFTER_CHECKS if self._is_low else FLUSH_AFTER_CHECKS
+        if self._was_deferring and self._busy_checks in BUSY_CHECKS and not self._is_low:
+            delay = DEFERRED_FLUSH_AFTER_CHECKS
         return self._unflushed_checks >= delay or self._written_checks >= WRITES_FLUSH_AFTER_CHECKS
 
     def _is_young(self) -> bool:

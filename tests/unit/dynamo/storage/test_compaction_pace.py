@@ -53,6 +53,17 @@ class Sessions:
         return self.store.file().st_blocks * 512 / sum(map(len, self.store.model.values()))
 
 
+def test_sustained_deletes_are_flushed_once_a_minute(tmp_path: Path) -> None:
+    store, flushed_s = RealStore(tmp_path, OPTIONS._replace(segment_bytes=8 << 20)), []
+    for second in range(1, 71):
+        store.write({b"%d" % second: bytes(compaction.BUSY_BYTES), b"%d" % (second - 1): None})
+        store.idle(1)
+        if store.engine.figures().memory_bytes == 0:
+            flushed_s.append(second)
+    store.engine.close()
+    assert flushed_s == [60]
+
+
 def test_writes_that_leave_no_time_between_flushes_wait_for_repacking(tmp_path: Path) -> None:
     sessions = Sessions(tmp_path, permanent=4000)
     for _ in range(26):
