@@ -200,6 +200,9 @@ async def _put_large_value(db: Database, number: int) -> bool:
     try:
         await writing
     except Unavailable as refused:
+        if "memory full" in str(refused):
+            await pause()
+            return await _put_large_value(db, number)
         if "disk full" not in str(refused):
             raise
         return False
