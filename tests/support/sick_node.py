@@ -18,9 +18,6 @@ from dynamo_node.runtime import engines
 
 SICK = Path(os.environ["SICK"])
 SMALL = {"segment_bytes": 1 << 20, "log_bytes_max": 3 << 20, "disk_reserve_bytes": 4 << 20}
-# As with the defaults, the reserve exceeds the memtable. Otherwise writes can outrun the check of
-# free space, and leave no room to flush them.
-SMALL["memory_bytes_max"] = 1 << 20
 
 _Healthy = files.OsFiles
 

@@ -64,6 +64,22 @@ def test_space_returns_without_room_for_a_copy(
     assert store.file().st_ino == inode
 
 
+@pytest.mark.parametrize("reserve_bytes", [0, MIB])
+def test_the_memtable_never_outgrows_the_free_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reserve_bytes: int
+) -> None:
+    """Even between two checks of the disk, or no checkpoint could finish again."""
+    store = RealStore(tmp_path, OPTIONS._replace(disk_reserve_bytes=reserve_bytes))
+    leave_free(monkeypatch, store, 3 * MIB)
+    while store.engine.refusal() is None and len(store.model) < 40:
+        store.write({b"%d" % len(store.model): bytes(100_000)})
+    assert (len(store.model), store.engine.refusal()) == (11, MEMORY_FULL)
+    assert store.engine.checkpoint_due()
+    store.checkpoint()
+    assert store.engine.refusal() is None
+    store.engine.close()
+
+
 def test_free_pages_count_as_room_without_hole_punching(
     store: RealStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
