@@ -50,14 +50,15 @@ class LinkSet:
         self.accepted: dict[Link, None] = {}
         """In connection order, like `dialed`."""
         self.dialed: dict[Link, None] = {}
-        self._is_abandoned = False
+        self._refusal = ""
+        """Why dials fail, once the set is closed or abandoned."""
         self._callbacks = self._wrap_for_close(callbacks)
         self._servers: list[Acceptor] = []
         self._timer: asyncio.TimerHandle | None = None
         self._emptied = asyncio.Event()
 
     async def __aenter__(self) -> "LinkSet":
-        self._loop = asyncio.get_running_loop()
+        self._loop, self._refusal = asyncio.get_running_loop(), ""
         self._last_heartbeat_at = self._loop.time()
         self._timer = self._loop.call_later(self.limits.ping_interval_ms / 1000, self._heartbeat)
         return self
@@ -105,8 +106,7 @@ class LinkSet:
     async def _dial(
         self, host: str, port: int, hello: Hello | None, callbacks: Callbacks | None, wrap: Wrapper
     ) -> Link:
-        if self._is_abandoned:
-            raise ConnectionError("the connection was abandoned")
+        self._require_open()
         loop = asyncio.get_running_loop()
         opened: asyncio.Future[Link] = loop.create_future()
         callbacks = self._callbacks if callbacks is None else self._wrap_for_close(callbacks)
@@ -119,6 +119,7 @@ class LinkSet:
         try:
             async with asyncio.timeout(self.limits.handshake_timeout_ms / 1000):
                 await self._connect(link, host, port, wrap)
+                self._require_open()  # `close` cannot see a link that is still connecting
                 return await opened
         except BaseException as error:
             opened.cancel()
@@ -142,17 +143,32 @@ class LinkSet:
         A forked child shares its parent's sockets and epoll set, so closing the transports would
         disturb the parent. Each descriptor is pointed at an unconnected socket instead.
         """
-        self._is_abandoned = True
+        self._refusal = "the connection was abandoned"
         with socket.socket() as unconnected:
             for link in self.dialed:
                 if (descriptor := link.fileno()) >= 0:
                     os.dup2(unconnected.fileno(), descriptor, inheritable=False)
 
     async def close(self, reason: str) -> None:
-        """Close every link gracefully and wait for it, bounded by the goodbye timeout."""
+        """Close every link gracefully and wait for it, bounded by the goodbye timeout.
+
+        Later dials fail. If this call is cancelled, the remaining links are aborted.
+        """
+        self._refusal = f"no longer connecting: {reason}"
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        try:
+            await self._close_gracefully(reason)
+        except asyncio.CancelledError:
+            for server in self._servers:
+                server.close()
+            for link in [*self.accepted, *self.dialed]:
+                link.abort(reason)
+            raise
+        self._servers.clear()
+
+    async def _close_gracefully(self, reason: str) -> None:
         for server in self._servers:
             await server.stop()
         while self.accepted or self.dialed:
@@ -164,7 +180,10 @@ class LinkSet:
                 await self._emptied.wait()
         for server in self._servers:
             await server.wait_closed()
-        self._servers.clear()
+
+    def _require_open(self) -> None:
+        if self._refusal:
+            raise ConnectionError(self._refusal)
 
     async def _connect(self, link: Link, host: str, port: int, wrap: Wrapper) -> None:
         """Resolve `host` anew and try its addresses in turn. Each gets a share of the timeout, so

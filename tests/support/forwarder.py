@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import Literal, Self
 
+from dynamo.process.listening import Acceptor
 from dynamo.wire import Hello, HelloDecoder
 from dynamo.wire.handshake import HELLO_BYTES_MAX
 
@@ -25,7 +26,7 @@ class Forwarder:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._server.close()
+        await Acceptor([self._server]).stop()
         self.reset()
         for task in self._tasks:
             task.cancel()

@@ -85,6 +85,7 @@ class ConnectionPool:
         self._slow: set[Peer] = set()
         self._changed = asyncio.Event()
         self._epoch = 0
+        self._is_closed = False
         self._listener = listener
         self._redial_tasks: dict[NodeId, asyncio.Task[None]] = {}
         self._undecided: set[NodeId] = set()
@@ -110,13 +111,16 @@ class ConnectionPool:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._is_closed = True
         tasks = list(self._redial_tasks.values())
         self._redial_tasks.clear()
         for task in tasks:
             task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
-        await self._set.close("the client closes")
+        try:
+            if tasks:
+                await asyncio.wait(tasks)
+        finally:
+            await self._set.close("the client closes")
 
     async def connect_seed(self, seed: Seed) -> Peer:
         """Connect to a seed and return the node behind it. Raises OSError, ProtocolViolation."""
@@ -224,6 +228,10 @@ class ConnectionPool:
 
     def _restart_redial(self, peer: Peer) -> None:
         """Start the peer's redial loop, abandoning any dial or backoff under way."""
+        if self._is_closed:
+            peer.reason = "the client was closed"
+            self._undecided.discard(peer.node)
+            return
         if peer.node in self._redial_tasks:
             self._redial_tasks[peer.node].cancel()
         name = f"link to {peer.node}"

@@ -146,3 +146,17 @@ def test_invalid_options_are_rejected() -> None:
 
 def _nodes(cluster: FakeCluster) -> list[object]:
     return list(cluster.nodes.values())
+
+
+async def test_a_closing_client_dials_no_more() -> None:
+    """Work that is still in progress, such as a retry, can look up a node at any moment."""
+    async with fake_cluster() as cluster:
+        db = await connect(cluster.seeds).__aenter__()
+        router = db._require_router()
+        closing = asyncio.create_task(db.__aexit__(None, None, None))
+        while not closing.done():
+            await asyncio.sleep(0)
+            router.peer("n1")
+        await closing
+        assert not [task for task in asyncio.all_tasks() if task.get_name() == "link to n1"]
+        assert not router.links.has_link()

@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import cast
 
 from dynamo.errors import ProtocolViolation
+from dynamo.process.listening import Acceptor, accept_connections
 from dynamo.wire import Hello, HelloDecoder
 from dynamo.wire.tls import CertificateIdentity, identity_of
 from dynamo_bench.harness.network.addresses import HOST
@@ -38,12 +39,11 @@ class Proxy:
         self.secrets = secrets
         self.conditions, self._ports = conditions, ports
         self.connections: dict[ProxiedConnection, None] = {}
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[Acceptor] = []
 
     async def __aenter__(self) -> "Proxy":
-        loop = asyncio.get_running_loop()
         for node, (front, own) in self._ports.items():
-            server = await loop.create_server(self._protocol_factory(node, own), HOST, front)
+            server = await accept_connections(self._protocol_factory(node, own), HOST, front)
             self._servers.append(server)
         self.conditions.changed = self._changed
         return self
@@ -55,7 +55,7 @@ class Proxy:
         trace: TracebackType | None,
     ) -> None:
         for server in self._servers:
-            server.close()
+            await server.stop()
         for connection in list(self.connections):
             connection.abort()
         for server in self._servers:

@@ -4,7 +4,7 @@ import asyncio
 import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 import uvloop
@@ -251,6 +251,34 @@ def test_a_dial_cancelled_as_it_connects_leaves_no_link() -> None:
     with socket.create_server(("127.0.0.1", 0)) as mute:
         for run in (asyncio.run, uvloop.run):
             run(dial_and_cancel(mute.getsockname()[1]))
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_dial_does_not_outlive_its_set(side: Make, turns: int) -> None:
+    node, client = await side(NODE), await side(CLIENT)
+    dialing = asyncio.create_task(client.links.dial("127.0.0.1", await node.links.listen()))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    await client.links.close("the test ends")
+    with suppress(ConnectionError):
+        assert not (await dialing).is_open
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    assert not client.links.dialed
+
+
+async def test_a_cancelled_close_releases_the_sockets(side: Make) -> None:
+    node, client = await side(NODE), await side(CLIENT, LinkLimits(goodbye_timeout_ms=60_000))
+    await client.links.dial("127.0.0.1", await node.links.listen())
+    (await node.opened.get())._transport.pause_reading()  # so that it ignores the goodbye
+    closing = asyncio.create_task(client.links.close("the test ends"))
+    await asyncio.sleep(0)
+    closing.cancel()
+    await asyncio.wait([closing])
+    await asyncio.sleep(0)
+    left_open = list(client.links.dialed)
+    await node.links.close("the test ends")
+    assert not left_open
 
 
 async def test_dialing_a_silent_server_times_out(side: Make) -> None:

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 
+from dynamo.process.listening import Acceptor
 from dynamo.process.ports import reserve_port
 from dynamo.wire import Hello, encode_hello
 from dynamo_bench.harness.network.conditions import CLIENTS, NetworkConditions
@@ -27,8 +28,8 @@ class ProxiedServer:
         self._writers: list[asyncio.StreamWriter] = []
 
     async def __aenter__(self) -> "ProxiedServer":
-        self.server = await asyncio.start_server(self._accepted, HOST, 0)
-        self.port = self.server.sockets[0].getsockname()[1]
+        self.server = Acceptor([await asyncio.start_server(self._accepted, HOST, 0)])
+        self.port = self.server.port
         self.front = reserve_port()
         self.conditions = NetworkConditions(["n1", "n2"])
         self.proxy = Proxy(self.conditions, {"n2": (self.front, self.port)})
@@ -37,7 +38,7 @@ class ProxiedServer:
 
     async def __aexit__(self, *_: object) -> None:
         await self.proxy.__aexit__(None, None, None)
-        self.server.close()
+        await self.server.stop()
         for writer in self._writers:
             writer.close()
             with suppress(ConnectionError):  # the proxy may have reset it
@@ -50,9 +51,9 @@ class ProxiedServer:
         writer.write(hello)
         return reader, writer
 
-    async def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writers.append(writer)
-        await self.connections.put((reader, writer))
+        self.connections.put_nowait((reader, writer))
 
 
 @pytest.fixture
