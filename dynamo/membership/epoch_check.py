@@ -66,6 +66,8 @@ class EpochCheck(Component):
     def _begin(self, source: Source, request: ConfirmEpoch, now: Instant) -> list[Effect]:
         topology = self._reconfiguration.topology
         if self._reconfiguration.upgrades.versions.active < PROTOCOL_11:
+            if not self._reconfiguration.is_voter:  # a new disk may not have the version yet
+                return [Send(source, failed(request.id, _UNCONFIRMED))]
             problem = "this needs protocol 11; run `dynamo upgrade finalize` first"
             return [Send(source, failed(request.id, Failure(Code.INVALID_REQUEST, problem)))]
         effects: list[Effect] = []

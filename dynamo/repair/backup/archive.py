@@ -169,8 +169,9 @@ class ArchiveService(Component):
     def _follow(self, source: Source, request: FollowLog, now: Instant) -> Sequence[Decision]:
         name, now_ms = request.archive, now.monotonic_ms
         if self._protocol() < PROTOCOL_11:
+            # Retryable: a node with a new disk may not have learned the active version yet.
             problem = "continuous backup needs protocol 11; run `dynamo upgrade finalize`"
-            return [Send(source, failed(request.id, Failure(Code.INVALID_REQUEST, problem)))]
+            return [Send(source, failed(request.id, Failure(Code.NOT_SERVING, problem)))]
         if self.may_log_deleted_values():
             return [self._describe(source, request.id, "")]
         if name not in self._archives:

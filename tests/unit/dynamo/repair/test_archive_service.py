@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from dynamo.config import TableConfig
+from dynamo.errors import Code
 from dynamo.messages.archive import (
     FOLLOW_LOG,
     HOLD,
@@ -84,6 +85,7 @@ def test_trial_results_are_bounded_and_become_overdue_also_after_a_restart() -> 
 def test_nothing_is_kept_before_the_upgrade_is_finalized() -> None:
     node = Node(protocol=10)
     assert "upgrade finalize" in repr(node.follow())
+    assert node.follow().code == Code.NOT_SERVING, "a node with a new disk soon learns the version"
     assert not node.service.status(0)
 
 
