@@ -3,12 +3,12 @@
 from typing import Any
 
 import pytest
-from fake_cluster import FakeNode, Raw, fake_cluster, linked, lost_answer, refuse
+from fake_cluster import FakeNode, Raw, fake_cluster, linked, lost_answer, refuse, reply
 from mutations.request_rules import expect_detection
 
 from dynamo.errors import Code, DynamoError, Failure
 from dynamo.messages.batch import BATCH_PUT
-from dynamo.messages.kv import PUT
+from dynamo.messages.kv import OUTCOME_REQUEST, PUT, PUT_RESPONSE
 from dynamo.messages.registry import parse
 from dynamo.records.restamping import refuse_old_write
 from dynamo.wire import Link
@@ -52,6 +52,32 @@ async def test_a_refused_retry_leaves_the_outcome_unknown(write: Any, refusal: F
     (operation, is_marked), *retries = attempts
     assert not is_marked
     assert set(retries) == {(operation, True)}, "each retry is marked, and keeps the id"
+
+
+@pytest.mark.parametrize("code", [Code.PERMISSION_DENIED, Code.CORRUPT_DATA])
+async def test_an_increment_stays_unknown_if_its_outcome_cannot_be_read(code: Code) -> None:
+    async with fake_cluster() as cluster, connect(cluster.seeds) as db:
+        await linked(db)
+        for node in cluster.nodes.values():
+            node.rule(PUT, lost_answer, times=1)
+            node.rule(PUT, refuse(Failure(code)))
+            node.rule(OUTCOME_REQUEST, refuse(Failure(code)))
+        counter = db.table("document").map("page").counter("visits")
+        with pytest.raises(OutcomeUnknown) as raised:
+            await counter.add()
+        for node in cluster.nodes.values():
+            node.clear()
+        assert await db.outcome(raised.value.operation_id) == "applied"
+        assert await counter.get() == 1
+
+
+async def test_an_acknowledged_write_is_unknown_if_its_rewrite_is_refused() -> None:
+    future_stamp = 1 << 62
+    async with fake_cluster(1) as cluster, connect(cluster.seeds) as db:
+        cluster["n1"].rule(PUT, reply(PUT_RESPONSE, b"", future_stamp, 0), times=1)
+        cluster["n1"].rule(PUT, refuse(Failure(Code.PERMISSION_DENIED)))
+        assert isinstance(await put(db.table("session")), OutcomeUnknown)
+        assert len(cluster.requests(PUT)) == 2
 
 
 @pytest.mark.slow
