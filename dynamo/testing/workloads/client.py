@@ -335,7 +335,7 @@ class Client:
         owners = list(self.owners(history))
         self.rng.shuffle(owners)
         table, epoch = self._tables[TableId(history.table)], self._rings.epoch
-        r = table.r + table.extra + self._rings.extra(partition_of_key(key), table.serving)
+        r = self._rings.needed(partition_of_key(key), table, table.serving, table.r)
         ReplicaRead(
             self.world,
             self._calls,

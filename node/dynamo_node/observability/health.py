@@ -36,13 +36,14 @@ def is_table_available(table: TableConfig, rings: Rings, up: Set[NodeId]) -> boo
 
     Demanding all keys would take every node out of service for the loss of one partition.
     """
-    quorum = table.n // 2 + 1 if table.is_strong else max(table.r, table.w)
+    # While N changes, a strong table needs majorities, which are smaller than a plain quorum.
+    quorum = table.n // 2 + 1 - table.extra if table.is_strong else max(table.r, table.w)
     if table.sloppy and not table.is_strong:
         members = {node for ring in rings.both for node in list_candidates(ring, table.serving)}
-        return count_nodes(members & up) >= quorum
+        return count_nodes(members & up) >= quorum + table.extra
     available = sum(
         sum(owner in up for owner in rings.owners(partition, table.serving))
-        >= quorum + rings.extra(partition, table.serving)
+        >= rings.needed(partition, table, table.serving, quorum)
         for partition in map(PartitionId, range(rings.ring.partitions))
     )
     return 2 * available >= rings.ring.partitions

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.config import builtin
+from dynamo.model.effective_tables import stricter
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
@@ -32,3 +33,13 @@ def test_a_table_needs_quorums_for_half_of_its_keys(
     rings = Rings(plan([Member(node.name, node.name, "", 1) for node in config.nodes], 256, 3).ring)
     table = replace(config.table(name), **changes)
     assert is_table_available(table, rings, set(rings.members[:up])) == is_available
+
+
+@pytest.mark.parametrize("sloppy", [False, True])
+def test_a_table_needs_its_larger_quorum_while_n_changes(sloppy: bool) -> None:
+    config = builtin(5)
+    rings = Rings(plan([Member(node.name, node.name, "", 1) for node in config.nodes], 16, 5).ring)
+    before = replace(config.table("cart"), sloppy=sloppy)
+    table = stricter(before, replace(before, n=5, r=3, w=3))
+    assert is_table_available(table, rings, set(rings.members[:4]))
+    assert not is_table_available(table, rings, set(rings.members[:3]))
