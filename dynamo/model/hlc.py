@@ -47,6 +47,12 @@ class HybridClock:
         if self._highest < stamp <= (wall_ms << LOGICAL_BITS) + self._skew:
             self._highest = stamp
 
+    def observe_all(self, stamps: list[int], wall_ms: int) -> None:
+        """Observe each stamp. The highest would not do, because it may be beyond the skew bound."""
+        for stamp in stamps:
+            if stamp > self._highest:
+                self.observe(stamp, wall_ms)
+
 
 def stamp_ms(stamp: int) -> int:
     """The wall-clock milliseconds in a stamp."""

@@ -129,6 +129,10 @@ class ClusterClock:
         """Record the timestamp of a response."""
         self._clock.observe(stamp, int(now_ms + self._offset_ms))
 
+    def observe_all(self, stamps: list[int], now_ms: float) -> None:
+        """Record the timestamps of a batch."""
+        self._clock.observe_all(stamps, int(now_ms + self._offset_ms))
+
     def wrote(self, item: ItemId, stamp: int, now_ms: float) -> None:
         """Record a write, so that the item's next write is later even if `stamp` is far ahead."""
         wall_ms = int(now_ms + self._offset_ms)

@@ -69,10 +69,8 @@ class OperationIds:
         self._clock.observe(stamp, self.wall_ms())
 
     def observe_all(self, stamps: list[int]) -> None:
-        """Observe each timestamp. The highest would not do: the clock may ignore it as too late."""
-        wall_ms = self.wall_ms()
-        for stamp in stamps:
-            self._clock.observe(stamp, wall_ms)
+        """Keep later ids above the timestamps of a batch."""
+        self._clock.observe_all(stamps, self.wall_ms())
 
     def is_future(self, stamp: int) -> bool:
         """Return whether a timestamp is further ahead than clock skew explains."""

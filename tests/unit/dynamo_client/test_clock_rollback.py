@@ -87,3 +87,22 @@ async def test_items_with_a_future_watermark_stay_writable(fast_clocks: pytest.M
             assert await ledger.put("hot", value) == value + 1
         assert (await cart.get("hot")).values == [159]
         assert await counter.get() == 160
+
+
+@pytest.mark.parametrize("reads", ["client", "server"])
+async def test_a_future_item_does_not_hide_the_other_stamps_of_a_batch(
+    fast_clocks: pytest.MonkeyPatch, reads: str
+) -> None:
+    async with fake.fake_cluster(3) as cluster, connect(cluster.seeds) as db:
+        await db.table("session").put("future", 0, w=3)
+        fast_clocks.undo()
+        cluster.exchange_clocks()
+        async with connect(cluster.seeds) as ahead, connect(cluster.seeds, reads=reads) as reader:
+            await fake.linked(ahead)
+            await fake.linked(reader)
+            ahead._operations._clock._offset_ms = reader._operations._clock._offset_ms + 200
+            await ahead.table("session").put("key", "earlier", w=3)
+            table = reader.table("session")
+            await table.batch_get(["future", "key"])
+            await table.put("key", "later")
+            assert (await table.get("key", r=3)).value == "later"

@@ -60,8 +60,9 @@ class BatchRead:
         self.keys = places.item_keys()
         self.records: list[bytes | None] = [None] * len(self.keys)
         self.found: list[ReadResult | None] = [None] * len(self.keys)
-        self.newest = self.failures = 0
-        """The highest timestamp seen, and the number of rounds in which a replica failed."""
+        self.stamps: list[int] = []
+        self.failures = 0
+        """The number of rounds in which a replica failed."""
         self.refusing: set[Peer] = set()
         """Replicas that rejected some items, for example while rebuilding. They are tried last."""
         self._bytes = 0

@@ -125,7 +125,7 @@ class BatchOperations(Operations):
             pending = [*range(len(keys))]
             while pending and batch.failures < FAILED_ROUNDS:
                 pending = await self._read_replicas(batch, pending)
-        self._clock.observe(batch.newest, self._calls.now_ms())
+        self._clock.observe_all(batch.stamps, self._calls.now_ms())
         unresolved = [index for index, found in enumerate(batch.found) if found is None]
         if unresolved:
             retries = [self._get_alone(batch, index) for index in unresolved]
@@ -259,8 +259,7 @@ class BatchOperations(Operations):
         try:
             if data is not None and sole_value is not None:
                 payload, stamp, end = sole_value
-                if stamp > batch.newest:
-                    batch.newest = stamp
+                batch.stamps.append(stamp)
                 payload = None if end <= wall_ms else payload
                 found = build_single_item(batch.codec, key, data, payload, end)
             else:
@@ -287,7 +286,7 @@ class BatchOperations(Operations):
                 if response.code is Code.VALUE_TOO_LARGE:  # else it is read alone
                     batch.take(index, response.error(), 0)
                 continue
-            batch.newest = max(batch.newest, response.stamp)
+            batch.stamps.append(response.stamp)
             expiry_ms = parse_reported_ms(response.expires_ms)
             try:
                 found: ReadResult = build_item(
