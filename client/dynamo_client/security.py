@@ -85,84 +85,139 @@ class Security:
         return await self._read(POLICY_QUERY)
 
     async def create_user(self, user: str, *, roles: Sequence[str] = ()) -> Unconfirmed:
-        """Create a user, who logs in with a certificate of that name or with an access key."""
+        """Create a user, who logs in with a certificate of that name or with an access key.
+
+        `user`: the user's name.
+        `roles`: the names of the roles that the user starts with.
+        """
         return await self._change(
             "create user", user, (roles,) if isinstance(roles, str) else tuple(roles)
         )
 
     async def drop_user(self, user: str) -> Unconfirmed:
-        """Remove a user and its keys. Its certificates stop working too."""
+        """Remove a user and its keys. Its certificates stop working too.
+
+        `user`: the user's name.
+        """
         return await self._change("drop user", user)
 
     async def add_role(self, user: str, role: str) -> Unconfirmed:
-        """Give a user a role."""
+        """Give a user a role.
+
+        `user`: the user's name.
+        `role`: the role's name.
+        """
         return await self._change("add role", user, role)
 
     async def remove_role(self, user: str, role: str) -> Unconfirmed:
-        """Take a role from a user."""
+        """Take a role from a user.
+
+        `user`: the user's name.
+        `role`: the role's name.
+        """
         return await self._change("remove role", user, role)
 
     async def create_key(self, user: str) -> AccessKey:
-        """Create an access key. The cluster never returns its secret again."""
+        """Create an access key. The cluster never returns its secret again.
+
+        `user`: the user who logs in with the key.
+        """
         key = AccessKey.generate(secrets.token_bytes(RANDOM_BYTES))
         await self._change("create key", user, key.reveal())
         return key
 
     async def revoke_key(self, key: str | AccessKey) -> Unconfirmed:
-        """Revoke an access key, given as itself, its id or `ID:SECRET`."""
+        """Revoke an access key.
+
+        `key`: the `AccessKey`, its id, or `ID:SECRET`.
+        """
         id = key.id if isinstance(key, AccessKey) else str(key).partition(":")[0]
         return await self._change("revoke key", id)
 
     async def derive_signing_key(self, key_id: str, scope: str) -> dict[str, Any] | None:
         """Return what a gateway needs to verify an AWS Signature Version 4, without the secret.
 
-        `scope` is `DATE/REGION/SERVICE`. The result has the `signing_key`, and the `owner` of the
-        access key with its `grants` and `per_second` limit. It is None for an unknown key.
+        The result has the `signing_key`, and the `owner` of the access key with its `grants` and
+        `per_second` limit. It is None for an unknown key.
+
+        `key_id`: the id of the access key that signed the request.
+        `scope`: the signature's `DATE/REGION/SERVICE`.
         """
         return await self._read(SIGNING_KEY_REQUEST, key_id, scope) or None
 
     async def report_denials(
         self, denials: Sequence[tuple[str, str, str, str]], *, omitted: int = 0
     ) -> None:
-        """Add a gateway's denials, each (user, address, operation, cause), to an audit log.
+        """Add the requests that a gateway denied to an audit log.
 
-        `omitted` counts further denials that the gateway did not keep.
+        `denials`: a (user, address, operation, cause) for each request.
+        `omitted`: the number of further denials that the gateway did not keep.
         """
         await self._ask_any(DENIAL_REPORT, tuple(denials), omitted)
 
     async def create_role(self, role: str) -> Unconfirmed:
-        """Create a role without grants."""
+        """Create a role without grants.
+
+        `role`: the role's name.
+        """
         return await self._change("create role", role)
 
     async def drop_role(self, role: str) -> Unconfirmed:
-        """Remove a role, also from its users."""
+        """Remove a role, also from its users.
+
+        `role`: the role's name.
+        """
         return await self._change("drop role", role)
 
     async def grant(
         self, role: str, access: AccessLevel, table: str, *, prefix: str | bytes = b""
     ) -> Unconfirmed:
-        """Grant access to a table, or `*` for all, where the partition key starts with `prefix`.
+        """Give a role access to a table, which need not exist yet.
 
-        `write` includes `read`, and `admin` both. The table need not exist yet.
+        `write` includes `read`, and `admin` includes both.
+
+        `role`: the role's name.
+        `access`: "read", "write" or "admin".
+        `table`: the table's name, or `*` for all tables.
+        `prefix`: what the partition keys must start with; empty for all keys.
         """
         return await self._change("grant", role, access, table, as_key(prefix))
 
     async def revoke(
         self, role: str, access: AccessLevel, table: str, *, prefix: str | bytes = b""
     ) -> Unconfirmed:
-        """Remove the grant that was made with the same arguments."""
+        """Remove the grant that was made with the same arguments.
+
+        `role`: the role's name.
+        `access`: "read", "write" or "admin".
+        `table`: the table's name, or `*` for all tables.
+        `prefix`: what the partition keys must start with; empty for all keys.
+        """
         return await self._change("revoke", role, access, table, as_key(prefix))
 
     async def limit_user(self, user: str, per_second: int | None) -> Unconfirmed:
-        """Limit the items per second that a user may request from each node; None removes it."""
+        """Limit the rate of a user's requests.
+
+        `user`: the user's name.
+        `per_second`: items per second on each node, at least 1; None removes the limit.
+        """
         return await self._change("limit user", user, _encode_rate(per_second))
 
     async def limit_table(self, table: str, per_second: int | None) -> Unconfirmed:
-        """Limit the items per second that each node serves from a table; None removes it."""
+        """Limit the rate of all requests to a table.
+
+        `table`: the table's name.
+        `per_second`: items per second on each node, at least 1; None removes the limit.
+        """
         return await self._change("limit table", table, _encode_rate(per_second))
 
     async def read_audit(self, node: str, log: str, *, last: int | None = None) -> list[AuditEntry]:
-        """Return a node's `actions` or `denials`, oldest first; with `last`, only that many."""
+        """Return the entries of one audit log, oldest first.
+
+        `node`: the name of the member that keeps the log.
+        `log`: "actions" or "denials".
+        `last`: how many of the newest entries to return; None for all.
+        """
         after = 0
         if last is not None:
             after = max((await self._read_page(node, log, 1 << 62)).last - last, 0)
@@ -172,7 +227,7 @@ class Security:
     async def verify_audit(self, anchors: Iterable[str] = ()) -> list[AuditReport]:
         """Check the hash chains of all members' logs. An unreachable member is a problem.
 
-        `anchors` come from an earlier call; each log must still contain its anchor.
+        `anchors`: the `anchor`s from an earlier call; each log must still contain its own.
         """
         heads = dict(map(_parse_anchor, as_list("anchors", anchors)))
         members = dict.fromkeys((*self._router.view.rings.members, *(node for node, _ in heads)))

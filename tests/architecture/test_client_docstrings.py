@@ -10,6 +10,7 @@ from dynamo_client import backups, sync, sync_backups
 
 CLASSES = (
     "Database",
+    "Security",
     "Session",
     "Table",
     "StrongTable",

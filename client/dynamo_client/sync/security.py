@@ -32,60 +32,96 @@ class Security:
         return self._connector.wait(lambda: self._security.describe())
 
     def create_user(self, user: str, *, roles: Sequence[str] = ()) -> Unconfirmed:
-        """Create a user, who logs in with a certificate of that name or with an access key."""
+        """Create a user, who logs in with a certificate of that name or with an access key.
+
+        `user`: the user's name.
+        `roles`: the names of the roles that the user starts with.
+        """
         return self._connector.wait(lambda: self._security.create_user(user, roles=roles))
 
     def drop_user(self, user: str) -> Unconfirmed:
-        """Remove a user and its keys. Its certificates stop working too."""
+        """Remove a user and its keys. Its certificates stop working too.
+
+        `user`: the user's name.
+        """
         return self._connector.wait(lambda: self._security.drop_user(user))
 
     def add_role(self, user: str, role: str) -> Unconfirmed:
-        """Give a user a role."""
+        """Give a user a role.
+
+        `user`: the user's name.
+        `role`: the role's name.
+        """
         return self._connector.wait(lambda: self._security.add_role(user, role))
 
     def remove_role(self, user: str, role: str) -> Unconfirmed:
-        """Take a role from a user."""
+        """Take a role from a user.
+
+        `user`: the user's name.
+        `role`: the role's name.
+        """
         return self._connector.wait(lambda: self._security.remove_role(user, role))
 
     def create_key(self, user: str) -> AccessKey:
-        """Create an access key. The cluster never returns its secret again."""
+        """Create an access key. The cluster never returns its secret again.
+
+        `user`: the user who logs in with the key.
+        """
         return self._connector.wait(lambda: self._security.create_key(user))
 
     def revoke_key(self, key: str | AccessKey) -> Unconfirmed:
-        """Revoke an access key, given as itself, its id or `ID:SECRET`."""
+        """Revoke an access key.
+
+        `key`: the `AccessKey`, its id, or `ID:SECRET`.
+        """
         return self._connector.wait(lambda: self._security.revoke_key(key))
 
     def derive_signing_key(self, key_id: str, scope: str) -> dict[str, Any] | None:
         """Return what a gateway needs to verify an AWS Signature Version 4, without the secret.
 
-        `scope` is `DATE/REGION/SERVICE`. The result has the `signing_key`, and the `owner` of the
-        access key with its `grants` and `per_second` limit. It is None for an unknown key.
+        The result has the `signing_key`, and the `owner` of the access key with its `grants` and
+        `per_second` limit. It is None for an unknown key.
+
+        `key_id`: the id of the access key that signed the request.
+        `scope`: the signature's `DATE/REGION/SERVICE`.
         """
         return self._connector.wait(lambda: self._security.derive_signing_key(key_id, scope))
 
     def report_denials(
         self, denials: Sequence[tuple[str, str, str, str]], *, omitted: int = 0
     ) -> None:
-        """Add a gateway's denials, each (user, address, operation, cause), to an audit log.
+        """Add the requests that a gateway denied to an audit log.
 
-        `omitted` counts further denials that the gateway did not keep.
+        `denials`: a (user, address, operation, cause) for each request.
+        `omitted`: the number of further denials that the gateway did not keep.
         """
         self._connector.wait(lambda: self._security.report_denials(denials, omitted=omitted))
 
     def create_role(self, role: str) -> Unconfirmed:
-        """Create a role without grants."""
+        """Create a role without grants.
+
+        `role`: the role's name.
+        """
         return self._connector.wait(lambda: self._security.create_role(role))
 
     def drop_role(self, role: str) -> Unconfirmed:
-        """Remove a role, also from its users."""
+        """Remove a role, also from its users.
+
+        `role`: the role's name.
+        """
         return self._connector.wait(lambda: self._security.drop_role(role))
 
     def grant(
         self, role: str, access: AccessLevel, table: str, *, prefix: str | bytes = b""
     ) -> Unconfirmed:
-        """Grant access to a table, or `*` for all, where the partition key starts with `prefix`.
+        """Give a role access to a table, which need not exist yet.
 
-        `write` includes `read`, and `admin` both. The table need not exist yet.
+        `write` includes `read`, and `admin` includes both.
+
+        `role`: the role's name.
+        `access`: "read", "write" or "admin".
+        `table`: the table's name, or `*` for all tables.
+        `prefix`: what the partition keys must start with; empty for all keys.
         """
         return self._connector.wait(
             lambda: self._security.grant(role, access, table, prefix=prefix)
@@ -94,27 +130,46 @@ class Security:
     def revoke(
         self, role: str, access: AccessLevel, table: str, *, prefix: str | bytes = b""
     ) -> Unconfirmed:
-        """Remove the grant that was made with the same arguments."""
+        """Remove the grant that was made with the same arguments.
+
+        `role`: the role's name.
+        `access`: "read", "write" or "admin".
+        `table`: the table's name, or `*` for all tables.
+        `prefix`: what the partition keys must start with; empty for all keys.
+        """
         return self._connector.wait(
             lambda: self._security.revoke(role, access, table, prefix=prefix)
         )
 
     def limit_user(self, user: str, per_second: int | None) -> Unconfirmed:
-        """Limit the items per second that a user may request from each node; None removes it."""
+        """Limit the rate of a user's requests.
+
+        `user`: the user's name.
+        `per_second`: items per second on each node, at least 1; None removes the limit.
+        """
         return self._connector.wait(lambda: self._security.limit_user(user, per_second))
 
     def limit_table(self, table: str, per_second: int | None) -> Unconfirmed:
-        """Limit the items per second that each node serves from a table; None removes it."""
+        """Limit the rate of all requests to a table.
+
+        `table`: the table's name.
+        `per_second`: items per second on each node, at least 1; None removes the limit.
+        """
         return self._connector.wait(lambda: self._security.limit_table(table, per_second))
 
     def read_audit(self, node: str, log: str, *, last: int | None = None) -> list[AuditEntry]:
-        """Return a node's `actions` or `denials`, oldest first; with `last`, only that many."""
+        """Return the entries of one audit log, oldest first.
+
+        `node`: the name of the member that keeps the log.
+        `log`: "actions" or "denials".
+        `last`: how many of the newest entries to return; None for all.
+        """
         return self._connector.wait(lambda: self._security.read_audit(node, log, last=last))
 
     def verify_audit(self, anchors: Iterable[str] = ()) -> list[AuditReport]:
         """Check the hash chains of all members' logs. An unreachable member is a problem.
 
-        `anchors` come from an earlier call; each log must still contain its anchor.
+        `anchors`: the `anchor`s from an earlier call; each log must still contain its own.
         """
         return self._connector.wait(
             lambda: self._security.verify_audit(as_list("anchors", anchors))
