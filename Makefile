@@ -38,6 +38,10 @@ TIMED = bash -c 'echo "$$0: started"; "$$@" 2>&1 | while IFS= read -r line || [ 
     status=$${PIPESTATUS[0]}; echo "$$0: took $$SECONDS s"; exit $$status' $@
 PYTEST_STAGE = -q -n 2 --dist worksteal --durations 10 --junit-xml build/reports/$@.xml
 SECONDS_PER_CELL ?= 10
+# $(call flag,NAME,--option) gives the option for NAME=1, and nothing for NAME=0.
+flag = $(if $(filter-out 0 1,$($1)),$(error $1 must be 0 or 1),$(if $(filter 1,$($1)),$2))
+# $(call refuse,NAME...) stops a target that was given an option of another one.
+refuse = $(foreach name,$1,$(if $(findstring command,$(origin $(name))),$(error $@ has no option $(name))))
 
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
@@ -137,7 +141,7 @@ virtual: $(INSTALLED)
 sim: $(INSTALLED)
 	PYTHONPATH=tests/support $(BIN)/python -m cluster_simulation $(strip $(SEED:%=--seed %) $(SEEDS:%=--seeds %) \
 	    $(FIRST:%=--first %) $(MINUTES:%=--minutes %) $(ONLY:%=--only %) $(JOBS:%=--jobs %) \
-	    $(if $(REGIONS),--regions) $(if $(TRACE),--trace) $(if $(SHRINK),--shrink))
+	    $(call flag,REGIONS,--regions) $(call flag,TRACE,--trace) $(call flag,SHRINK,--shrink))
 
 # Coverage-guided fuzzing of the handshake, the frames, a node's connection and the DynamoDB parsers, in one process.
 FUZZ_SECONDS ?= 30
@@ -151,13 +155,16 @@ fuzz: $(INSTALLED)
 # The shop's services in virtual time, 2,000 schedules; docs/internals/shop-testing.md. Fewer: SEEDS=100; one: SEED=42.
 sim-shop: SEEDS = 2000
 sim-shop: $(INSTALLED)
-	SHOP_SEEDS=$(SEEDS) SHOP_SEED=$(SEED) $(BIN)/pytest -q $(if $(SEED),,-n 2) -k test_a_schedule \
+	$(call refuse,FIRST MINUTES ONLY REGIONS TRACE SHRINK)
+	SHOP_SEEDS=$(SEEDS) SHOP_SEED=$(SEED) $(BIN)/pytest -q $(if $(SEED),,-n $(or $(JOBS),2)) -k test_a_schedule \
 	    tests/simulation/test_shop_purchases.py tests/simulation/test_shop_stock.py
 
 # Transactional tables under client and node faults, 200 seeds. Fewer: SEEDS=20; one: SEED=42.
 sim-transactions: SEEDS = 200
 sim-transactions: $(INSTALLED)
-	PYTHONPATH=tests/support $(BIN)/python -m transaction_simulation $(if $(SEED),--first $(SEED) --seeds 1,--seeds $(SEEDS) $(FIRST:%=--first %))
+	$(call refuse,MINUTES ONLY TRACE SHRINK)
+	PYTHONPATH=tests/support $(BIN)/python -m transaction_simulation $(JOBS:%=--jobs %) $(call flag,REGIONS,--regions) \
+	    $(if $(SEED),--first $(SEED) --seeds 1,--seeds $(SEEDS) $(FIRST:%=--first %))
 
 # Benchmarks use the compiled core unless CORE=source.
 CORE ?= compiled
@@ -190,7 +197,7 @@ peers-extra: $(INSTALLED)
 # Real nodes killed, stopped, wiped and cut off under load; docs/internals/chaos.md. Repeat: make chaos SEED=42.
 # SECURE=1 turns on TLS, authorization and encryption at rest.
 chaos: $(INSTALLED)
-	$(BIN)/dynamo-bench chaos $(if $(SEED),--seed $(SEED)) $(if $(SECURE),--secure)
+	$(BIN)/dynamo-bench chaos $(if $(SEED),--seed $(SEED)) $(call flag,SECURE,--secure)
 
 # Transactions, indexes, streams and snapshots through faulty DynamoDB gateways and nodes. Repeat with SEED=42.
 chaos-dynamodb: $(INSTALLED)
