@@ -86,6 +86,8 @@ class LinkSet:
         """Serve one end of a socket pair like an accepted connection."""
         link = Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
         await self._loop.connect_accepted_socket(lambda: link, connected)
+        if self._refusal:
+            link.abort(self._refusal)
 
     async def dial(
         self, host: str, port: int, hello: Hello | None = None, callbacks: Callbacks | None = None

@@ -267,6 +267,16 @@ async def test_a_dial_does_not_outlive_its_set(side: Make, turns: int) -> None:
     assert not client.links.dialed
 
 
+async def test_a_closed_set_hangs_up_on_a_local_socket(side: Make) -> None:
+    node = await side(NODE, LinkLimits(handshake_timeout_ms=600_000))
+    await node.links.close("the test ends")
+    ours, theirs = socket.socketpair()
+    with theirs:
+        await node.links.accept(ours)
+        await soon(node.lost.get())
+        assert not node.links.accepted
+
+
 async def test_a_cancelled_close_releases_the_sockets(side: Make) -> None:
     node, client = await side(NODE), await side(CLIENT, LinkLimits(goodbye_timeout_ms=60_000))
     await client.links.dial("127.0.0.1", await node.links.listen())
