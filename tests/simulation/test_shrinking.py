@@ -1,5 +1,7 @@
 """Script replay and the minimization of failing runs."""
 
+from itertools import combinations
+
 import pytest
 from mutations.catalog import MUTATIONS, apply_mutation
 
@@ -7,7 +9,7 @@ from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.runner.shrink import format_transcript, shrink
 from dynamo.testing.runner.swarm import draw_config
 
-OPERATIONS_MAX, FAULTS_MAX = 30, 4
+OPERATIONS_MAX = 30
 
 
 def run_traced(seed: int, config: ScenarioConfig) -> tuple[list[str], Scenario]:
@@ -40,10 +42,13 @@ def test_failing_run_is_minimized(name: str) -> None:
         shrunk = shrink(seed, mutation.config)
         assert shrunk is not None
         lines = list(format_transcript(seed, shrunk))
+        faults = shrunk.script.faults
+        for fewer in (each for size in range(len(faults)) for each in combinations(faults, size)):
+            config = shrunk.config._replace(script=shrunk.script._replace(faults=fewer))
+            assert Scenario(seed, config).run().check != found.check, f"{fewer} would suffice"
     assert shrunk.result.check == found.check
     assert lines[-1] == shrunk.result.violation
     assert len(shrunk.script.operations) <= OPERATIONS_MAX < found.operations
-    assert len(shrunk.script.faults) <= FAULTS_MAX
     assert not Scenario(seed, shrunk.config).run().violation, "fails without the mutation too"
 
 
