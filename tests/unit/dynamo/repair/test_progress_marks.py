@@ -67,6 +67,18 @@ def test_an_idle_cluster_stops_marking() -> None:
     assert [core.marks.deadline() for core in cluster.cores.values()] == [None] * 3
 
 
+def test_the_number_of_marks_does_not_grow_with_the_writes() -> None:
+    def count_marks(puts_per_step: int) -> int:
+        cluster = start_marking()
+        for step in range(12):
+            for number in range(puts_per_step):
+                cluster.put_ok(N1, b"%d %d" % (step, number), b"value")
+            cluster.pass_ms(250, 250)
+        return cluster.cores[N2].marks.get_witnessed(N1)[1]
+
+    assert 3 <= count_marks(1) == count_marks(20) <= 4
+
+
 def test_an_older_release_gets_no_marks() -> None:
     cluster = start_marking(old_release=(N3,))
     assert write(cluster) is not None

@@ -13,6 +13,7 @@ from dynamo.config import builtin
 from dynamo.limits import Timing
 from dynamo.messages.gossip import GOSSIP_PULL, GOSSIP_PUSH, PROBE, PROBE_RESPONSE
 from dynamo.messages.kv import GET, PUT, Get, GetResponse, Put, PutResponse
+from dynamo.messages.membership import PROGRESS_MARK
 from dynamo.messages.registry import Message
 from dynamo.messages.strong import STRONG_PUT, StrongPut, StrongResponse
 from dynamo.model.hlc import LOGICAL_BITS
@@ -35,9 +36,9 @@ from dynamo_bench.performance.suites.growth.costs import (
 OPERATIONS, IN_FLIGHT = 1000, 16
 STEP_MS, START_MS_MAX, TIMEOUT_MS = 1.0, 60_000.0, 5000.0
 DIALING_MEMBERS_MAX = 128
-"""A larger cluster starts with its links open. Its probes outnumber the messages of a load and come
-in bursts, so they are left out by kind instead of being subtracted."""
-SWIM_KINDS = PROBE, PROBE_RESPONSE, GOSSIP_PUSH, GOSSIP_PULL
+"""A larger cluster starts with its links open. Its periodic messages outnumber those of a load and
+come in bursts, so they are left out by kind instead of being subtracted."""
+PERIODIC_KINDS = PROBE, PROBE_RESPONSE, GOSSIP_PUSH, GOSSIP_PULL, PROGRESS_MARK
 
 
 class SimulatedRun:
@@ -84,7 +85,7 @@ class SimulatedRun:
     def run_loads(self, idle: Usage) -> dict[str, Usage]:
         """Return the cost of each kind of operation, beyond `idle`. Raises CannotMeasure."""
         if self._is_large:
-            self.cluster.network.uncounted, idle = SWIM_KINDS, Usage(0, 0)
+            self.cluster.network.uncounted, idle = PERIODIC_KINDS, Usage(0, 0)
         loads = {
             "put": (self._build_put, "cart"),
             "get": (self._build_get, "cart"),
