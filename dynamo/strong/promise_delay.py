@@ -33,29 +33,35 @@ class PromiseDelay(Component):
     ) -> None:
         """`is_uncompared` returns whether an item awaits its first pass with a co-owner."""
         self._state, self._is_uncompared, self._answer = state, is_uncompared, answer
-        self._delayed: deque[tuple[float, Source, PrepareRequest]] = deque()
+        self._delayed: deque[tuple[float, Source, list[PrepareRequest]]] = deque()
+        """One entry for each message: a proposer of an older release cannot read a batch."""
+        self._count = 0
 
     def admit(
         self, source: Source, requests: list[PrepareRequest], now_ms: float
     ) -> list[PrepareRequest]:
         """Return the requests to answer now, and keep the others."""
-        due_ms, admitted = now_ms + DELAY_MS + self._state.peers.round_trips.longest_ms, []
+        admitted: list[PrepareRequest] = []
+        kept: list[PrepareRequest] = []
         for request in requests:
-            if len(self._delayed) < DELAYED_MAX and self._should_wait(request.key):
-                self._delayed.append((due_ms, source, request))
-            else:
-                admitted.append(request)
+            has_room = self._count + len(kept) < DELAYED_MAX
+            (kept if has_room and self._should_wait(request.key) else admitted).append(request)
+        if kept:
+            due_ms = now_ms + DELAY_MS + self._state.peers.round_trips.longest_ms
+            self._delayed.append((due_ms, source, kept))
+            self._count += len(kept)
         return admitted
 
     def deadline(self) -> float | None:
         return self._delayed[0][0] if self._delayed else None
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        due: dict[Source, list[PrepareRequest]] = {}
+        decisions: list[Decision] = []
         while self._delayed and self._delayed[0][0] <= now_ms:
-            _, source, request = self._delayed.popleft()
-            due.setdefault(source, []).append(request)
-        return [each for source, requests in due.items() for each in self._answer(source, requests)]
+            _, source, requests = self._delayed.popleft()
+            self._count -= len(requests)
+            decisions += self._answer(source, requests)
+        return decisions
 
     def _should_wait(self, key: ItemKey) -> bool:
         state = self._state

@@ -8,6 +8,7 @@ from disk_cluster import DiskCluster
 from test_votes import LEDGER
 
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
+from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.register import ANY_VERSION, Verdict
 
 
@@ -77,3 +78,18 @@ def test_prepares_beyond_the_bound_are_answered_at_once(monkeypatch):
     cluster = crash("n1", "n2", "n3")
     assert cluster.ask("n1", build_put(cluster, b"v")) is None
     assert cluster.ask("n1", build_put(cluster, b"v", key=b"other")).verdict == Verdict.APPLIED
+
+
+def test_single_prepares_get_no_batch_which_an_older_release_cannot_read(monkeypatch):
+    sizes, answer = [], AcceptorStore.answer_prepares
+
+    def record_size(store, source, requests):
+        sizes.append(len(requests))
+        return answer(store, source, requests)
+
+    monkeypatch.setattr(AcceptorStore, "answer_prepares", record_size)
+    cluster = crash("n1", "n2", "n3")
+    for key in b"a", b"b":
+        cluster.ask("n1", build_put(cluster, b"v", key=key))
+    cluster.pass_ms(300)
+    assert set(sizes) == {1}
