@@ -58,5 +58,6 @@ async def test_the_nodes_of_each_release_can_be_tuned(release: str, tmp_path: Pa
         assert (await bench("run", *options))["operations"] > 0
         advice = await bench("tune", "--trial", "--seconds", "2", "--rate", "300")
         assert advice["proposed"]["modelled"]["write_p50_ms"] > 0
-        assert advice["load"]["source"].startswith("Assumed")
+        reports_load = release not in ("3d7d69b", "1f54060", "6a54a96")
+        assert advice["load"]["source"].startswith("Measured" if reports_load else "Assumed")
         assert len((await bench("predict", "--trials", "1000"))["cells"]) == 9
