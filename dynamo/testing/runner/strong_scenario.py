@@ -146,10 +146,11 @@ class StrongScenario:
             client.work()
         for watcher in self._watchers:
             watcher.begin()
-        self._run_until(
-            lambda: all(each.done for each in self._clients), "the clients never finish"
-        )
+        # Faults can deny a quorum nearly all the time, so progress is due only after they end.
+        while not self._are_clients_done() and self._world.now < self._config.limit_ms / 2:
+            self._world.run_until(self._world.now + STEP_MS)
         self._faults.stop()
+        self._run_until(self._are_clients_done, "the clients never finish")
         self._counts["resized"] = len(self._cluster.topology.schema.resized)
         self._run_until(self._cluster.is_quiet, "the cluster never heals")
         self._run_until(self._has_converged, "the owners' registers never converge")
@@ -167,6 +168,9 @@ class StrongScenario:
         )
         for watcher in self._watchers:
             watcher.check()
+
+    def _are_clients_done(self) -> bool:
+        return all(each.done for each in self._clients)
 
     def _has_converged(self) -> bool:
         partitions = self._cluster.topology.ring.partitions
