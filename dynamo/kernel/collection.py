@@ -82,7 +82,7 @@ class GarbageCollection:
             epoch=state.ring.epoch,
             acceptors=acceptors,
             next_id=state.shared_ids.next,
-            rewrite=lambda key, now_ms: wake_strong().schedule_repair(key, now_ms),
+            rewrite=lambda key, now_ms, held: wake_strong().schedule_repair(key, now_ms, held),
             metrics=state.metrics,
         )
         jobs: dict[int, DueJob] = {EXPIRING_RECORD: reaper, DELETED_RECORD: tombstones}

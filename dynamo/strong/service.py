@@ -24,6 +24,7 @@ from dynamo.messages.strong import (
     AcceptedBatch,
     AcceptorStateRequest,
     AcceptorStateResponse,
+    BallotFields,
     BallotRejected,
     PromiseBatch,
     StrongCount,
@@ -141,7 +142,7 @@ class StrongCoordinator(Component):
             state, self._requests, self._proposer, self._timers, next_id, self._settle
         )
         self._reads: dict[int, _PendingRead] = {}
-        self._repairs: set[ItemKey] = set()
+        self._repairs: dict[ItemKey, BallotFields | None] = {}
 
     def handlers(self) -> dict[type[Any], Handler]:
         on_change: Handler = self._on_change
@@ -238,10 +239,18 @@ class StrongCoordinator(Component):
         request.mark_ms = mark_ms
         return request, self._proposer.add(request, now_ms)
 
-    def schedule_repair(self, key: ItemKey, now_ms: float) -> None:
-        """Schedule a `rewrite`, unless too many are pending."""
-        if key not in self._repairs and len(self._repairs) < REPAIRS_MAX:
-            self._repairs.add(key)
+    def schedule_repair(
+        self, key: ItemKey, now_ms: float, if_held: BallotFields | None = None
+    ) -> None:
+        """Schedule a `rewrite`, unless too many are pending.
+
+        With `if_held`, it is dropped once the local register no longer has that ballot.
+        """
+        if key in self._repairs:
+            if self._repairs[key] is not None:
+                self._repairs[key] = if_held
+        elif len(self._repairs) < REPAIRS_MAX:
+            self._repairs[key] = if_held
             self._timers.add(now_ms + REPAIR_DELAY_MS, partial(self._run_repair, key))
 
     def reinstate(self, event: Reinstate, now: Instant) -> list[Effect]:
@@ -254,9 +263,11 @@ class StrongCoordinator(Component):
         return self._proposer.add(request, now.monotonic_ms)
 
     def _run_repair(self, key: ItemKey, now_ms: float) -> list[Effect]:
-        self._repairs.discard(key)
+        if_held = self._repairs.pop(key)
         if table_of_key(key) not in self._state.tables:
             return []  # the key itself is damaged
+        if if_held is not None and if_held != self._held(key).accepted[:]:
+            return []
         return self.rewrite(key, 0, now_ms)[1]
 
     def _settle(self, key: ItemKey, now_ms: float) -> list[Effect]:

@@ -16,6 +16,7 @@ from dynamo.messages.strong import (
     REMOVE_TOMBSTONES,
     TOMBSTONE_CHECK,
     TOMBSTONES_HELD,
+    BallotFields,
     RemoveTombstones,
     Tombstone,
     TombstoneCheck,
@@ -46,10 +47,14 @@ class TombstoneRemoval(Component):
         epoch: int,
         acceptors: AcceptorStore,
         next_id: Callable[[], int],
-        rewrite: Callable[[ItemKey, float], None],
+        rewrite: Callable[[ItemKey, float, BallotFields], None],
         metrics: Metrics,
     ) -> None:
-        """`rewrite` schedules a round that gives all owners the same value of an item."""
+        """`rewrite` schedules a round that gives all owners the same value of an item.
+
+        It must do nothing once the local ballot has changed. Owners that sweep at the same time
+        would otherwise fail each other's checks for ever, and recreate a removed tombstone.
+        """
         self._epoch, self._acceptors, self._next_id = epoch, acceptors, next_id
         self._rewrite, self._metrics = rewrite, metrics
         self._checks: dict[int, _Check] = {}
@@ -82,9 +87,9 @@ class TombstoneRemoval(Component):
         if check.waiting:
             return []
         del self._checks[message.id]
-        for key, _ in check.tombstones:
+        for key, ballot in check.tombstones:
             if key not in check.held:
-                self._rewrite(key, now.monotonic_ms)
+                self._rewrite(key, now.monotonic_ms, ballot)
         agreed = tuple(each for each in check.tombstones if each[0] in check.held)
         removal = RemoveTombstones(REMOVE_TOMBSTONES, self._epoch, agreed)
         return [Broadcast(check.owners, removal)] if agreed else []

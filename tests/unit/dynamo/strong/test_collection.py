@@ -117,6 +117,20 @@ def test_expired_items_and_failed_conditions_leave_nothing() -> None:
     cluster.collect()
 
 
+def test_a_late_failed_check_does_not_recreate_a_removed_tombstone() -> None:
+    cluster = deleted()
+    cluster.lost_kinds = {TOMBSTONES_HELD}
+    cluster.pass_ms(2 * AGE_MS)
+    late = [each for each in cluster.seen if each.message[0] == TOMBSTONES_HELD]
+    assert late
+    cluster.lost_kinds = set()
+    cluster.collect()
+    cluster.wires += [each._replace(message=(*each.message[:2], ())) for each in late]
+    cluster.settle()
+    cluster.pass_ms(200)
+    assert cluster.count_registers() == 0
+
+
 def test_live_items_stay() -> None:
     cluster = deleted()
     cluster.write(KEYS[1], b"live")
