@@ -40,6 +40,7 @@ from dynamo.security.access_keys import AccessKey
 from dynamo.transactions.errors import (
     ConditionFailed,
     PreconditionFailed,
+    SettingsDiffer,
     TableExists,
     TableNotReady,
     TokenMismatch,
@@ -174,6 +175,7 @@ __all__ = [
     "Records",
     "Security",
     "Session",
+    "SettingsDiffer",
     "Siblings",
     "StrongChange",
     "StrongEntry",

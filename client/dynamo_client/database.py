@@ -35,6 +35,7 @@ from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
 from dynamo.tracing import INSTALL_HINT, is_installed
+from dynamo.transactions.errors import TableExists
 from dynamo.transactions.storage.layout import find_store_name, name_items
 from dynamo.util.addresses import format_address
 from dynamo.wire.in_process import InProcessNode, SocketSource
@@ -51,7 +52,7 @@ from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._cluster.urls import find_url
 from dynamo_client._cluster.view import View
 from dynamo_client._requests import admin
-from dynamo_client._requests.arguments import as_timeout_ms
+from dynamo_client._requests.arguments import as_flag, as_timeout_ms
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.codec_checks import check_codec, name_format
 from dynamo_client._requests.item_operations import ItemOperations
@@ -532,7 +533,9 @@ class Database:
         fields = name, force, accept_loss
         return await change_regions(self._router_for_request(), EVICT_REGION, fields, timeout_ms)
 
-    async def create_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
+    async def create_table(
+        self, /, name: str, *, exist_ok: bool = False, timeout_ms: float = 5000, **fields: Any
+    ) -> None:
         """Create a table; `fields` are the table settings of cluster.yml.
 
         The defaults are N = 3 and R = W = 2, capped at the number of nodes. Without `regions`, it
@@ -541,11 +544,20 @@ class Database:
         always uses a majority, so another `r` or `w`, or `sloppy=True`, warns with IgnoredSetting.
 
         `name`: the table's name.
+        `exist_ok`: True to accept an existing table, which is left unchanged. If its conflict rule
+          or any of `fields` differs, SettingsDiffer is raised. By default TableExists is raised.
         `timeout_ms`: how long to wait for the cluster's decision.
         `fields`: settings such as `conflict_rule`, `n`, `r`, `w`, `sloppy`, `ttl` and `regions`.
         """
         _refuse_transactional("create_table", fields)
-        await self._change_table("create", name, fields, timeout_ms)
+        if as_flag("exist_ok", exist_ok) and await self._has_table(name, fields):
+            return
+        try:
+            await self._change_table("create", name, fields, timeout_ms)
+        except TableExists:  # perhaps another process was first
+            if not (exist_ok and await self._has_table(name, fields)):
+                raise
+            await self._lookup.wait_for_propagation()
 
     async def alter_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
         """Change a table's settings. Raises like `create_table`.
@@ -625,6 +637,16 @@ class Database:
         """Return the target ring of the membership change in progress, or None."""
         return self._require_router().view.rings.target
 
+    async def _has_table(self, name: object, fields: dict[str, Any]) -> bool:
+        """Return whether the table exists. Raises SettingsDiffer."""
+        from dynamo_client._requests.existing_tables import compare_settings, require_same
+
+        if type(name) is not str or name not in await self.tables():
+            return False
+        require_same(name, compare_settings(self.view().table(name), fields))
+        self._warn_of_ignored(name, fields)
+        return True
+
     async def _is_only_transactional(self, name: object) -> bool:
         """Raises UnknownTable if the name may mean a plain table that is gone, as in a retry."""
         if type(name) is not str or name in self.view().by_name:
@@ -666,9 +688,12 @@ class Database:
     ) -> None:
         await admin.change_table(self._router_for_request(), action, name, fields, timeout_ms)
         await self._lookup.wait_for_propagation()
+        self._warn_of_ignored(name, fields)
+
+    def _warn_of_ignored(self, name: str, fields: dict[str, Any]) -> None:
         table = self.view().by_name.get(name)
         if table is not None and (warning := describe_ignored(table, fields)):
-            warnings.warn(warning, IgnoredSetting, stacklevel=3)
+            warnings.warn(warning, IgnoredSetting, stacklevel=4)
 
     def _find_table(self, name: str, is_expected: Callable[[TableConfig], bool]) -> TableConfig:
         """Refresh a stale view if it lacks the table, or has one that may have been replaced."""

@@ -7,9 +7,26 @@ from dynamo.errors import DynamoError, InvalidRequest
 
 
 class TableExists(InvalidRequest):
-    """A transactional table has that name already."""
+    """A table has that name already."""
 
     kind = "table exists"
+
+
+class SettingsDiffer(TableExists):
+    """`exist_ok=True` found the table with other settings; `differences` has (actual, wanted)."""
+
+    kind = "settings differ"
+
+    def __init__(self, table: str, differences: dict[str, tuple[Any, Any]]) -> None:
+        listed = "; ".join(
+            f"{name} is {actual!r:.300}, not {wanted!r:.300}"
+            for name, (actual, wanted) in differences.items()
+        )
+        remedy = "choose another name" if "conflict_rule" in differences else "alter the table"
+        super().__init__(
+            f"{table} exists with other settings: {listed}; {remedy}, or change the call"
+        )
+        self.differences = differences
 
 
 class TableNotReady(InvalidRequest):

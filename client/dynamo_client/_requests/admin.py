@@ -89,8 +89,7 @@ async def change_table(
     """
     if type(name) is not str:
         raise InvalidRequest(f"a table name must be str, not {type(name).__name__}")
-    if isinstance(ttl := options.get("ttl"), timedelta):
-        options = {**options, "ttl": f"{ttl.total_seconds():f}".removesuffix(".000000") + "s"}
+    options = format_options(options)
     fields: tuple[object, ...] = (name, options)
     if action == "drop":  # send the id, so that a retry cannot drop a re-created table
         known = router.view.by_name.get(name)
@@ -114,6 +113,13 @@ async def change_table(
             maybe_applied |= verdict == "open"
             raise Failure(Code.NOT_SERVING, text, unknown=maybe_applied).error()
         await asyncio.sleep(RETRY_PAUSE_S)
+
+
+def format_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Return a table's settings as the nodes take them."""
+    if isinstance(ttl := options.get("ttl"), timedelta):
+        return {**options, "ttl": f"{ttl.total_seconds():f}".removesuffix(".000000") + "s"}
+    return options
 
 
 def _build_refusal(name: str, text: str) -> InvalidRequest:

@@ -49,6 +49,7 @@ from dynamo.security.access_keys import AccessKey
 from dynamo.transactions.errors import (
     ConditionFailed,
     PreconditionFailed,
+    SettingsDiffer,
     TableExists,
     TableNotReady,
     TokenMismatch,
@@ -187,6 +188,7 @@ __all__ = [
     "Records",
     "Security",
     "Session",
+    "SettingsDiffer",
     "Siblings",
     "StrongChange",
     "StrongEntry",
@@ -560,7 +562,9 @@ class Database:
             )
         )
 
-    def create_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
+    def create_table(
+        self, /, name: str, *, exist_ok: bool = False, timeout_ms: float = 5000, **fields: Any
+    ) -> None:
         """Create a table; `fields` are the table settings of cluster.yml.
 
         The defaults are N = 3 and R = W = 2, capped at the number of nodes. Without `regions`, it
@@ -569,11 +573,15 @@ class Database:
         always uses a majority, so another `r` or `w`, or `sloppy=True`, warns with IgnoredSetting.
 
         `name`: the table's name.
+        `exist_ok`: True to accept an existing table, which is left unchanged. If its conflict rule
+          or any of `fields` differs, SettingsDiffer is raised. By default TableExists is raised.
         `timeout_ms`: how long to wait for the cluster's decision.
         `fields`: settings such as `conflict_rule`, `n`, `r`, `w`, `sloppy`, `ttl` and `regions`.
         """
         self._connector.wait(
-            lambda: self._database.create_table(name, timeout_ms=timeout_ms, **fields)
+            lambda: self._database.create_table(
+                name, exist_ok=exist_ok, timeout_ms=timeout_ms, **fields
+            )
         )
 
     def alter_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:

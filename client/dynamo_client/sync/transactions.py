@@ -189,6 +189,7 @@ class Transactions:
         expiry: Field | None = None,
         metadata: Any = None,
         regions: Mapping[str, int] | str | None = None,
+        exist_ok: bool = False,
     ) -> TableInfo:
         """Create a table that is ready for use; see `TableSpec`. Raises TableExists.
 
@@ -199,6 +200,8 @@ class Transactions:
         `metadata`: any value that the default codec can store. It is kept with the definition.
         `regions`: the number of replicas in each region, home first, such as
           `{"eu": 2, "us": 2, "ap": 1}`. By default, the table is kept in this connection's region.
+        `exist_ok`: True to accept an existing table, which is left unchanged. If it lacks one of
+          these indexes, or another given setting differs, SettingsDiffer is raised.
         """
         return self._connector.wait(
             lambda: self._manager.create_table(
@@ -208,6 +211,7 @@ class Transactions:
                 expiry=expiry,
                 metadata=metadata,
                 regions=regions,
+                exist_ok=exist_ok,
             )
         )
 

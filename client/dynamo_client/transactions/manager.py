@@ -7,8 +7,9 @@ from functools import partial
 from typing import Any, TypeVar, get_args
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.errors import AccessDenied, InvalidRequest
+from dynamo.errors import AccessDenied, InvalidRequest, UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
+from dynamo.model.transactional_regions import Regions
 from dynamo.process.grace import grace_period
 from dynamo.protocol import PROTOCOL_11
 from dynamo.security.transactional import QUALIFIER, list_names, list_readers, qualify
@@ -16,7 +17,7 @@ from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import CommitRequest, Target
 from dynamo.transactions.engine.registers import Backoff
 from dynamo.transactions.engine.wiring import Engine
-from dynamo.transactions.errors import TransactionConflict, UnknownIndex
+from dynamo.transactions.errors import TableExists, TransactionConflict, UnknownIndex
 from dynamo.transactions.schema import (
     BackfillProgress,
     Field,
@@ -27,6 +28,7 @@ from dynamo.transactions.schema import (
     TableSpec,
     check_name,
     normalize_regions,
+    normalize_spec,
 )
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.port import Store
@@ -34,8 +36,9 @@ from dynamo.transactions.tables import ACTIONS_MAX, EngineTables, needs_backfill
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.maintainer import Maintainer
 from dynamo.transactions.values import LogPage, Written
-from dynamo_client._requests.arguments import as_key, as_timeout_ms
+from dynamo_client._requests.arguments import as_flag, as_key, as_timeout_ms
 from dynamo_client._requests.callbacks import Deferred, run_deferred
+from dynamo_client._requests.existing_tables import compare_specs, require_same
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.security import AccessLevel, Security
 from dynamo_client.table import Key
@@ -139,6 +142,7 @@ class Transactions:
         expiry: Field | None = None,
         metadata: Any = None,
         regions: Mapping[str, int] | str | None = None,
+        exist_ok: bool = False,
     ) -> TableInfo:
         """Create a table that is ready for use; see `TableSpec`. Raises TableExists.
 
@@ -149,10 +153,19 @@ class Transactions:
         `metadata`: any value that the default codec can store. It is kept with the definition.
         `regions`: the number of replicas in each region, home first, such as
           `{"eu": 2, "us": 2, "ap": 1}`. By default, the table is kept in this connection's region.
+        `exist_ok`: True to accept an existing table, which is left unchanged. If it lacks one of
+          these indexes, or another given setting differs, SettingsDiffer is raised.
         """
         spec = TableSpec(tuple(indexes), change_log, expiry, metadata)
         placed = () if regions is None else normalize_regions(regions)
-        return await (await self._choose_tables()).create(name, spec, placed)
+        if as_flag("exist_ok", exist_ok) and (info := await self._find_same(name, spec, placed)):
+            return info
+        try:
+            return await (await self._choose_tables()).create(name, spec, placed)
+        except TableExists:  # perhaps another process was first
+            if exist_ok and (info := await self._find_same(name, spec, placed)):
+                return info
+            raise
 
     async def move_table(
         self, name: str, regions: Mapping[str, int] | str, *, wait: bool = True
@@ -488,6 +501,21 @@ class Transactions:
     def use_nodes(self) -> None:
         """Let the nodes run this connection's transactions, as they do for restricted users."""
         self._uses_nodes = True
+
+    async def _find_same(self, name: str, spec: TableSpec, regions: Regions) -> TableInfo | None:
+        """Return the table if it is ready for use. Raises SettingsDiffer."""
+        try:
+            info = await self.describe_table(name)
+        except UnknownTable:
+            return None
+        if info.state != "active":
+            return None
+        compared = compare_specs(info.spec, normalize_spec(spec))
+        if regions:
+            placed = (await self.describe_regions(name)).regions
+            compared["regions"] = tuple(placed.items()), regions
+        require_same(name, compared)
+        return info
 
     def _parse_items(
         self, items: Sequence[ItemName]
