@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from itertools import islice
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import lmdb
 
@@ -42,6 +42,16 @@ _FULL = (lmdb.MapFullError, lmdb.DiskError)
 SHORT_WRITE_BYTES = 16 << 20
 """LMDB reports a short write as EIO. With less free space than this it counts as a full disk, and
 the transaction can be retried. A broken disk also fails the next log sync."""
+
+
+def _choose_format(file: str) -> dict[str, Any]:
+    """Return the options that create an LMDB 0.9 file, the only kind that `pages` can parse.
+
+    A binding with two engines takes its default from the environment. It detects the format of an
+    existing file.
+    """
+    is_new = not (os.path.exists(file) and os.path.getsize(file))
+    return {"lib_version": 0} if is_new and hasattr(lmdb.Environment, "lib_version") else {}
 
 
 class LmdbTable:
@@ -339,10 +349,16 @@ class LmdbTable:
         self._resources.close()
 
     def _open_environment(self) -> lmdb.Environment:
+        options = _choose_format(f"{self.path}/data.mdb")
         while True:
             try:
                 return lmdb.open(
-                    self.path, map_size=self._map_bytes, max_dbs=8, max_readers=16, readahead=False
+                    self.path,
+                    map_size=self._map_bytes,
+                    max_dbs=8,
+                    max_readers=16,
+                    readahead=False,
+                    **options,
                 )
             except lmdb.MemoryError as error:
                 if self._map_bytes <= MAP_BYTES_MIN:
