@@ -82,6 +82,7 @@ spec:
             tcpSocket: {port: http}
             periodSeconds: 5
             failureThreshold: 720
+            terminationGracePeriodSeconds: 10
           readinessProbe:
             httpGet: {port: http, path: "/health?check=local", scheme: {{ upper $scheme }}}
             periodSeconds: 5
@@ -92,6 +93,8 @@ spec:
             periodSeconds: 15
             timeoutSeconds: 12
             failureThreshold: 8
+            # A hung node ignores SIGTERM, and would otherwise get the pod's whole grace period.
+            terminationGracePeriodSeconds: 10
           {{- if $wait }}
           # Kubernetes stops the pod once this ends, whatever its result.
           lifecycle:
