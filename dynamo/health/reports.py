@@ -350,6 +350,8 @@ class Vitals(Struct, frozen=True):
     paused_share: float = 0.0
     packet_loss: dict[str, float] | None = None
     """The share lost on the way to each linked node; None if the system does not count it."""
+    throttled_share: float = 0.0
+    """The part of `paused_share` that the CPU limit of a cgroup has caused."""
 
     @property
     def is_disk_hung(self) -> bool:

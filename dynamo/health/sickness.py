@@ -43,10 +43,16 @@ def check_pauses(cluster: ClusterReport) -> Iterator[Finding]:
     """Find processes that keep being stopped."""
     for name, vitals in cluster.vitals():
         if vitals.is_stuttering:
+            remedy = "Look for CPU throttling, swapping or an overloaded hypervisor."
+            if 2 * vitals.throttled_share > vitals.paused_share:
+                remedy = (
+                    "Its cgroup throttles it. Remove the CPU limit (`resources.limits.cpu`, "
+                    "`CPUQuota` or `--cpus`), or raise it above one core for each worker."
+                )
             yield Finding(
                 "warning",
                 f"{name} stutters: its process is paused {vitals.paused_share:.0%} of the time",
-                f"Look for CPU throttling, swapping or an overloaded hypervisor. {_MEANWHILE}",
+                f"{remedy} {_MEANWHILE}",
                 name,
             )
 

@@ -109,7 +109,10 @@ def _merge_vitals(vitals: Sequence[Vitals]) -> Vitals:
     counted = [each.packet_loss for each in vitals if each.packet_loss is not None]
     losses = _group(entry for shares in counted for entry in shares.items())
     return replace(
-        _combine(vitals, highest=("disk_wait_s", "disk_sync_s", "disk_error", "paused_share")),
+        _combine(
+            vitals,
+            highest=("disk_wait_s", "disk_sync_s", "disk_error", "paused_share", "throttled_share"),
+        ),
         quarantined=tuple(path for each in vitals for path in each.quarantined),
         recovered=tuple(path for each in vitals for path in each.recovered),
         erased_from={path: ids for each in vitals for path, ids in each.erased_from.items()},

@@ -118,10 +118,14 @@ async def test_a_blocked_node_exits_where_nothing_else_would_end_it(tmp_path: Pa
         assert "in <lambda>" in "".join(output)  # The stack may be deeper than the output's tail.
 
 
-async def test_a_stuttering_node_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("stopped_s", "running_s"), [(0.2, 0.2), (0.07, 0.03)])
+async def test_a_stuttering_node_is_named(
+    stopped_s: float, running_s: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def toggle(number: signal.Signals, following: signal.Signals) -> None:
         os.kill(cluster.pid("n1"), number)
-        timers.append(asyncio.get_running_loop().call_later(0.2, toggle, following, number))
+        delay_s = stopped_s if number == signal.SIGSTOP else running_s
+        timers.append(asyncio.get_running_loop().call_later(delay_s, toggle, following, number))
 
     timers: list[asyncio.TimerHandle] = []
     monkeypatch.setattr(reports, "STUTTER_SHARE", 0.1)

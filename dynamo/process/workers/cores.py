@@ -23,7 +23,7 @@ def count_cores(root: Path = Path("/")) -> int:
 
 
 def _list_quotas(root: Path) -> Iterator[int]:
-    for group in _list_groups(root, "cpu"):
+    for group in list_cgroups(root, "cpu"):
         for names in (["cpu.max"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]):
             match _read_limits(*(group / name for name in names)):
                 case [quota, period]:
@@ -31,7 +31,7 @@ def _list_quotas(root: Path) -> Iterator[int]:
 
 
 def _list_memory_limits(root: Path) -> Iterator[int]:
-    for group in _list_groups(root, "memory"):
+    for group in list_cgroups(root, "memory"):
         for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
             yield from _read_limits(group / name)
     with suppress(OSError):
@@ -39,7 +39,7 @@ def _list_memory_limits(root: Path) -> Iterator[int]:
             yield int(kib) << 10
 
 
-def _list_groups(root: Path, controller: str) -> Iterator[Path]:
+def list_cgroups(root: Path, controller: str) -> Iterator[Path]:
     """Yield the directories of this process's cgroup and its ancestors, in versions 1 and 2.
 
     A container may have its own group mounted as the root, so the deeper ones need not exist.

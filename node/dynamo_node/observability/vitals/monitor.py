@@ -57,6 +57,7 @@ class VitalsMonitor:
             recovered=disk.recovered if disk else (),
             erased_from=self._list_erased(),
             paused_share=self._pauses.share,
+            throttled_share=self._pauses.throttled_share,
             packet_loss=self._losses.shares,
         )
 
