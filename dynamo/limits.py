@@ -92,8 +92,9 @@ class NodeLimits:
     operations_per_client_max: int = 1024
     """Concurrent operations per connection. Raising it lets one client starve others; lowering it
     slows a single busy client."""
-    clients_max: int = 1024
-    """Client connections; more are rejected. Each costs a descriptor and a few KiB."""
+    clients_max: int = 8192
+    """Client connections; more are rejected, except a few of the `dynamo` command, the console and
+    starting nodes. Each costs a descriptor and a few KiB. Every client connects to every node."""
     link_bytes_max: int = 32 * MIB
     """Unsent bytes per connection before it is closed; at three quarters, a client must retry its
     large reads. Raising it holds more memory for a stalled peer; lowering it lets bursts of large
@@ -155,6 +156,14 @@ class NodeLimits:
                 f"{self.clients_bytes_max} for all clients is below link_bytes_max="
                 f"{self.link_bytes_max} for each",
             )
+
+
+def count_required_clients(clients_max: int) -> int:
+    """Return the connections for which a node's open-files limit should leave room.
+
+    The default `clients_max` is more than the common limit of 4096 files allows.
+    """
+    return 2048 if clients_max == NodeLimits.clients_max else clients_max
 
 
 @dataclass(frozen=True)

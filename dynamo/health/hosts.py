@@ -7,7 +7,7 @@ from dynamo.health.findings import ClusterReport, Finding, Severity
 from dynamo.health.loss_summary import NAMES_SHOWN, format_names
 from dynamo.health.reports import DiskStatus, HostFacts
 from dynamo.health.sickness import check_disk_health
-from dynamo.limits import Timing
+from dynamo.limits import Timing, count_required_clients
 from dynamo.model.system_tables import INDEX_PREFIX
 from dynamo.util.quantities import format_bytes, format_count, format_elapsed
 
@@ -91,7 +91,7 @@ def _describe_step(name: str, step_ms: int) -> Finding:
 def check_limits(cluster: ClusterReport) -> Iterator[Finding]:
     """Find nodes that are short of descriptors, connections or memtable space."""
     for name, host in cluster.hosts():
-        if host.clients_limit < host.clients_configured:
+        if host.clients_limit < count_required_clients(host.clients_configured):
             yield Finding(
                 "warning",
                 f"{name} may open only {host.open_files_limit:,} files, so it admits "
@@ -101,10 +101,14 @@ def check_limits(cluster: ClusterReport) -> Iterator[Finding]:
                 name,
             )
         if host.clients > NEARLY_FULL_SHARE * host.clients_limit:
+            is_full = host.clients > host.clients_limit  # The count includes this connection.
+            is_reduced = host.clients_limit < host.clients_configured
             yield Finding(
-                "warning",
-                f"{name} has {host.clients:,} of at most {host.clients_limit:,} clients",
-                "Share one connection per process, or raise `clients_max`.",
+                "critical" if is_full else "warning",
+                f"{name} has {host.clients:,} of at most {host.clients_limit:,} clients"
+                + (", and refuses new ones" if is_full else ""),
+                "Share one connection per process, or raise "
+                f"{'the open-files limit' if is_reduced else '`clients_max`'} and restart it.",
                 name,
             )
         if host.memtable_bytes > NEARLY_FULL_SHARE * host.memtable_limit_bytes > 0:

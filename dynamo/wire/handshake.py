@@ -105,6 +105,8 @@ class Hello(NamedTuple):
     """From a node: since when, as far as it knows, some node of the cluster has always run."""
     mark: tuple[int, int] | None = None
     """Between nodes: the receiver's last progress mark (dynamo.repair.recovery.progress_marks)."""
+    is_administrative: bool = False
+    """From a client: it may use the connections that a full node reserves. It grants no access."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"
@@ -236,6 +238,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         members=_read_optional(fields, "members", tuple[tuple[_Text, _Address], ...]),
         relays=fields.get("relays") is True,
         relay_to=_read_optional(fields, "relay_to", _Text),
+        is_administrative=fields.get("is_administrative") is True,
         traces=fields.get("traces") is True,
         access_key=_read_optional(fields, "access_key", _Text),
         relayed_user=(

@@ -32,12 +32,13 @@ class LinkLimits:
     clients_bytes_max: int = 256 << 20
     """The total of all clients' send and receive buffers. Above it the largest are disconnected at
     each ping interval. Raising it: more memory; lowering it: bursts break connections."""
-    connections_max: int = 1024
+    connections_max: int = 8192
     """Concurrent clients; more are refused with `too many connections`. Peers do not count."""
     handshakes_max: int = 64
     """Room on top of `connections_max` for connections that are not open yet, or are closing. At
     the bound the oldest of them is reset, so silent connections cannot keep a peer out. Higher:
-    more descriptors; lower: a burst at a full node may reset a slow handshake."""
+    more descriptors; lower: a burst at a full node may reset a slow handshake.
+    Administrative connections may keep a quarter of this room."""
 
     def __post_init__(self) -> None:
         if not 64 <= self.frame_bytes_target <= self.frame_bytes_max <= self.outgoing_bytes_max:

@@ -232,7 +232,8 @@ class Link(Sender):
         self._silent_ms += elapsed_ms
         if self._silent_ms >= self._limits.idle_timeout_ms:
             self.abort(f"silent for {self._silent_ms:.0f} ms")
-        else:
+        elif not self.is_client or 2 * self._silent_ms >= self._limits.idle_timeout_ms:
+            # Idle clients ping by themselves. Pinging thousands at once would stall the node.
             self.send_packed(_PING)
 
     # asyncio.Protocol
@@ -313,8 +314,10 @@ class Link(Sender):
             del self._registry[pending[0]]
             pending[0].abort("too many connections")
 
-    def _is_full(self) -> bool:
+    def _is_full(self, hello: Hello) -> bool:
         capacity = self._limits.connections_max
+        if hello.is_administrative:
+            capacity += self._limits.handshakes_max // 4
         return len(self._registry) > capacity and self._count_clients() >= capacity
 
     def _count_clients(self) -> int:
@@ -366,7 +369,7 @@ class Link(Sender):
         except ProtocolViolation as error:
             self._refuse(error)
             return
-        if hello.role == "client" and self._is_full():
+        if hello.role == "client" and self._is_full(hello):
             self.close("too many connections")
         else:
             self._open(hello)

@@ -10,13 +10,16 @@ from pathlib import Path
 
 import grpc
 import pytest
-from cluster_process import SMALL_NODE, Program, free_port, until
+from cluster_process import SMALL_NODE, ClusterProcess, Program, free_port, until
+from doctor_checks import Doctor
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from dynamo.config import PRESETS, builtin
 from dynamo.storage.memory.engine import MemoryEngine
+from dynamo.wire import Callbacks, Hello, LinkLimits, LinkSet
 from dynamo_client import NoNodeAnswered, connect
 from dynamo_node.config.renderer import render
+from dynamo_node.network.descriptors import raise_open_files_limit
 from dynamo_node.runtime.assembly import running_node
 
 OPEN_FILES = 128
@@ -60,6 +63,7 @@ async def test_idle_connections_lock_out_neither_storage_nor_peers(tmp_path: Pat
         async with connect(n2.seed, timeout_ms=30_000) as db, AsyncExitStack() as idle:
             with pytest.raises(NoNodeAnswered, match="too many connections"):
                 await fill_client_slots(idle, n2.seed)
+            assert "and refuses new ones" in (await Doctor(n2.seed).run())[1]
             for port in n2.ports():
                 await hold_connections(idle, port)
             await hold_connections(idle, n2.grpc_port, HTTP2_PREFACE)
@@ -79,3 +83,21 @@ async def test_idle_connections_lock_out_neither_storage_nor_peers(tmp_path: Pat
         program.signal(signal.SIGTERM)
         status = await program.ended()
     assert status == 0
+
+
+async def test_a_node_holds_two_thousand_idle_clients(tmp_path: Path) -> None:
+    raise_open_files_limit()
+    callbacks = Callbacks(lambda _: Hello("client", "idle", b""), *[lambda *_: None] * 3)
+    async with (
+        ClusterProcess(tmp_path / "data", 1, command=SMALL_NODE) as cluster,
+        LinkSet(callbacks, LinkLimits(idle_timeout_ms=20_000)) as clients,
+    ):
+        port = int(cluster.seeds.rpartition(":")[2])
+        for _ in range(40):
+            await asyncio.gather(*(clients.dial("127.0.0.1", port) for _ in range(50)))
+        links = list(clients.dialed)
+        await until(lambda: all(each.messages_in >= 3 for each in links), "three keepalives", 60)
+        async with connect(cluster.seeds) as db:
+            await db.table("session").put("key", 1)
+        assert (await Doctor(cluster.seeds).until(bool))["checks"]["limits"] == "ok"
+        assert sum(link.is_open for link in links) == 2000

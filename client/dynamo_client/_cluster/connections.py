@@ -11,6 +11,7 @@ accepts connections and then closes them.
 import asyncio
 import os
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from math import inf
 from random import Random
 from types import TracebackType
@@ -38,6 +39,9 @@ firewall that drops packets; lowering it sends more requests over an extra hop."
 
 JITTER = Random()
 """Separate from the global generator, which the application may have seeded."""
+
+is_administrative = ContextVar("is_administrative", default=False)
+"""Set by the `dynamo` command, whose connections a full node still admits."""
 
 
 class ConnectionListener(Protocol):
@@ -90,9 +94,12 @@ class ConnectionPool:
         self._redial_tasks: dict[NodeId, asyncio.Task[None]] = {}
         self._undecided: set[NodeId] = set()
         """Members whose first dial since `keep`, or since their link was lost, has not ended."""
+        self.is_administrative = is_administrative.get()
         limits = LinkLimits(handshake_timeout_ms=dial_timeout_ms, goodbye_timeout_ms=200)
         callbacks = Callbacks(
-            lambda _: client_hello(access_key)._replace(region=region),
+            lambda _: client_hello(access_key)._replace(
+                region=region, is_administrative=self.is_administrative
+            ),
             self._on_open,
             self._on_messages,
             self._on_lost,

@@ -83,6 +83,7 @@ class Relays:
                 self._calls.on_link_lost(peer, reason or "the relay was lost")
 
         hello = client_hello(self._links.access_key)
+        hello = hello._replace(is_administrative=self._links.is_administrative)
         hello = hello._replace(cluster=self._links.cluster, relay_to=node)
         callbacks = Callbacks(lambda _: hello, lambda *_: None, on_messages, on_lost)
         link = await self._links.dial_with(address, callbacks)

@@ -17,6 +17,7 @@ from dynamo.inputs.source import read_text
 from dynamo.model.system_tables import refuse_direct_write
 from dynamo.security.access_keys import AccessKey, redact
 from dynamo.wire.tls import Tls
+from dynamo_client._cluster.connections import is_administrative
 from dynamo_client.cli import output
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.session import load_token, save_token
@@ -49,6 +50,7 @@ def run(
     options: GlobalOptions = context.obj
 
     async def connect_and_run() -> CommandResult:
+        is_administrative.set(True)
         timeout_ms = options.timeout_ms
         connect_timeout_ms = max(int(timeout_ms), CONNECT_TIMEOUT_MS_MIN)
         session = options.session is not None and load_token(options.session)

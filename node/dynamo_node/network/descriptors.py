@@ -9,6 +9,7 @@ import sys
 from contextlib import suppress
 from typing import NamedTuple
 
+from dynamo.limits import count_required_clients
 from dynamo_node.runtime.directory import CannotStart
 
 RESERVED = 48
@@ -52,7 +53,7 @@ def open_files_limit() -> int:
 
 def plan_connections(limit: int, members: int, clients_max: int) -> ConnectionBudget:
     """Return the budget within `limit` open files. Raises CannotStart if the limit is too low."""
-    target = ConnectionBudget(clients_max)
+    target = ConnectionBudget(count_required_clients(clients_max))
     available = limit - RESERVED - PER_MEMBER * members - limit // GROWTH_DIVISOR
     spare = available - PER_USE_MIN * len(target)
     if spare < 0:
@@ -61,4 +62,5 @@ def plan_connections(limit: int, members: int, clients_max: int) -> ConnectionBu
             "raise it to 4096 (ulimit -n, or LimitNOFILE in a systemd unit)"
         )
     shares = [min(count, PER_USE_MIN + spare * count // sum(target)) for count in target]
-    return ConnectionBudget(*shares)
+    others = shares[1:]
+    return ConnectionBudget(min(clients_max, available - sum(others)), *others)

@@ -88,6 +88,8 @@ class Relays:
         config = self._node.config
         fingerprint = choose_fingerprint(self._node.core, client.version)
         hello = Hello("client", name, fingerprint, version_max=client.version)
+        if client.their_hello is not None:
+            hello = hello._replace(is_administrative=client.their_hello.is_administrative)
         hello = speak_for(hello, credentials, config.security)
 
         def on_open(upstream: Link, theirs: Hello) -> None:

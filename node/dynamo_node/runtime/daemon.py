@@ -14,6 +14,7 @@ import structlog
 
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.kernel.node_core import WAS_MEMBER, RejoinRequired
+from dynamo.limits import count_required_clients
 from dynamo.model.workers import index_of
 from dynamo.process.liveness import LivenessTimer
 from dynamo.process.signals import stop_signal
@@ -170,7 +171,8 @@ def _format_join_command(me: NodeConfig) -> str:
 
 def _warn_of_reduced_budget(node: Node, me: NodeConfig) -> None:
     budget = node.status.budget
-    if budget != descriptors.ConnectionBudget(me.limits.clients_max):
+    wanted = max(budget.clients, count_required_clients(me.limits.clients_max))
+    if budget != descriptors.ConnectionBudget(wanted):
         log.warning(
             "connection limits are reduced to fit the open-files limit; raise it with ulimit -n",
             open_files=descriptors.open_files_limit(),

@@ -113,7 +113,7 @@ async def _connect(
 
     # Send no fingerprint, so that a mismatch is detected here and gets a more useful error.
     callbacks = Callbacks(
-        lambda _: Hello("client", JOINING, b""),
+        lambda _: Hello("client", JOINING, b"", is_administrative=True),
         on_open=lambda link, _: None,
         on_messages=lambda link, messages: receive(messages[0]),
         on_lost=lambda link, reason: receive(reason or "connection closed"),

@@ -65,7 +65,8 @@ CONNECTIONS: tuple[Bound, ...] = (
             f"{_WIRE}.handshakes_max",
         ),
         "the next client is refused with `too many connections`, and the oldest unfinished "
-        "handshake is reset; peers are always admitted. A low open-files limit lowers these",
+        "handshake is reset; peers are always admitted, and so are 16 further connections of the "
+        "`dynamo` command, the console and starting nodes. A low open-files limit lowers these",
         "dynamo_clients",
         f"{_LINK_TEST}::test_connection_over_the_limit_is_refused",
     ),

@@ -9,6 +9,7 @@ from cluster_process import run
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.limits import NodeLimits
 from dynamo.process.streams import open_lossy
 from dynamo_node.api.grpc.server import GrpcOptions
 from dynamo_node.api.http.server import CONNECTIONS_MAX
@@ -30,6 +31,8 @@ def test_full_listeners_leave_room_for_storage_and_peers(
 def test_the_recommended_limit_reduces_nothing() -> None:
     defaults = ConnectionBudget(1024, grpc=GrpcOptions().connections_max, metrics=CONNECTIONS_MAX)
     assert plan_connections(4096, 100, 1024) == defaults
+    assert plan_connections(4096, 3, NodeLimits.clients_max) == defaults._replace(clients=2506)
+    assert plan_connections(10_240, 3, NodeLimits.clients_max) == defaults._replace(clients=8192)
 
 
 def test_a_hopeless_limit_is_refused() -> None:

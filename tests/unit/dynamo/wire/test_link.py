@@ -375,6 +375,16 @@ async def test_connection_over_the_limit_is_refused(side: Make) -> None:
     assert await soon(node.lost.get()) == "too many connections"
 
 
+async def test_a_full_node_admits_a_few_administrative_connections(side: Make) -> None:
+    node = await side(NODE, LinkLimits(connections_max=1, handshakes_max=8))
+    port, client = await node.links.listen(), await side(CLIENT)
+    command = CLIENT._replace(is_administrative=True)
+    links = [await client.links.dial("127.0.0.1", port, at) for at in (CLIENT, command, command)]
+    with pytest.raises(ConnectionError, match="too many connections"):
+        await client.links.dial("127.0.0.1", port, command)
+    assert all(link.is_open for link in links)
+
+
 async def test_only_silent_peers_time_out(side: Make) -> None:
     limits = LinkLimits(ping_interval_ms=10, idle_timeout_ms=50)
     node, client = await side(NODE, limits), await side(CLIENT)

@@ -107,7 +107,12 @@ class MemberDialer:
         limits = LinkLimits(
             frame_bytes_max=node.config.limits.frame_bytes_max, handshake_timeout_ms=TIMEOUT_MS
         )
-        self._hello = Hello("client", f"the console of {node.status.me}", node.config.fingerprint())
+        self._hello = Hello(
+            "client",
+            f"the console of {node.status.me}",
+            node.config.fingerprint(),
+            is_administrative=True,
+        )
         self.links = LinkSet(MemberLink().callbacks(self._hello), limits, credentials_of(node.tls))
 
     @asynccontextmanager
