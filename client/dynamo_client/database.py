@@ -10,7 +10,6 @@ start quickly. tests/architecture/test_client_imports.py lists those modules.
 
 import asyncio
 import os
-import time
 import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
@@ -31,6 +30,7 @@ from dynamo.model.ignored_settings import IgnoredSetting, describe_ignored
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, holds_rows
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId
+from dynamo.process import real_time as time
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey

@@ -29,6 +29,7 @@ from dynamo.errors import (
     Unavailable,
 )
 from dynamo.operations.backoff import Backoff
+from dynamo.process.real_time import choose_clock
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.durations import TTL_MS_MIN
 from dynamo_client._cluster.clock import FUTURE_MS
@@ -328,7 +329,7 @@ class Lock:
 
     def _now_ms(self) -> float:
         assert self._loop is not None, "the lock was entered"
-        return (self._loop.time() + read_suspended_s()) * 1000
+        return (choose_clock(self._loop.time)() + read_suspended_s()) * 1000
 
 
 def report_loss(lost: LeaseLost | None, error: BaseException | None) -> None:

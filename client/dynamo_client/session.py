@@ -9,7 +9,6 @@ replicas, which overlap every write quorum. A token with only the latest items c
 the guarantee into another process.
 """
 
-import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
@@ -24,6 +23,7 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.operations.scheduler import AsyncioScheduler
 from dynamo.operations.session_reads import catch_up, catch_up_batch, wait_for_writes
+from dynamo.process import real_time as time
 from dynamo.records.sessions import (
     Key,
     SessionReadCheck,

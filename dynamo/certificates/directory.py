@@ -27,6 +27,7 @@ from cryptography.x509.oid import NameOID
 from dynamo.certificates.issuing import KeyPair, issue_ca, issue_client, issue_node
 from dynamo.config import NodeConfig
 from dynamo.errors import InvalidCertificate
+from dynamo.process import real_time
 from dynamo.process.files import (
     create_directory,
     create_private_file,
@@ -159,7 +160,7 @@ class CertificateDirectory:
             raise InvalidCertificate(f"{file} is not a PEM key without a passphrase") from None
         for certificate in _read_certificates(self.ca):
             if certificate.public_key() == key.public_key():
-                if certificate.not_valid_after_utc <= datetime.now(UTC):
+                if certificate.not_valid_after_utc <= datetime.fromtimestamp(real_time.time(), UTC):
                     raise InvalidCertificate(
                         f"the CA in {self.ca} has expired; run `certs create-ca --rotate`"
                     )
@@ -180,7 +181,10 @@ def _is_due(files: Tls) -> bool:
     cert = Path(str(files.cert))
     if not cert.exists():
         return True
-    return _read_certificates(cert)[0].not_valid_after_utc < datetime.now(UTC) + RENEWAL
+    return (
+        _read_certificates(cert)[0].not_valid_after_utc
+        < datetime.fromtimestamp(real_time.time(), UTC) + RENEWAL
+    )
 
 
 def _is_signed_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:

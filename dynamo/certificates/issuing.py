@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPri
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from dynamo.errors import InvalidCertificate
+from dynamo.process import real_time
 from dynamo.wire.tls.identity import NODE_URI
 
 BACKDATE = timedelta(hours=1)
@@ -53,7 +54,7 @@ def _issue(
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     signer, is_ca = key if ca is None else ca.key, ca is None
-    now = datetime.now(UTC)
+    now = datetime.fromtimestamp(real_time.time(), UTC)
     expiry = now + timedelta(days=days)
     if ca is not None:
         expiry = min(expiry, ca.certificate.not_valid_after_utc)

@@ -5,6 +5,8 @@ from collections.abc import Awaitable, Iterable
 from random import Random
 from typing import Protocol, TypeVar
 
+from dynamo.process.real_time import choose_clock
+
 T = TypeVar("T")
 
 
@@ -29,7 +31,7 @@ class AsyncioScheduler(Scheduler):
 
     def now_ms(self) -> float:
         """Return the event loop's time."""
-        return asyncio.get_running_loop().time() * 1000
+        return choose_clock(asyncio.get_running_loop().time)() * 1000
 
     async def back_off(self, pause_ms: float) -> None:
         """Sleep with jitter."""

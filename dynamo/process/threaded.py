@@ -7,6 +7,8 @@ from contextlib import AbstractAsyncContextManager
 from threading import Thread
 from typing import Any, Generic, TypeVar
 
+from dynamo.process.real_time import RealTimeLoop
+
 Resource = TypeVar("Resource")
 Result = TypeVar("Result")
 
@@ -38,7 +40,8 @@ class BackgroundContext(Generic[Resource]):
 
     def _run(self) -> None:
         try:
-            asyncio.run(self._serve())
+            with asyncio.Runner(loop_factory=RealTimeLoop) as runner:
+                runner.run(self._serve())
         except BaseException as error:
             if self._started.done():
                 raise

@@ -13,12 +13,12 @@ that both sides see.
 """
 
 import asyncio
-import time
 from collections.abc import Callable
 from typing import Final, NamedTuple, cast
 
 from dynamo.errors import ProtocolViolation, TlsFailed
 from dynamo.metrics import Histogram
+from dynamo.process import real_time as time
 from dynamo.protocol import PROTOCOL_13
 from dynamo.util.addresses import format_address
 from dynamo.wire.frames import (
@@ -212,6 +212,11 @@ class Link(Sender):
         """Ask the peer to keep reporting its time, if its protocol version can."""
         if self.version >= PROTOCOL_13:
             self.send((KIND_TIME,))
+
+    def report_time(self) -> None:
+        """Tell a subscriber of a changed time now, instead of ahead of the next response."""
+        if self._reported_ms is not None:
+            self._report_time(self._reported_ms)
 
     def beat(self, elapsed_ms: float) -> None:
         """Run one keepalive interval: ping a silent peer, or close the link on a timeout."""

@@ -6,10 +6,10 @@ msgpack call and one write.
 """
 
 import asyncio
-import time
 from collections.abc import Callable
 from typing import Final, cast
 
+from dynamo.process import real_time as time
 from dynamo.wire.frames import PACK_ERRORS, FrameEncoder, Message, pack_message, too_large
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.transit_time import stamp_of

@@ -11,7 +11,6 @@ buffer limit, and EOF follows all of them. Unshaped links bypass this module.
 """
 
 import asyncio
-import time
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 from itertools import count
@@ -19,6 +18,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from dynamo.config import Shaping
+from dynamo.process import real_time as time
 from dynamo.wire.frames import FrameDecoder, FrameEncoder
 from dynamo.wire.handshake import Hello
 

@@ -1,9 +1,9 @@
 """The gateway's wall clock: the cluster time, so that its own host's clock expires nothing."""
 
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from dynamo.process import real_time as time
 from dynamo_client import Database, DynamoError
 
 _connections: list[Database] = []

@@ -47,7 +47,7 @@ def _dynamo_shared_cluster() -> Iterator["SharedCluster"]:
 
 @pytest.fixture
 def dynamo_cluster(request: pytest.FixtureRequest) -> Iterator["ThreadedCluster"]:
-    """An empty cluster in memory, with `seeds`, `stop(name)` and `start(name)`."""
+    """An empty cluster in memory, with `seeds`, `stop`, `start` and `advance_clock`."""
     marker = request.node.get_closest_marker("dynamo")
     arguments, options = (marker.args, {**marker.kwargs}) if marker else ((), {})
     is_shared = options.pop("shared", request.config.getini("dynamo_shared"))

@@ -3,8 +3,9 @@
 Invariant: a test finds the configured tables, as new, and nothing that an earlier test stored.
 A table that was written or altered is dropped and created again, so its tombstones, versions and
 change history go too. Whatever dropping tables cannot undo makes the next test start a new cluster:
-a stopped node, other members or users, or a table that may not be dropped. A cluster with
-authorization is shared only if the DYNAMO_TLS_ variables name an administrator's certificate.
+a stopped node, an advanced clock, other members or users, or a table that may not be dropped. A
+cluster with authorization is shared only if the DYNAMO_TLS_ variables name an administrator's
+certificate.
 """
 
 from collections.abc import Callable
@@ -57,7 +58,7 @@ class SharedCluster:
     def _reset(self, keeps_system_tables: bool) -> bool:
         """Return whether the cluster could be emptied."""
         assert self._cluster is not None, "a cluster is running"
-        if (written := self._cluster.take_written_tables()) is None:
+        if self._cluster.advanced_ms or (written := self._cluster.take_written_tables()) is None:
             return False
         try:
             with _connect(self._cluster) as db:

@@ -1,7 +1,8 @@
 """Reads what the event loop's clock misses while the machine sleeps or is paused."""
 
-import time
 from typing import Final
+
+from dynamo.process import real_time as time
 
 READ_S_MAX: Final = 0.01
 """A slower reading was interrupted, and is repeated."""
@@ -22,7 +23,4 @@ def read_wall_offset_ms() -> float:
 
 def read_suspended_s() -> float:
     """Return how long the machine has slept, as far as its operating system knows."""
-    if not hasattr(time, "CLOCK_MONOTONIC"):
-        return 0.0
-    with_sleep = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-    return round(time.clock_gettime(with_sleep) - time.monotonic(), 1)
+    return round(time.read_suspended_s(), 1)

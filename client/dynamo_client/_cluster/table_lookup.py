@@ -6,13 +6,13 @@ clients. A client that misses a name fetches the table list before it raises Unk
 
 import asyncio
 import selectors
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from dynamo.errors import DynamoError
 from dynamo.model.majorities import is_majority
 from dynamo.model.workers import one_per_node
+from dynamo.process import real_time as time
 from dynamo.util.addresses import split_address
 from dynamo.wire import Link
 from dynamo_client._cluster.calls import Calls

@@ -18,9 +18,9 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from time import monotonic
 from typing import Any, Final, cast
 
+from dynamo.process.real_time import monotonic
 from dynamo_client._cluster.router import Router
 from dynamo_client._runtime.blocking_request import BlockingRequest
 from dynamo_client._runtime.event_loop import Events

@@ -12,6 +12,8 @@ from concurrent.futures import Future
 from importlib import import_module
 from typing import Any
 
+from dynamo.process.real_time import RealTimeLoop
+
 Events = list[tuple[selectors.SelectorKey, int]]
 
 
@@ -26,7 +28,7 @@ def find_green_selector_module() -> str | None:
     return None
 
 
-class BackgroundLoop(asyncio.SelectorEventLoop):
+class BackgroundLoop(RealTimeLoop):
     """An event loop that yields to other greenlets only while it waits for I/O."""
 
     def __init__(self, selector: selectors.BaseSelector | None = None) -> None:

@@ -20,6 +20,7 @@ from structlog.typing import EventDict
 from dynamo.config import ConfigError, NodeConfig
 from dynamo.errors import Closed, CorruptData, InvalidRequest, StorageFailed
 from dynamo.ports import DISK_FULL
+from dynamo.process.real_time import RealTimeLoop
 from dynamo.storage.engine import SEGMENTS_MAX
 from dynamo.storage.files import require_in_place
 from dynamo.wire import LinkSet
@@ -171,7 +172,7 @@ class NodeThread:
         return node.failed.exception() if node.failed.done() else None
 
 
-class _Loop(asyncio.SelectorEventLoop):
+class _Loop(RealTimeLoop):
     """Opens and closes the store on the loop, because executors refuse work at interpreter exit."""
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> Any:  # type: ignore[override]

@@ -1,11 +1,15 @@
 """A `LocalCluster` on a background thread, for tests that block or run event loops of their own."""
 
 from collections.abc import Sequence
+from contextlib import suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import Self
 
 from dynamo.config import ClusterConfig
+from dynamo.process.real_time import imitate_suspension
 from dynamo.process.threaded import BackgroundContext
+from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN, duration_ms
 from dynamo_node.config.loader import load
 from dynamo_node.local.cluster import LocalCluster
 
@@ -31,6 +35,8 @@ class ThreadedCluster:
         self.tls = self._cluster.tls
         """The `tls` argument of `connect`."""
         self._background = BackgroundContext("dynamo-cluster", lambda: self._cluster)
+        self.advanced_ms = 0
+        """How far `advance_clock` has moved the clock."""
 
     @property
     def seeds(self) -> str:
@@ -57,6 +63,28 @@ class ThreadedCluster:
         """Restart a stopped node and wait until it is serving."""
         self._background.wait(self._cluster.start(name))
 
+    def advance_clock(self, duration: str | timedelta) -> None:
+        """Move the cluster time ahead, so that values expire. Its clients follow it.
+
+        `duration`: such as `90s` or a timedelta. Raises ValueError if it is no valid TTL.
+        """
+        if isinstance(duration, timedelta):
+            step_ms = duration // timedelta(milliseconds=1)
+        else:
+            step_ms = duration_ms(duration)
+        if not TTL_MS_MIN <= step_ms <= TTL_MS_MAX:
+            raise ValueError(f"cannot advance the clock by {duration!r}; use 1s to the longest TTL")
+        self.advanced_ms += step_ms
+        self._background.wait(self._skip(step_ms))
+
     def take_written_tables(self) -> set[str] | None:
         """Return the tables written since the last call; see `LocalCluster`."""
         return self._background.wait(self._cluster.take_written_tables())
+
+    async def _skip(self, step_ms: int) -> None:
+        """Nodes distrust a step of the wall clock, but follow a suspension at once."""
+        imitate_suspension(step_ms)
+        for name in self.names:
+            with suppress(KeyError):  # it is stopped
+                for link in self._cluster.node(name).links().values():
+                    link.report_time()

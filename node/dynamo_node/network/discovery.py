@@ -3,7 +3,6 @@
 The rules are in `dynamo.membership.addresses`.
 """
 
-import time
 from random import Random
 
 import structlog
@@ -11,6 +10,7 @@ import structlog
 from dynamo.errors import ProtocolViolation, WrongCluster
 from dynamo.membership.addresses import Address, AddressBook
 from dynamo.model.types import NodeId
+from dynamo.process import real_time as time
 from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, reason_of
 from dynamo.wire.handshake import fit_members

@@ -8,7 +8,6 @@ clients use the node.
 """
 
 import asyncio
-import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Self
@@ -22,6 +21,7 @@ from dynamo.model.load import RankedItem, TableContents, add_weights, find_bucke
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.ports import PREFETCH_RETRY_MS
+from dynamo.process import real_time as time
 from dynamo.records.codec import decode_record, live_payloads
 from dynamo.strong.stored import read_register
 from dynamo.transactions.storage.envelope import decode_envelope

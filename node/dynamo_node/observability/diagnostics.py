@@ -1,7 +1,6 @@
 """The runtime's half of a DiagnosticsResponse: process, settings, traffic and delays."""
 
 import shutil
-import time
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any
@@ -10,6 +9,7 @@ import msgspec
 
 from dynamo.health.reports import Diagnostics, HostFacts, UpkeepStatus
 from dynamo.messages.diagnostics import DiagnosticsRequest
+from dynamo.process import real_time as time
 from dynamo.wire.version import installed_version
 from dynamo_node.network.descriptors import open_files_limit
 from dynamo_node.network.loopback import is_loopback

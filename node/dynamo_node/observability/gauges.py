@@ -2,7 +2,6 @@
 
 import math
 import shutil
-import time
 from collections.abc import Iterator
 from typing import get_args
 
@@ -12,6 +11,7 @@ from dynamo.config import NodeConfig
 from dynamo.health.jobs import EXPIRY_JOBS, find_job
 from dynamo.health.reports import CopyGroup, NodeStatus
 from dynamo.model.cluster_time import TimeSource
+from dynamo.process import real_time as time
 from dynamo.wire.version import installed_version
 from dynamo_node.observability.backlogs import read_lags_s
 from dynamo_node.observability.metrics import (

@@ -4,7 +4,6 @@ A table needs `read` on some part of it, a key `read` on that key and a reader i
 stores it, and other users' clients need `admin` on all tables.
 """
 
-import time
 from typing import Any, cast
 
 import msgspec
@@ -26,6 +25,7 @@ from dynamo.model.load import (
 )
 from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX
 from dynamo.model.types import TableId
+from dynamo.process import real_time as time
 from dynamo.security.guard import AuthSession
 from dynamo_node.observability import logs
 from dynamo_node.observability.census import Census

@@ -5,7 +5,6 @@ Libraries that use `logging` get the same format as `structlog` events.
 
 import logging
 import sys
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Literal
@@ -15,6 +14,7 @@ from structlog.tracebacks import ExceptionDictTransformer
 from structlog.typing import EventDict, Processor
 
 from dynamo.model.workers import index_of
+from dynamo.process import real_time as time
 from dynamo.terminal import escape_controls
 
 LogFormat = Literal["auto", "json", "text"]

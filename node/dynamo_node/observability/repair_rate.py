@@ -4,12 +4,12 @@ Healthy replicas differ only briefly, so sustained repair is an early sign of a 
 slow or overloaded.
 """
 
-import time
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
 from dynamo.metrics import Metrics
+from dynamo.process import real_time as time
 
 WINDOW_S = 60.0
 """Raising it averages short incidents away; lowering it makes the alarm flap."""

@@ -5,7 +5,6 @@ it handles that request, or a response to one of those, become its children. So 
 repeat such an id (hedges, hints) or strong item (Paxos phases). The core knows nothing of traces.
 """
 
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -20,6 +19,7 @@ from dynamo.messages.kv import FAILED, REPLICA_REFUSED, REPLICA_STORED, Failed, 
 from dynamo.messages.registry import SPECS, parse
 from dynamo.messages.strong import ACCEPT_BATCH, PREPARE_BATCH, AcceptRequest, PrepareRequest
 from dynamo.model.types import TableId
+from dynamo.process import real_time as time
 from dynamo.security.authorization import TABLE_BYTES
 from dynamo.tracing.propagation import (
     HEADERS,

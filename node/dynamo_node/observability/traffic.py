@@ -1,12 +1,12 @@
 """The last few minutes of a node's request rates and latencies, for the console's charts."""
 
 import asyncio
-import time
 from collections import deque
 from typing import NamedTuple, Self
 
 from dynamo.health.reports import SAMPLE_INTERVAL_MS, Buckets, TrafficSample
 from dynamo.metrics import Metrics
+from dynamo.process import real_time as time
 
 SAMPLES_MAX = 150
 

@@ -6,7 +6,6 @@ stop:  reject new work ─▶ drain ─▶ close links ─▶ final checkpoint
 
 import asyncio
 import os
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -32,6 +31,7 @@ from dynamo.membership.topology import Topology
 from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
 from dynamo.model.types import NodeId
+from dynamo.process import real_time as time
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_13
 from dynamo.repair.recovery.boot import (
     FORGOT,

@@ -1,21 +1,16 @@
 """The operating system's side of the cluster time: suspensions, and the log."""
 
-import time
-
 import structlog
 
 from dynamo.model.cluster_time import ClusterTime
-
-_WITH_SLEEP = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""A clock that runs while the machine sleeps. On macOS, `CLOCK_MONOTONIC` does."""
+from dynamo.process import real_time as time
 
 log = structlog.get_logger()
 
 
 def read_suspended_ms() -> float:
     """Return how long the machine has slept since it booted, which `time.monotonic` leaves out."""
-    with_sleep_s = time.clock_gettime(_WITH_SLEEP)  # first, so that a delay never counts as sleep
-    return (with_sleep_s - time.monotonic()) * 1000
+    return time.read_suspended_s() * 1000
 
 
 class ClockLog:

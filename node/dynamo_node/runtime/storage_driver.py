@@ -11,7 +11,6 @@ Every kind of write waits for its group, so writers slow to the checkpoint's rat
 """
 
 import asyncio
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -20,6 +19,7 @@ import structlog
 
 from dynamo.errors import StorageFailed
 from dynamo.metrics import Metrics
+from dynamo.process import real_time as time
 from dynamo.storage.files import DiskFull
 from dynamo.storage.port import Engine, WriteGroup
 from dynamo_node.runtime.checkpoint_pace import PAUSE_S_MAX, choose_pause_share, measure_fill

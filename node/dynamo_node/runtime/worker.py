@@ -5,11 +5,12 @@ significant. Here a job costs one queue entry and one wake-up.
 """
 
 import asyncio
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
 from threading import Thread
+
+from dynamo.process import real_time as time
 
 Job = Callable[[], object]
 Done = Callable[[BaseException | None], None]

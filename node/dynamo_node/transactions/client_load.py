@@ -1,9 +1,8 @@
 """Tells whether clients are using a node. The core's own counts include the requests of upkeep."""
 
-import time
-
 from dynamo.model.keys import is_register_key, item_of_register, table_of_key
 from dynamo.model.system_tables import is_internal
+from dynamo.process import real_time as time
 from dynamo.replica.change_reader import CHANGES_AT_ONCE, FOREIGN_POSITION
 from dynamo_node.runtime.node import Node
 

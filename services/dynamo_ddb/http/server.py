@@ -6,13 +6,13 @@ the client does not take its responses.
 
 import asyncio
 import ssl
-import time
 from collections import deque
 from contextlib import suppress
 from typing import cast
 
 import httptools
 
+from dynamo.process import real_time as time
 from dynamo.process.listening import accept_connections, format_address
 from dynamo_ddb.errors import (
     DynamoDBError,

@@ -6,7 +6,6 @@ are compared. A gateway runs no job on a table that its region may not copy (dec
 """
 
 import asyncio
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Protocol
@@ -14,6 +13,7 @@ from typing import Any, Protocol
 import structlog
 from msgspec.structs import replace
 
+from dynamo.process import real_time as time
 from dynamo_client import ConditionFailed, DynamoError, InvalidRequest, Unavailable, UnknownTable
 from dynamo_client.backups.single_table import LocationError
 from dynamo_ddb.errors import DynamoDBError

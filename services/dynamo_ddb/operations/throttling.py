@@ -4,11 +4,11 @@ A request takes its lowest possible cost before it runs, which bounds concurrent
 when its size is known. That may overdraw a bucket, which delays later requests.
 """
 
-import time
 from collections.abc import Awaitable, Iterable
 
 from dynamo.dynamodb.values import Item, item_size
 from dynamo.process import offload
+from dynamo.process import real_time as time
 from dynamo_client import Written
 from dynamo_ddb.errors import ThrottlingException
 from dynamo_ddb.names import build_arn

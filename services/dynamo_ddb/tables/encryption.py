@@ -4,10 +4,10 @@ Invariant: a table is reported as encrypted only if every node was, when it last
 """
 
 import asyncio
-import time
 from collections.abc import Mapping
 from typing import Any
 
+from dynamo.process import real_time as time
 from dynamo_client import Database
 from dynamo_ddb.errors import ServiceUnavailable, ValidationException, invalid_parameter
 

@@ -1,12 +1,12 @@
 """Scans, queries, streams and jobs leave out a malformed item, and name it in the log."""
 
-import time
 from typing import Any
 
 import structlog
 
 from dynamo.dynamodb.stored_items import ItemCheck, MalformedItem, StoredKey
 from dynamo.dynamodb.values import Item
+from dynamo.process import real_time as time
 
 WARNING_INTERVAL_S = 1.0
 

@@ -3,13 +3,13 @@
 import errno
 import os
 import tempfile
-import time
 from collections import deque
 from pathlib import Path
 from statistics import median_low
 from threading import Event, Thread
 from typing import IO, Self
 
+from dynamo.process import real_time as time
 from dynamo.storage.files import NO_ROOM, SECTOR_BYTES
 from dynamo.storage.system import sync_data
 from dynamo_node.recovery.quarantine import list_stores, list_unchecked

@@ -5,13 +5,14 @@ process was stopped or swapped out, or its virtual machine paused. A short one c
 a busy machine or process does not explain it. A cgroup reports its throttling itself.
 """
 
-import time
 from collections import deque
 from pathlib import Path
 from threading import Event, Thread, get_native_id
 from typing import NamedTuple, Self
 
 from dynamo_node.observability.vitals.scheduling import ThrottleCounter, read_queued_s
+
+from dynamo.process import real_time as time
 
 TICK_S = 0.05
 PAUSE_S_MIN = 0.015
