@@ -19,7 +19,7 @@ class _Skipped(local):
 
 _skipped = _Skipped()
 
-thread_time = system.thread_time
+process_time, thread_time = system.process_time, system.thread_time
 
 
 def monotonic() -> float:
