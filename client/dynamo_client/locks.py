@@ -67,7 +67,7 @@ class LockHeld(PreconditionFailed):
 
 
 class LeaseLost(DynamoError):
-    """A lock's lease ended while its block ran, so there may be another holder."""
+    """The lease of a lock or of a group's consumer ended, so there may be another holder."""
 
     kind = "lease lost"
 

@@ -418,6 +418,7 @@ class Table(Generic[V, Current]):
         `options`: `existing=True` first delivers all current items, and does so again if a cursor
           becomes too old. `slices` (4) is the most consumers that can be active; the first consumer
           fixes it. `lease_ms` (10,000) is how long a consumer may be silent before it is replaced.
+          `processing_ms` (300,000) is how long its lease is renewed while it processes one change.
 
         Raises InvalidRequest.
         """

@@ -58,6 +58,11 @@ class LazyIterator(Generic[T]):
         """Start a watch, so that it misses no later write."""
         await (await self._resolve()).begin()
 
+    async def poll(self, timeout_ms: float) -> T | None:
+        """Return a watch's next change, or None if none arrives within `timeout_ms`."""
+        change: T | None = await (await self._resolve()).poll(timeout_ms)
+        return change
+
     def __aiter__(self) -> Self:
         return self
 

@@ -8,7 +8,7 @@ async for change in changes:
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from dynamo.codecs.codec import V
 from dynamo.messages.query import PageItem, QueryResponse
@@ -23,6 +23,7 @@ from dynamo_client._requests.operations import Operations, TableHandle, TimeLimi
 from dynamo_client._requests.ttl import parse_reported_ms, to_reported_ms
 from dynamo_client.item import Entry
 from dynamo_client.merging import Decode, MergingDecoder
+from dynamo_client.streams.waiting import ChangeSource
 
 T = TypeVar("T", bound=Entry)
 
@@ -38,7 +39,7 @@ class Change(Entry[V]):
         return digest_context(self.context).hex()
 
 
-class ChangeIterator(Generic[T]):
+class ChangeIterator(ChangeSource[T]):
     """An endless asynchronous iterator for one consumer. It can be resumed after an error."""
 
     _change_type: type[T]
@@ -65,13 +66,6 @@ class ChangeIterator(Generic[T]):
         """Whether a change is buffered for `take`."""
         return bool(self._stream.ready)
 
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> T:
-        await self.more()
-        return self.take()
-
     def only(self, wanted: Callable[[ItemKey], bool]) -> Self:
         """Skip the items that `wanted` rejects. Call it before iterating."""
         self._stream.key_filter = wanted
@@ -81,8 +75,7 @@ class ChangeIterator(Generic[T]):
         """Start the stream now rather than at the first iteration. No later write is missed."""
         await self._stream.start()
 
-    async def more(self) -> None:
-        """Wait until a change is buffered. Raises DynamoError."""
+    async def _fill(self) -> None:
         await self._stream.fill()
 
     def take(self) -> T:
@@ -109,8 +102,8 @@ class MergedChanges(Changes[V]):
     def ready(self) -> bool:
         return super().ready and self._decode.is_ready(self._stream.ready[0][1])
 
-    async def more(self) -> None:
-        await super().more()
+    async def _fill(self) -> None:
+        await super()._fill()
         await self._decode.prepare(self._stream.ready[0][1])
 
 

@@ -68,8 +68,13 @@ def apply_heartbeat(
     progress: Mapping[int, Slice],
     expired: Collection[str],
     lease_ms: float,
+    *,
+    is_busy: bool = False,
 ) -> GroupState:
-    """Commit a member's `progress` and rebalance its slices. A `lease_ms` of 0 leaves the group."""
+    """Commit a member's `progress` and rebalance its slices. A `lease_ms` of 0 leaves the group.
+
+    A member that `is_busy` with a change neither releases nor claims a slice.
+    """
     beats = state.beats + 1
     members = {name: last for name, last in state.members.items() if name not in (*expired, me)}
     if lease_ms:
@@ -78,6 +83,8 @@ def apply_heartbeat(
         progress.get(index, each) if each.holder == me else each
         for index, each in enumerate(state.slices)
     ]
+    if is_busy:
+        return GroupState(beats, members, tuple(slices))
     share = compute_share(me, members, len(slices)) if lease_ms else 0
     held = [index for index, each in enumerate(slices) if each.holder == me]
     free = [index for index, each in enumerate(slices) if each.holder not in (*members, me)]

@@ -47,3 +47,7 @@ class Group(Generic[T]):
 
     def __next__(self) -> T:
         return self._database.wait(self._consumer.__anext__)
+
+    def poll(self, timeout_ms: float) -> T | None:
+        """Like iteration, but return None if no change arrives within `timeout_ms`."""
+        return self._database.wait(lambda: self._consumer.poll(timeout_ms))

@@ -37,11 +37,14 @@ class _ChangeIterator(Generic[T]):
         source: "changes.Changes | strong_changes.StrongChanges | lazy.TransactionalChanges",
     ) -> None:
         self._caller, self._source = caller, source
+        self._is_fetching = False
+        """Whether the event loop may be changing the source, as it does after a timeout."""
+        self._idle_cursor: bytes | None = None
 
     @property
     def cursor(self) -> bytes | None:
         """Pass to `watch` to resume after the last change returned."""
-        return self._source.cursor
+        return self._idle_cursor if self._is_fetching else self._source.cursor
 
     @property
     def left(self) -> int:
@@ -52,12 +55,28 @@ class _ChangeIterator(Generic[T]):
         """Start watching now, rather than at the first iteration."""
         self._caller.wait(self._source.begin)
 
+    def poll(self, timeout_ms: float) -> T | None:
+        """Return the next change, or None if none arrives in time. Raises DynamoError.
+
+        `timeout_ms`: how long to wait once the stream has begun; 0 does not wait.
+        """
+
+        async def wait() -> bool:
+            is_ready = await self._source._wait(timeout_ms)
+            self._idle_cursor = self._source.cursor
+            return is_ready
+
+        self._idle_cursor, self._is_fetching = self.cursor, True
+        self._is_fetching = not self._caller.wait(wait)
+        return None if self._is_fetching else next(self)
+
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> T:
-        if not self._source.ready:
+        if self._is_fetching or not self._source.ready:
             self._caller.wait(self._source.more)
+            self._is_fetching = False
         return cast(T, self._source.take())
 
 

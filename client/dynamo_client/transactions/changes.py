@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import gcd
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 import msgspec
 
@@ -27,6 +27,7 @@ from dynamo.transactions.tables import EngineTables
 from dynamo.transactions.values import LogRecord
 from dynamo_client.item import Entry
 from dynamo_client.streams.group import SliceFilter
+from dynamo_client.streams.waiting import ChangeSource
 from dynamo_client.transactions.conversion import Conversion
 from dynamo_client.transactions.records import Records
 from dynamo_client.transactions.remote import RemoteTables
@@ -62,7 +63,7 @@ class TransactionalChange(Entry[V]):
         return self._conversion.load(self._old)
 
 
-class TransactionalChanges(Generic[V]):
+class TransactionalChanges(ChangeSource[TransactionalChange[V]]):
     """An endless asynchronous iterator for one consumer. It can be resumed after an error."""
 
     def __init__(
@@ -112,13 +113,6 @@ class TransactionalChanges(Generic[V]):
         """Whether a change is buffered for `take`."""
         return bool(self._buffer)
 
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> TransactionalChange[V]:
-        await self.more()
-        return self.take()
-
     def only(self, wanted: SliceFilter) -> Self:
         """Skip the items outside a consumer group's slice. Call it before iterating."""
         self._slice = wanted
@@ -133,8 +127,7 @@ class TransactionalChanges(Generic[V]):
             self._log_id, self._taken = await self._retry(self._find_end, TableNotReady)
             self._read = [*self._taken]
 
-    async def more(self) -> None:
-        """Wait until a change is buffered. Raises DynamoError."""
+    async def _fill(self) -> None:
         await self.begin()
         pause_s = FIRST_PAUSE_S
         while not self._buffer:

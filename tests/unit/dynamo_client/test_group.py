@@ -10,7 +10,7 @@ from fake_cluster import fake_cluster
 from virtual_loop import passing, run_virtually
 
 from dynamo.errors import Code, Failure
-from dynamo_client import Database, InvalidRequest, OutcomeUnknown, connect, sync
+from dynamo_client import Database, InvalidRequest, LeaseLost, OutcomeUnknown, connect, sync
 from dynamo_client.streams.group import Group
 from dynamo_client.strong import StrongItem
 
@@ -73,7 +73,7 @@ async def test_successor_resumes_at_the_committed_cursor(db: Database) -> None:
 
 async def test_unacknowledged_change_is_redelivered_after_a_crash(db: Database) -> None:
     table, seen = db.table("cart"), Deliveries()
-    dead = await consumer(db).__aenter__()
+    dead = await consumer(db, processing_ms=0).__aenter__()
     for key in ("a", "b", "c"):
         await table.put(key, 1)
     done = (await anext(dead)).key
@@ -97,7 +97,7 @@ async def test_two_consumers_share_slices_and_fail_over(db: Database) -> None:
                 await table.put(f"k{number}", 1)
                 keys.add(b"k%d" % number)
         await seen.until_all(keys)
-        dead = consumer(db)
+        dead = consumer(db, processing_ms=0)
         await dead.__aenter__()  # sends no further heartbeat
         tasks[0].cancel()
         for number in range(50):
@@ -237,7 +237,7 @@ def test_a_consumer_without_a_lease_holds_back_its_buffered_changes() -> None:
 
 
 async def test_invalid_group_options_are_rejected(db: Database) -> None:
-    for wrong in ({"slices": 0}, {"slices": 65}, {"lease_ms": 1.0}):
+    for wrong in ({"slices": 0}, {"slices": 65}, {"lease_ms": 1.0}, {"processing_ms": -1}):
         with pytest.raises(InvalidRequest):
             consumer(db, **wrong)
 
@@ -250,3 +250,72 @@ def test_sync_group(monkeypatch: pytest.MonkeyPatch) -> None:
             cart.put("a", 1)
             assert next(changes).key == b"a"
             assert changes.slices == (0, 1, 2, 3)
+
+
+class Orders(IdleStream):
+    """One page of twelve changes, in the slice that a consumer releases first."""
+
+    def __init__(self, cursor: bytes | None = None, *, existing: bool = False) -> None:
+        self.page = [] if cursor == b"end" else [*range(12)]
+
+    cursor = property(lambda self: b"start" if self.page else b"end")
+    ready = property(lambda self: bool(self.page))
+
+    def only(self, key_filter: Any) -> "Orders":
+        return self if key_filter.index == key_filter.slices - 1 else Orders(b"end")
+
+    async def more(self) -> None:
+        await asyncio.Future()
+
+    def take(self) -> int:
+        return self.page.pop(0)
+
+
+@pytest.mark.parametrize("slow_s", [16, 295])
+def test_a_slow_consumer_keeps_its_slices_until_it_acknowledges(slow_s: int) -> None:
+    leases, mailed, shares = Leases(), [], []
+
+    async def consume() -> None:
+        async with Group("cart", "g", leases, Orders) as changes:
+            while (order := await changes.poll(400_000)) is not None:
+                mailed.append(order)
+                await asyncio.sleep(slow_s if order == 11 else 0.01)
+            shares.append(len(changes.slices))
+
+    async def run() -> None:
+        await asyncio.gather(consume(), consume())
+
+    run_virtually(run())
+    assert (mailed, shares) == ([*range(12)], [2, 4])
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+def test_a_consumer_that_exceeds_the_limit_is_replaced_and_told(leaves: bool) -> None:
+    async def run() -> None:
+        leases = Leases()
+        slow = await Group("cart", "g", leases, Orders, processing_ms=30_000).__aenter__()
+        assert await anext(slow) == 0
+        await asyncio.sleep(60)
+        assert await anext(slow) == 1, "nobody has taken over"
+        async with Group("cart", "g", leases, Orders) as other:
+            assert await other.poll(30_000) is None
+            assert await other.poll(20_000) == 0
+        with pytest.raises(LeaseLost, match="processing_ms"):
+            await (slow.__aexit__(None) if leaves else anext(slow))
+        if not leaves:
+            assert await anext(slow) == 2
+            await slow.__aexit__(None)
+
+    run_virtually(run())
+
+
+def test_a_lease_lost_between_changes_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    async def run() -> None:
+        leases = Leases()
+        async with Group("cart", "g", leases, Orders, processing_ms=0) as idle:
+            async with Group("cart", "g", leases, Orders) as other:
+                assert await anext(other) == 0
+            assert await anext(idle) == 0
+
+    run_virtually(run())
+    assert "lost its lease" in caplog.text
