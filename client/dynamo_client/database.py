@@ -38,7 +38,7 @@ from dynamo.tracing import INSTALL_HINT, is_installed
 from dynamo.transactions.errors import TableExists
 from dynamo.transactions.storage.layout import find_store_name, name_items
 from dynamo.util.addresses import format_address
-from dynamo.wire.in_process import InProcessNode, SocketSource
+from dynamo.wire.in_process import Attachment, InProcessNode
 from dynamo.wire.tls import Credentials, Tls
 from dynamo_client._cluster.calls import CLOSED, Calls
 from dynamo_client._cluster.clock import FUTURE_MS, ClusterClock
@@ -602,6 +602,7 @@ class Database:
     async def tables(self) -> dict[str, dict[str, Any]]:
         """Fetch each table's settings by name; `settling` is true during a quorum transition."""
         router = self._router_for_request()
+        await router.links.wait_for_takeover()
         await router.refresh()
         return admin.describe_tables(router)
 
@@ -751,7 +752,7 @@ class Database:
             has_ttl=lambda: bool(self.view().table_by_id(config.id).ttl_ms),
         )
 
-    async def _attach(self) -> SocketSource | None:
+    async def _attach(self) -> Attachment | None:
         """Keep the embedded store, if there is one, running until this connection closes."""
         if self._embedded is None:
             return None

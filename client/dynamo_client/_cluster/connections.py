@@ -11,6 +11,7 @@ accepts connections and then closes them.
 import asyncio
 import os
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from contextvars import ContextVar
 from math import inf
 from random import Random
@@ -24,7 +25,7 @@ from dynamo.operations.backoff import Backoff
 from dynamo.security.access_keys import AccessKey
 from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message, reason_of
-from dynamo.wire.in_process import SocketSource
+from dynamo.wire.in_process import Attachment
 from dynamo.wire.tls import Credentials
 from dynamo_client._cluster.clones import CloneGuard
 from dynamo_client._cluster.peer import Peer
@@ -32,6 +33,8 @@ from dynamo_client._cluster.seeds import Seed
 
 RECONNECT_MS_MIN = 20.0
 RECONNECT_MS_MAX = 1000.0
+TAKEOVER_POLL_MS, TAKEOVER_PAUSE_MS = 10.0, 200.0
+"""The pause between dials of a shared store: during a takeover, and after a lasting problem."""
 SHORT_LIVED_S = 1.0
 SLOW_DIAL_S = 0.2
 """How long requests wait for a dial before they use another node. Raising it adds delay behind a
@@ -68,11 +71,12 @@ class ConnectionPool:
         credentials: Credentials | None = None,
         access_key: AccessKey | None = None,
         region: str = "",
-        open_socket: SocketSource | None = None,
+        embedded: Attachment | None = None,
     ) -> None:
         """`cluster` is the expected fingerprint; if empty, the first node's is adopted. `region`
-        is where the client says that it runs. `open_socket` leads to an embedded node."""
-        self.open_socket = open_socket
+        is where the client says that it runs."""
+        self.embedded, self.is_shared = embedded, embedded is not None and embedded.is_shared
+        self.open_socket = open_socket = None if embedded is None else embedded.open_socket
         self.cluster, self.credentials, self.access_key = cluster, credentials, access_key
         self.peers: dict[NodeId, Peer] = {}
         self.relayed: dict[NodeId, Peer] = {}
@@ -201,6 +205,13 @@ class ConnectionPool:
         """Wait until some node is linked or every dial has failed."""
         await self.wait_until(lambda: not self.is_reconnecting())
 
+    async def wait_for_takeover(self) -> None:
+        """Wait for a link to a shared store, for as long as a dial may take."""
+        if self.is_shared:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._set.limits.handshake_timeout_ms / 1000):
+                    await self.wait_until(self.has_link)
+
     async def wait_for_dial(self, peer: Peer) -> None:
         """Wait for the end of the first attempt to link this peer."""
         await self.wait_until(lambda: peer.link is not None or peer.node not in self._undecided)
@@ -222,7 +233,9 @@ class ConnectionPool:
 
     async def _maintain(self, peer: Peer) -> None:
         """Keep the peer connected until cancelled."""
-        backoff = Backoff(RECONNECT_MS_MIN, RECONNECT_MS_MAX)
+        backoff = Backoff(
+            RECONNECT_MS_MIN, TAKEOVER_PAUSE_MS if self.is_shared else RECONNECT_MS_MAX
+        )
         while True:
             if peer.link is None:
                 await self._try_dial(peer)
@@ -277,6 +290,15 @@ class ConnectionPool:
         self._listener.retry_parked()
 
     async def _dial(self, host: str, port: int) -> Peer:
+        """Outlast the takeover of a shared store, during which dials are refused or reset."""
+        until_s = self._loop.time() + self._set.limits.handshake_timeout_ms / 1000
+        while self.is_shared and self._loop.time() < until_s:
+            with suppress(ConnectionError):
+                return await self._dial_once(host, port)
+            await asyncio.sleep(TAKEOVER_POLL_MS / 1000)
+        return await self._dial_once(host, port)
+
+    async def _dial_once(self, host: str, port: int) -> Peer:
         link = await self._set.dial(host, port)
         hello = link.their_hello
         if hello is not None and hello.cluster != self.cluster:
@@ -307,7 +329,7 @@ class ConnectionPool:
             link.close("linked already")
             return
         peer.link, peer.reason, peer.waiting_since_ms = link, "", 0.0
-        peer.linked_since_s = self._loop.time()
+        peer.linked_since_s, peer.is_awaited = self._loop.time(), self.is_shared
         if self.prepare_link is not None:
             self.prepare_link(link)
         self._undecided.discard(node)

@@ -41,8 +41,13 @@ async def fetch_first_view(
     """
 
     async def fetch(seed: Seed) -> View:
-        peer = await links.connect_seed(seed)
-        return await fetch_view(calls, clock, peer, timeout_ms)
+        while True:
+            peer = await links.connect_seed(seed)
+            try:
+                return await fetch_view(calls, clock, peer, timeout_ms)
+            except DynamoError:
+                if peer.link is not None or not peer.is_awaited:
+                    raise
 
     tasks = {asyncio.create_task(fetch(seed)): seed for seed in seeds}
     errors: dict[Seed, BaseException] = {}

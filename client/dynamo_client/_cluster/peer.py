@@ -45,6 +45,7 @@ class Peer:
         "fit_until_ms",
         "has_new_sample",
         "in_flight",
+        "is_awaited",
         "is_ejected",
         "latency_ms",
         "link",
@@ -71,6 +72,8 @@ class Peer:
         self.linked_since_s = 0.0
         self.reason = ""
         """Why there is no link; empty while a dial is pending."""
+        self.is_awaited = False
+        """Whether requests wait for a link even after a failed dial, as for a shared store."""
         self.in_flight = 0
         self.latency_ms = self.score = LATENCY_MS_MIN
         self.has_new_sample = False
@@ -164,7 +167,7 @@ class Peer:
     @property
     def is_undecided(self) -> bool:
         """Whether the peer has no link yet, but may connect at any moment."""
-        return self.link is None and not self.reason
+        return self.link is None and (self.is_awaited or not self.reason)
 
 
 def get_round_trip_ms(peer: Peer) -> float:

@@ -27,8 +27,8 @@ class Seed(NamedTuple):
 EMBEDDED = Seed("embedded", 0)
 """Stands for a node in this process, which has no address."""
 EMBEDDING_HINT = (
-    "for a store in a directory, pass dynamo_node.Embedded(DIRECTORY) in Python, or serve it with "
-    "`dynamo-node up --nodes 1 --data DIRECTORY`"
+    "for a store in a directory, pass dynamo_node.Embedded(DIRECTORY) in Python, or run "
+    "`dynamo --data DIRECTORY`"
 )
 
 

@@ -56,6 +56,12 @@ class TableLookup:
 
     async def refresh(self) -> bool:
         """Adopt the newest view that any responsive node has; return whether a majority replied."""
+        links = self._router.links
+        if links.is_shared:  # A takeover may interrupt the first attempt.
+            if await self._ask([*links.peers.values()]):
+                return True
+            await links.wait_for_takeover()
+            return await self._ask([*links.peers.values()])
         return await self._ask([*self._responsive_links()])
 
     async def refresh_through_relays(self) -> bool:
@@ -142,6 +148,6 @@ async def _fetch_once(seeds: tuple[Seed, ...], like: ConnectionPool) -> View:
         LOOKUP_TIMEOUT_MS,
         like.credentials,
         like.access_key,
-        open_socket=like.open_socket,
+        embedded=like.embedded,
     ) as links:
         return await fetch_first_view(seeds, links, calls, ClusterClock(), LOOKUP_TIMEOUT_MS)

@@ -51,6 +51,10 @@ def options(
         str,
         typer.Option(envvar="DYNAMO_SEEDS", metavar="HOST:PORT[,…]", help="Nodes to connect to."),
     ] = "127.0.0.1:7400",
+    data: Annotated[
+        Path | None,
+        typer.Option(metavar="DIR", help="Use the embedded store in this directory, not --seeds."),
+    ] = None,
     region: Annotated[
         str | None,
         typer.Option(
@@ -94,6 +98,17 @@ def options(
     Exit status: 0 success, 1 not applied or unreachable, 2 usage error, 3 not found, 4 outcome
     unknown.
     """
+    if data is not None:
+        _refuse_cluster_options(context)
+    tls_files = tls_ca, tls_cert, tls_key
     context.obj = GlobalOptions(
-        seeds, as_json, timeout_ms, session, (tls_ca, tls_cert, tls_key), access_key_file, region
+        seeds, as_json, timeout_ms, session, tls_files, access_key_file, region, data
     )
+
+
+def _refuse_cluster_options(context: typer.Context) -> None:
+    """Environment variables are meant for a cluster, so only the command line can conflict."""
+    for name in ("seeds", "region", "tls_ca", "tls_cert", "tls_key", "access_key_file"):
+        source = context.get_parameter_source(name)
+        if source is not None and source.name == "COMMANDLINE":
+            context.fail(f"--{name.replace('_', '-')} does not apply to --data; pass only one")

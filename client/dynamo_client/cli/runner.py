@@ -6,6 +6,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -16,6 +17,7 @@ from dynamo.inputs.errors import InputError
 from dynamo.inputs.source import read_text
 from dynamo.model.system_tables import refuse_direct_write
 from dynamo.security.access_keys import AccessKey, redact
+from dynamo.wire.in_process import load_shared_store
 from dynamo.wire.tls import Tls
 from dynamo_client._cluster.connections import is_administrative
 from dynamo_client.cli import output
@@ -39,6 +41,8 @@ class GlobalOptions:
     """The CA, certificate and key."""
     access_key_file: Path | None = None
     regions: str | None = None
+    data: Path | None = None
+    """An embedded store's directory, which replaces the seeds."""
 
 
 def run(
@@ -51,18 +55,7 @@ def run(
 
     async def connect_and_run() -> CommandResult:
         is_administrative.set(True)
-        timeout_ms = options.timeout_ms
-        connect_timeout_ms = max(int(timeout_ms), CONNECT_TIMEOUT_MS_MIN)
-        session = options.session is not None and load_token(options.session)
-        async with connect(
-            options.seeds,
-            timeout_ms=timeout_ms,
-            connect_timeout_ms=connect_timeout_ms,
-            session=session,
-            tls=Tls.from_options(*options.tls_files) or False,
-            access_key=_read_access_key(options.access_key_file),
-            regions=options.regions,
-        ) as db:
+        async with _connect(options) as db:
             if is_write:
                 refuse_direct_write(context.params.get("table"), db.view().by_name)
             try:
@@ -74,6 +67,27 @@ def run(
     with exit_on_error(context, is_write):
         result = asyncio.run(connect_and_run())
     finish(context, result)
+
+
+def _connect(options: GlobalOptions) -> Database:
+    connect_to = partial(
+        connect,
+        timeout_ms=options.timeout_ms,
+        connect_timeout_ms=max(int(options.timeout_ms), CONNECT_TIMEOUT_MS_MIN),
+        session=options.session is not None and load_token(options.session),
+    )
+    if options.data is None:
+        return connect_to(
+            options.seeds,
+            tls=Tls.from_options(*options.tls_files) or False,
+            access_key=_read_access_key(options.access_key_file),
+            regions=options.regions,
+        )
+    if not os.path.isfile(options.data.expanduser() / "cluster.yml"):  # Opening would create one.
+        raise InvalidRequest(
+            f"{options.data} holds no embedded store that this user can read; check --data"
+        )
+    return connect_to(load_shared_store(options.data))
 
 
 def finish(context: typer.Context, result: CommandResult) -> NoReturn:

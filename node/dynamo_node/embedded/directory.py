@@ -3,7 +3,7 @@
 import os
 import stat
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,23 +18,26 @@ from dynamo_node.runtime.directory import CLUSTER_ID, claim_directory
 PRIVATE = 0o700
 LIMITS = NodeLimits(watch_writes_max=10_000, watch_bytes_max=512 << 10)
 """A server's history for change streams would take 50 MB, even if the store has a single item."""
-_OWN_NAMES = (LOCK, CLUSTER_ID, "founding", "n1", "lost+found")
+SOCKET = "node.sock"
+_OWN_NAMES = (LOCK, SOCKET, CLUSTER_ID, "founding", "n1", "lost+found")
 """What a directory without cluster.yml may hold, besides hidden files."""
 
 
 @contextmanager
-def open_directory(path: Path) -> Iterator[tuple[ClusterDirectory, ClusterConfig]]:
+def open_directory(
+    path: Path, *, is_locked: bool
+) -> Iterator[tuple[ClusterDirectory, ClusterConfig]]:
     """Create, protect and lock the directory. Raises InvalidRequest, StorageFailed, OSError."""
     directory = ClusterDirectory(path)
-    _make_private(directory)
-    with _lock(path / LOCK):
+    make_private(directory)
+    with nullcontext() if is_locked else hold_lock(path / LOCK):
         requested = (
             load(directory.config_file) if directory.config_file.exists() else _build_config()
         )
         _require_embeddable(path, requested)
         config = directory.adopt(requested)
         me = config.nodes[0]
-        with _lock(Path(me.data) / "node.lock"):
+        with hold_lock(Path(me.data) / "node.lock"):
             claim_directory(Path(me.data), config.id, me.name)
             yield directory, config
 
@@ -49,7 +52,7 @@ def require_one_member(path: Path, members: Sequence[str]) -> None:
 
 
 @contextmanager
-def _lock(file: Path) -> Iterator[None]:
+def hold_lock(file: Path) -> Iterator[None]:
     """Only a lock that is held raises DirectoryInUse, because a caller may wait for that."""
     with ExitStack() as stack:
         try:
@@ -61,7 +64,8 @@ def _lock(file: Path) -> Iterator[None]:
                     "writable directory, even for reads"
                 ) from error.__cause__
             raise DirectoryInUse(
-                f"{error}; to share it, serve it with `dynamo-node up` and connect by address"
+                f"{error}; to share it, pass shared=True to every `Embedded`, or serve it with "
+                "`dynamo-node up` and connect by address"
             ) from None
         yield
 
@@ -71,7 +75,8 @@ def _build_config() -> ClusterConfig:
     return replace(config, nodes=(replace(config.nodes[0], limits=LIMITS),))
 
 
-def _make_private(directory: ClusterDirectory) -> None:
+def make_private(directory: ClusterDirectory) -> None:
+    """Create the directory, or check that it is this user's store. Raises InvalidRequest."""
     path = directory.path
     if str(path).encode(errors="replace").decode() != str(path):
         raise InvalidRequest(f"the path {str(path)!r} is not valid UTF-8; choose another directory")

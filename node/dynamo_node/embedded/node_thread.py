@@ -9,10 +9,10 @@ import os
 import socket
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
-from contextlib import suppress
+from concurrent.futures import Future, wait
+from contextlib import ExitStack, nullcontext, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any
 
 import structlog
 from structlog.typing import EventDict
@@ -20,11 +20,13 @@ from structlog.typing import EventDict
 from dynamo.config import ConfigError, NodeConfig
 from dynamo.errors import Closed, CorruptData, InvalidRequest, StorageFailed
 from dynamo.ports import DISK_FULL
-from dynamo.process.real_time import RealTimeLoop
+from dynamo.process import real_time as time
 from dynamo.storage.engine import SEGMENTS_MAX
 from dynamo.storage.files import require_in_place
 from dynamo.wire import LinkSet
 from dynamo_node.embedded.directory import open_directory, require_one_member
+from dynamo_node.embedded.listener import Listener
+from dynamo_node.embedded.loop import NodeLoop, Turns
 from dynamo_node.local.cluster_directory import LOCK
 from dynamo_node.recovery.plan import load_plan
 from dynamo_node.recovery.quarantine import list_stores
@@ -36,6 +38,8 @@ THREAD_NAME = "dynamo-embedded"
 POLL_S = 0.005
 CATCH_UP_S = 30.0
 """How long opening waits for the work that a crash or a recovery has left."""
+PAUSE_WAIT_S = 10.0
+"""How long a fork waits for each of a shared store's threads."""
 
 log = structlog.get_logger()
 
@@ -43,8 +47,15 @@ log = structlog.get_logger()
 class NodeThread:
     """Serves a directory from its creation until `stop` or a fatal error."""
 
-    def __init__(self, directory: Path, *, after: "NodeThread | None") -> None:
-        """`after` had the directory before, and may still be stopping."""
+    def __init__(
+        self, directory: Path, *, after: "NodeThread | None", listener: Listener | None = None
+    ) -> None:
+        """`after` had the directory before, and may still be stopping. A shared store passes the
+        `listener` that has locked the directory, and this thread closes it."""
+        self._listener, self._turns = listener, Turns()
+        self._is_serving = False
+        self._paused: Node | None = None
+        self._stopped_at_s: float | None = None
         self.started: Future[None] = Future()
         self.stopped: Future[None] = Future()
         for future in (self.started, self.stopped):
@@ -64,6 +75,56 @@ class NodeThread:
     def has_failed(self) -> bool:
         return self._failure is not None
 
+    def find_failure(self, *, within_s: float) -> BaseException | None:
+        """Return the error that has stopped the node, unless that was longer ago."""
+        stopped_at_s = self._stopped_at_s
+        is_recent = stopped_at_s is None or time.monotonic() - stopped_at_s < within_s
+        return self._failure if is_recent else None
+
+    def pause(self, until: ExitStack) -> None:
+        """Keep all threads out of the store until the stack closes, or let a stopping node end."""
+        wait([self.started], PAUSE_WAIT_S)
+        if not self._turns.lock.acquire(timeout=PAUSE_WAIT_S):
+            return
+        if not self._is_serving or self._running is None:
+            self._turns.lock.release()
+            wait([self.stopped], PAUSE_WAIT_S)
+            return
+        until.callback(self._resume)
+        node = self._running[0]
+        if node.driver is not None and node.driver.wait_for_threads(PAUSE_WAIT_S):
+            self._paused = node
+
+    def _resume(self) -> None:
+        self._paused = None
+        self._turns.lock.release()
+
+    def disown(self) -> Callable[[], None] | None:
+        """In a forked child, return what closes its copy of the store, if that was open.
+
+        LMDB cannot open a file twice in one process. The function raises StorageFailed.
+        """
+        if self._stopped_at_s is not None:
+            return None
+        if self._listener is not None:
+            self._listener.disown()
+        # A daemon may close all descriptors, whose numbers then belong to other files.
+        node, witness = self._paused, socket.socket(socket.AF_UNIX).detach()
+        status = os.fstat(witness)
+
+        def close() -> None:
+            with suppress(OSError):
+                if node is not None and os.path.samestat(os.fstat(witness), status):
+                    os.close(witness)
+                    node.engine.close()
+                    return
+            raise StorageFailed(
+                f"this process cannot take over {self._directory}, which was open when it was "
+                "forked; open the store after the fork"
+            )
+
+        return close
+
     def fail_if_displaced(self) -> None:
         """Stop if the directory was deleted or replaced, so that a new node opens what is there."""
         if self._running is None or self._failure is not None:
@@ -78,7 +139,8 @@ class NodeThread:
 
     def stop(self) -> None:
         """Begin to stop; `stopped` completes once the directory is unlocked."""
-        self._stopping.set_result(None)
+        if not self._stopping.done():
+            self._stopping.set_result(None)
 
     def open_socket(self) -> socket.socket:
         """Return one end of a socket pair, which has no address for others to reach."""
@@ -102,7 +164,12 @@ class NodeThread:
             after.stopped.result()
         _divert_logs()
         try:
-            with asyncio.Runner(loop_factory=_Loop) as runner:
+            with ExitStack() as stack:
+                stack.enter_context(self._turns.lock)
+                if self._listener is not None:
+                    stack.callback(self._listener.close)
+                loop_factory = partial(NodeLoop, self._turns)
+                runner = stack.enter_context(asyncio.Runner(loop_factory=loop_factory))
                 runner.run(self._serve())
         except BaseException as error:
             self._failure = _translate(error, self._directory)
@@ -111,12 +178,13 @@ class NodeThread:
             else:
                 self.started.set_exception(self._failure)
         finally:
-            self._running = None
+            self._running, self._stopped_at_s = None, time.monotonic()
             self.stopped.set_result(None)
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
-        with open_directory(self._directory) as (directory, config):
+        is_locked = self._listener is not None
+        with open_directory(self._directory, is_locked=is_locked) as (directory, config):
             me, lock_status = config.nodes[0], (self._directory / LOCK).stat()
             async with running_node(
                 config,
@@ -131,16 +199,24 @@ class NodeThread:
                     if node.engine.refusal() == DISK_FULL:
                         _explain_reserve(me, directory.config_file)
                     self._running = node, lock_status
-                    self.started.set_result(None)
-                    stopping = asyncio.wrap_future(self._stopping)
-                    await asyncio.wait([stopping, node.failed], return_when="FIRST_COMPLETED")
-                    if (upkeep := node.transactions.upkeep) and not node.failed.done():
-                        await upkeep.catch_up()
+                    await self._serve_until_stopped(node)
                 self._failure = refusal or (node.failed.exception() if node.failed.done() else None)
                 if self._accepting:
                     await asyncio.wait(self._accepting)
         if self._failure is not None:
             raise self._failure
+
+    async def _serve_until_stopped(self, node: Node) -> None:
+        self._is_serving = True
+        self.started.set_result(None)
+        try:
+            with self._listener.accepting(self._accept) if self._listener else nullcontext():
+                stopping = asyncio.wrap_future(self._stopping)
+                await asyncio.wait([stopping, node.failed], return_when="FIRST_COMPLETED")
+                if (upkeep := node.transactions.upkeep) and not node.failed.done():
+                    await upkeep.catch_up()
+        finally:
+            self._is_serving = False
 
     def _take_links(self, links: LinkSet) -> None:
         self._links = links
@@ -170,21 +246,6 @@ class NodeThread:
                 while is_behind() and not node.failed.done():
                     await asyncio.sleep(POLL_S)
         return node.failed.exception() if node.failed.done() else None
-
-
-class _Loop(RealTimeLoop):
-    """Opens and closes the store on the loop, because executors refuse work at interpreter exit."""
-
-    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> Any:  # type: ignore[override]
-        if executor is not None:
-            return super().run_in_executor(executor, func, *args)
-        return self.create_task(_call_inline(func, args))
-
-
-async def _call_inline(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
-    result = function(*arguments)
-    await asyncio.sleep(0)  # A thread that was joined may have scheduled its last callback.
-    return result
 
 
 def _explain_reserve(me: NodeConfig, config_file: Path) -> None:

@@ -2,25 +2,33 @@
 
 import asyncio
 import os
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from threading import RLock
 
 from dynamo.errors import InvalidRequest
 from dynamo.storage.files import DirectoryInUse
-from dynamo.wire.in_process import InProcessNode, SocketSource
+from dynamo.wire.in_process import Attachment, InProcessNode
 from dynamo_node.embedded.node_thread import NodeThread
+from dynamo_node.embedded.sharing import SharedAttachment, is_inherited
 
 
 class Embedded(InProcessNode):
     """A durable store in a directory, which runs in this process while a connection is open.
 
     Pass it to `connect` or `Client`, asyncio or blocking, in place of the seeds. Opening raises
-    DirectoryInUse if another process has the directory, InvalidRequest if it cannot hold an
-    embedded store, CorruptData if the data is damaged, and StorageFailed.
+    DirectoryInUse if another process has the directory and the two do not share it, InvalidRequest
+    if it cannot hold an embedded store, CorruptData if the data is damaged, and StorageFailed.
     """
 
-    def __init__(self, directory: str | os.PathLike[str]) -> None:
-        """Opening creates `directory` if it is missing, and makes it private to this user."""
+    def __init__(self, directory: str | os.PathLike[str], *, shared: bool = False) -> None:
+        """Opening creates `directory` if it is missing, and makes it private to this user.
+
+        With `shared`, any number of this user's processes can open it. One of them runs the store,
+        and another takes over when that one closes it, exits or is killed.
+        """
+        if type(shared) is not bool:
+            raise InvalidRequest(f"shared must be True or False, not {shared!r}")
         name = os.fspath(directory) if isinstance(directory, str | os.PathLike) else None
         if not isinstance(name, str) or not name or "\0" in name:
             raise InvalidRequest(
@@ -31,20 +39,26 @@ class Embedded(InProcessNode):
                 "an embedded store has no ':memory:'; pass a temporary directory, or use "
                 "dynamo_node.ThreadedCluster(1), which keeps its data in memory"
             )
-        self.directory = Path(name).expanduser().absolute()
+        self.directory, self.shared = Path(name).expanduser().absolute(), shared
 
-    def attach(self) -> "_Attachment":
-        return _Attachment(self.directory)
+    def attach(self) -> AbstractAsyncContextManager[Attachment]:
+        directory = Path(os.path.realpath(self.directory))
+        if _REGISTRY.is_inherited(directory) or (not self.shared and is_inherited(directory)):
+            raise DirectoryInUse(
+                f"{directory} was open when this process was forked; to share it, pass shared=True "
+                "to every `Embedded`"
+            )
+        return SharedAttachment(directory) if self.shared else _ExclusiveAttachment(directory)
 
     def __repr__(self) -> str:
-        return f"Embedded({str(self.directory)!r})"
+        return f"Embedded({str(self.directory)!r}{', shared=True' if self.shared else ''})"
 
 
 class _Registry:
     """Starts a directory's node for its first connection, and stops it after its last."""
 
     def __init__(self) -> None:
-        self._lock = RLock()
+        self._pid, self._lock = os.getpid(), RLock()
         self._latest: dict[Path, NodeThread] = {}
         self._users: dict[NodeThread, int] = {}
         self._inherited: dict[Path, NodeThread] = {}
@@ -52,14 +66,14 @@ class _Registry:
     def disown(self) -> None:
         """A forked child has its parent's open LMDB environments, but none of its threads."""
         self._inherited |= self._latest
-        self._lock, self._latest, self._users = RLock(), {}, {}
+        self._pid, self._lock, self._latest, self._users = os.getpid(), RLock(), {}, {}
+
+    def is_inherited(self, directory: Path) -> bool:
+        if self._pid != os.getpid():  # A fork made from C skips Python's fork hooks.
+            self.disown()
+        return directory in self._inherited
 
     def acquire(self, directory: Path) -> NodeThread:
-        if directory in self._inherited:
-            raise DirectoryInUse(
-                f"{directory} was open when this process was forked, and only one process can use "
-                "an embedded store; share it through `dynamo-node up --nodes 1`"
-            )
         with self._lock:
             if (node := self._latest.get(directory)) is not None:
                 node.fail_if_displaced()
@@ -88,18 +102,18 @@ _REGISTRY = _Registry()
 os.register_at_fork(after_in_child=_REGISTRY.disown)
 
 
-class _Attachment:
+class _ExclusiveAttachment:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
-    async def __aenter__(self) -> SocketSource:
-        self._node = _REGISTRY.acquire(Path(os.path.realpath(self._directory)))  # noqa: ASYNC240
+    async def __aenter__(self) -> Attachment:
+        self._node = _REGISTRY.acquire(self._directory)
         try:
             await asyncio.wrap_future(self._node.started)
         except BaseException:
             _REGISTRY.release(self._node)
             raise
-        return self._node.open_socket
+        return Attachment(self._node.open_socket)
 
     async def __aexit__(self, *_: object) -> None:
         if _REGISTRY.release(self._node):

@@ -1,0 +1,259 @@
+"""Several processes on one directory: `Embedded(directory, shared=True)`."""
+
+import asyncio
+import json
+import os
+import re
+import shutil
+import signal
+import stat
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import uvloop
+from typer.testing import CliRunner
+from web_server import find_holder, process_group, read_log, wait_for
+
+from dynamo_client import InvalidRequest, Unavailable, connect, sync
+from dynamo_client.cli import app
+from dynamo_node import DirectoryInUse, Embedded
+from dynamo_node.embedded import listener, sharing
+from dynamo_node.embedded.directory import SOCKET
+
+pytestmark = pytest.mark.slow
+
+PRELUDE = """
+import os, signal, sys, threading
+from dynamo_client import sync
+from dynamo_node import Embedded
+db = sync.Client(Embedded("data", shared=True), timeout_ms=30_000, connect_timeout_ms=30_000)
+ledger = db.strong("ledger")
+"""
+HOLDER = """
+ledger.put("holder", "was here")
+print("ready", flush=True)
+sys.stdin.read()
+"""
+WORKERS = """
+accounts = db.transactions.table(db.transactions.create_table("accounts"))
+
+def add(transaction, key):
+    transaction.put(accounts, key, (transaction.get(accounts, key) or 0) + 1)
+
+def work(me):
+    for count in range(1, 10_000):
+        counts = ledger.update("counts", lambda old: {**old, me: old.get(me, 0) + 1}).value
+        assert counts[me] == count
+        os.write(1, f"counted {me} {sum(counts.values())}\\n".encode())
+        db.table("document").counter(me).add(1)
+        assert db.table("document").counter(me).get() == count
+        db.transact(lambda transaction: [add(transaction, me + key) for key in "ab"])
+        assert accounts.get(me + "b") == count
+        for table in (ledger, db.table("session")):
+            table.batch_put([(me + "a", count), (me + "b", count)])
+            assert [item.value for item in table.batch_get([me + "a", me + "b"])] == [count] * 2
+            assert [item.value for item in table.query(me + "a")] == [count]
+
+ledger.put("counts", {})
+for _ in range(7):
+    if not os.fork():
+        work(str(os.getpid()))
+sys.stdin.read()
+"""
+BUSY_PARENT = """
+def fill():
+    for _ in range(2000):
+        db.table("session").put("large", bytes(200_000))
+        assert ledger.get("forks").found
+
+ledger.put("forks", 0)
+for generation in range(6):
+    threading.Thread(target=fill, daemon=True).start()
+    for _ in range(5 + generation):
+        db.table("session").put("large", bytes(200_000))
+    if os.fork():
+        os._exit(0)
+    ledger.update("forks", lambda count: count + 1)
+print("ready", ledger.get("forks").value, flush=True)
+"""
+
+
+@contextmanager
+def running(program: str, directory: Path) -> Iterator[subprocess.Popen[bytes]]:
+    with process_group([sys.executable, "-c", PRELUDE + program], directory) as process:
+        wait_for(lambda: re.search("ready|counted", read_log(directory)))
+        yield process
+
+
+def share(directory: Path) -> Embedded:
+    return Embedded(directory / "data", shared=True)
+
+
+@pytest.mark.integration
+def test_no_call_fails_or_is_repeated_while_holders_are_killed(tmp_path: Path) -> None:
+    def list_counted() -> list[tuple[str, str]]:
+        return re.findall(r"counted (\d+) (\d+)\n", read_log(tmp_path))
+
+    def wait_for_workers(count: int) -> None:
+        before = len(list_counted())
+        wait_for(lambda: len({pid for pid, _ in list_counted()[before + 7 :]}) == count)
+
+    with running(WORKERS, tmp_path) as parent:
+        wait_for_workers(7)
+        for survivors in range(7, 1, -1):  # The parent is the first holder.
+            os.kill(find_holder(tmp_path / "data", parent), signal.SIGKILL)
+            wait_for_workers(survivors)
+    with sync.connect(share(tmp_path)) as db:
+        counts, counted = db.strong("ledger").get("counts").value, list_counted()
+    assert len({total for _, total in counted}) == len(counted)
+    unreported = [counts[pid] - count for pid, count in Counter(pid for pid, _ in counted).items()]
+    assert set(unreported) <= {0, 1}, "a killed worker has at most one update in flight"
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("ending", ["db.close()", "sys.exit()", "os.kill(os.getpid(), 9)"])
+def test_asyncio_calls_and_a_watch_outlive_the_holder(ending: str, tmp_path: Path) -> None:
+    async def use(holder: subprocess.Popen[bytes]) -> None:
+        async with connect(share(tmp_path)) as db:
+            ledger, changes = db.strong("ledger"), db.strong("ledger").watch()
+            await changes.begin()
+
+            async def count(key: str) -> int:
+                for done in range(1, 10_000):
+                    assert await ledger.put(key, done) == done
+                    assert holder.stdin is not None
+                    holder.stdin.close()
+                    if holder.poll() is not None:
+                        break
+                return done
+
+            counts = await asyncio.gather(*map(count, "abcdefgh"))
+            seen = [await anext(changes) for _ in range(sum(counts))]
+            assert [each.value for each in seen if each.key == b"a"] == [*range(1, counts[0] + 1)]
+            assert (await ledger.get("holder")).value == "was here"
+
+    with running(HOLDER + ending, tmp_path) as holder:
+        uvloop.run(asyncio.wait_for(use(holder), 60))
+    assert read_log(tmp_path) == "ready\n"
+
+
+@pytest.mark.integration
+def test_a_child_takes_over_a_store_that_was_busy_at_the_fork(tmp_path: Path) -> None:
+    with running(BUSY_PARENT, tmp_path):
+        assert wait_for(lambda: re.findall(r"ready (\d+)\n", read_log(tmp_path))) == ["6"]
+
+
+@pytest.mark.integration
+def test_a_stopped_holder_is_named_and_keeps_the_store(tmp_path: Path) -> None:
+    with running(HOLDER, tmp_path) as holder, sync.connect(share(tmp_path)) as db:
+        ledger = db.strong("ledger")
+
+        def is_named() -> bool:
+            with pytest.raises(Unavailable) as failed:
+                ledger.get("holder", timeout_ms=300)
+            return f"process {holder.pid} runs {tmp_path}/data but is stopped" in str(failed.value)
+
+        holder.send_signal(signal.SIGSTOP)
+        os.waitpid(holder.pid, os.WUNTRACED)
+        wait_for(is_named)
+        holder.send_signal(signal.SIGCONT)
+        assert ledger.get("holder").value == "was here"
+        assert find_holder(tmp_path / "data", holder) == holder.pid
+
+
+@pytest.mark.parametrize("has_proc", [True, False])
+def test_a_long_path_has_a_private_socket(
+    has_proc: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not has_proc:
+        monkeypatch.setattr(listener, "DESCRIPTORS", tmp_path / "missing")
+    store = share(tmp_path / ("é" * 100) / ("x" * 200))
+    with sync.connect(store) as first, sync.connect(store) as second:
+        first.table("cart").put("k", 1)
+        assert second.table("cart").get("k").value == 1
+        paths = store.directory, store.directory / SOCKET
+        assert [stat.S_IMODE(path.stat().st_mode) for path in paths] == [0o700, 0o600]
+        monkeypatch.setattr(os, "geteuid", lambda: tmp_path.stat().st_uid + 1)
+        with pytest.raises(InvalidRequest, match="another user"), sync.connect(store):
+            pass
+    assert not (store.directory / SOCKET).exists()
+
+
+@pytest.mark.parametrize("shared", [True, False])
+def test_both_sides_must_share(
+    shared: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sharing, "LISTEN_WAIT_S", 0.05)
+    with (
+        sync.connect(Embedded(tmp_path, shared=shared)),
+        pytest.raises(DirectoryInUse, match="shared=True"),
+        sync.connect(Embedded(tmp_path, shared=not shared)),
+    ):
+        pass
+    with pytest.raises(InvalidRequest, match="True or False"):
+        Embedded(tmp_path, shared="no")
+
+
+def test_a_store_that_cannot_start_raises_its_error_every_time(tmp_path: Path) -> None:
+    with sync.connect(share(tmp_path)):
+        pass
+    shutil.rmtree(tmp_path / "data/n1")
+    for _ in range(2):
+        with pytest.raises(InvalidRequest, match="to rebuild from"), sync.connect(share(tmp_path)):
+            pass
+
+
+def test_a_takeover_does_not_create_a_deleted_store_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_explained() -> bool:
+        with pytest.raises(Unavailable) as failed:
+            cart.put("k", 1, timeout_ms=100)
+        return "was deleted or moved; open" in str(failed.value)
+
+    monkeypatch.setattr(sharing, "RESTART_PAUSE_S", 0)
+    with sync.connect(share(tmp_path)) as db:
+        cart = db.table("cart")
+        shutil.rmtree(tmp_path / "data")
+        wait_for(is_explained)
+    assert os.listdir(tmp_path) == []
+
+
+def run_command(data: Path, *arguments: str, status: int = 0) -> str:
+    done = CliRunner().invoke(app, ["--data", str(data), *arguments])
+    assert done.exit_code == status, done.output
+    return done.stdout if status == 0 else done.output
+
+
+@pytest.mark.integration
+def test_the_command_inspects_and_backs_up_a_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def inspect(backups: str) -> None:
+        assert "was here" in run_command(data, "get", "ledger", "holder")
+        assert (
+            json.loads(run_command(data, "--json", "status"))["nodes"]["n1"]["state"] == "serving"
+        )
+        run_command(data, "backup", "create", str(tmp_path / backups))
+
+    data = tmp_path / "data"
+    monkeypatch.setenv("DYNAMO_SEEDS", "meant/for/a/cluster")
+    with running(HOLDER, tmp_path):
+        inspect("running")
+    inspect("stopped")
+    for backups in ("running", "stopped"):
+        copy = tmp_path / f"from {backups}"
+        with sync.connect(Embedded(copy, shared=True)):
+            run_command(copy, "restore", str(tmp_path / backups))
+        assert "was here" in run_command(copy, "get", "ledger", "holder")
+
+
+def test_the_command_creates_no_store_and_ignores_no_option(tmp_path: Path) -> None:
+    assert "holds no embedded store" in run_command(tmp_path / "typo", "status", status=2)
+    assert "--region does not apply" in run_command(tmp_path, "--region=eu", "status", status=2)
+    assert os.listdir(tmp_path) == []

@@ -1,0 +1,81 @@
+"""Run a program with all its children, such as a web server and its workers, and fetch pages."""
+
+import os
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TypeVar
+from urllib.request import ProxyHandler, build_opener
+
+from dynamo_node.local.cluster_directory import LOCK
+
+T = TypeVar("T")
+TIMEOUT_S = 90
+LOG = "output.log"
+
+
+@contextmanager
+def process_group(command: Sequence[str], directory: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Run the command in `directory`, with its output in the file LOG."""
+    (directory / LOG).unlink(missing_ok=True)
+    with (
+        (directory / LOG).open("a") as log,
+        subprocess.Popen(
+            command,
+            cwd=directory,
+            stdin=subprocess.PIPE,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+        ) as process,
+    ):
+        try:
+            yield process
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            print((directory / LOG).read_text()[-5000:])
+
+
+def read_log(directory: Path) -> str:
+    """Return the output so far, which must have no traceback."""
+    text = (directory / LOG).read_text()
+    assert "Traceback" not in text, text[text.index("Traceback") :][:5000]
+    return text
+
+
+def wait_for(probe: Callable[[], T]) -> T:
+    """Return the probe's first true result. An OSError counts as false."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while True:
+        with suppress(OSError):
+            if result := probe():
+                return result
+        assert time.monotonic() < deadline_s, "the condition never held"
+        threading.Event().wait(0.05)
+
+
+def fetch(port: int, path: str = "/", body: bytes | None = None) -> str:
+    url = f"http://127.0.0.1:{port}{path}"
+    with build_opener(ProxyHandler({})).open(url, body, TIMEOUT_S) as response:
+        return str(response.read().decode())
+
+
+def fetch_many(port: int, count: int, path: str = "/", body: bytes | None = None) -> list[str]:
+    with ThreadPoolExecutor(8) as pool:
+        return list(pool.map(lambda _: fetch(port, path, body), range(count)))
+
+
+def find_holder(data: Path, group: subprocess.Popen[bytes]) -> int:
+    """Return the process of the group that runs an embedded store."""
+
+    def read_pid() -> int:
+        pid = int((data / LOCK).read_text() or 0)
+        return pid if pid and os.getpgid(pid) == group.pid else 0
+
+    return wait_for(read_pid)
