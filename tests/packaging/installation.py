@@ -72,12 +72,17 @@ class Installation:
         self.python = str(home / "bin" / "python")
         packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(home)}))
         found, missing = resolve(site, extra)
+        self._packages = packages
         _link(packages, found)
         paths = [str(site)]
         if missing:
             paths.append(str(directory / "downloaded"))
             _install(directory / "downloaded", "--constraint", ROOT / "requirements.lock", *missing)
         (packages / "wheel.pth").write_text(f"import sys; sys.path[:0] = {paths!r}\n")
+
+    def add(self, *names: str) -> None:
+        """Add packages of the development environment, without their requirements."""
+        _link(self._packages, map(metadata.distribution, names))
 
     def command(self, script: str, *arguments: str) -> list[str]:
         """Return the command line of a console script, or of `python`, free of the checkout."""

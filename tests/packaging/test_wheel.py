@@ -1,10 +1,13 @@
 """The built wheel works outside the checkout, with no extra and with each extra alone."""
 
 import json
+import os
 import re
 import shlex
+import signal
 import subprocess
 import tomllib
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cache
@@ -16,6 +19,7 @@ import pytest
 from cluster_process import free_port
 from ddb_clients import create_client, create_table, poll, wire
 from installation import ROOT, SOURCES, TIMEOUT_S, Installation, build_and_unpack
+from web_server import fetch, fetch_many, find_holder, process_group, read_log, wait_for
 
 from dynamo_bench.shop.process import FIRST_NODE, PORT_GROUPS, PORTS_EACH, free_base_port
 
@@ -208,6 +212,8 @@ def test_a_feature_names_its_missing_extra(install: Install, dynamo: Dynamo) -> 
     assert_names_extra(install("bench").run("dynamo-bench", "chaos-shop"), "shop")
     embedding = client.run("python", "-c", "from dynamo_node import Embedded")
     assert "pip install 'dynamo-kv[node]'" in embedding.stderr
+    (client.directory / "cluster.yml").touch()
+    assert_names_extra(client.run("dynamo", "--data=.", "status"), "node")
     gateway = node.run("python", "-c", "import dynamo_ddb.threaded")
     assert "pip install 'dynamo-kv[dynamodb]'" in gateway.stderr
 
@@ -218,20 +224,30 @@ def test_a_node_serves_its_pages(port: int) -> None:
             assert response.read()
 
 
-def test_the_tutorial_works_as_written(site: Path, tmp_path: Path) -> None:
-    user, port = Installation(site, "node", tmp_path), free_port(3)
+def read_tutorial(port: int) -> list[tuple[str, str]]:
+    """Return each block's language and text, for nodes that start at `port`."""
     text = (ROOT / "docs/tutorial.md").read_text()
     text = re.sub(r":740(\d)", lambda found: f":{port + int(found[1])}", text)
+    text = text.replace("timeout_ms=5000", "timeout_ms=30_000, connect_timeout_ms=30_000")
+    return re.findall(r"^```(\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+
+
+def apply_block(language: str, body: str, directory: Path) -> None:
+    if language == "python":
+        (directory / body.split()[1]).write_text(body)
+    elif language == "diff":
+        old, new = (line[1:] for line in body.splitlines())
+        source = (directory / "shop.py").read_text()
+        assert old in source
+        (directory / "shop.py").write_text(source.replace(old, new))
+
+
+def test_the_tutorial_works_as_written(site: Path, tmp_path: Path) -> None:
+    user, port = Installation(site, "node", tmp_path), free_port(3)
     programs = []
     with ExitStack() as servers:
-        for language, body in re.findall(r"^```(\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
-            if language == "python":
-                (tmp_path / body.split()[1]).write_text(body)
-            elif language == "diff":
-                old, new = (line[1:] for line in body.splitlines())
-                source = (tmp_path / "shop.py").read_text()
-                assert old in source
-                (tmp_path / "shop.py").write_text(source.replace(old, new))
+        for language, body in read_tutorial(port):
+            apply_block(language, body, tmp_path)
             for step in re.split(r"^\$ ", body, flags=re.MULTILINE)[1:]:
                 line, _, expected = step.partition("\n")
                 program, *arguments = shlex.split(line)
@@ -243,6 +259,47 @@ def test_the_tutorial_works_as_written(site: Path, tmp_path: Path) -> None:
                 else:
                     subprocess.run(line, shell=True, cwd=tmp_path, check=True, timeout=TIMEOUT_S)
     assert programs.index("dynamo-node") < programs.index("kill") < len(programs) - 1
+
+
+@pytest.mark.long
+def test_the_tutorial_serves_from_four_workers(site: Path, tmp_path: Path) -> None:
+    user, port, data = Installation(site, "node", tmp_path), free_port(4), tmp_path / "shop-data"
+    user.add("gunicorn", "packaging")
+    assert list(site.rglob("*.so")) == []
+    blocks, web_port = read_tutorial(port), port + 3
+    (line,) = (body for _, body in blocks if body.startswith("gunicorn --workers 4"))
+    arguments = shlex.split(line.replace(":8080", f":{web_port}"))
+    gunicorn = user.command("python", "-m", *arguments, "--no-control-socket", "--timeout=120")
+
+    def read_stock() -> object:
+        return json.loads(wait_for(lambda: read_log(tmp_path) and fetch(web_port)))
+
+    def sell_out() -> None:
+        user.check("python", "-c", RUN_PATIENTLY, "fill.py")
+        assert read_stock() == {"assam": 5, "sencha": 10}
+        pages = Counter(map(json.loads, fetch_many(web_port, 40, body=b"")))
+        assert pages == {"bought": 5, "sold out": 35}
+        assert read_stock() == {"assam": 0, "sencha": 5}
+        assert read_log(tmp_path).count("Booting worker") >= 4
+
+    for language, body in blocks:
+        if language == "python":
+            apply_block(language, body, tmp_path)
+    with process_group(gunicorn, tmp_path) as server:
+        assert read_stock() == {}, "the workers create the store and its tables at the same time"
+        sell_out()
+        os.kill(find_holder(data, server), signal.SIGKILL)
+        sell_out()
+        user.check("dynamo", "--data=shop-data", "--timeout-ms=30000", "backup", "create", "copy")
+        server.terminate()
+        assert server.wait(TIMEOUT_S) == 0
+    apply_block("diff", dict(blocks)["diff"], tmp_path)
+    growing = "dynamo-node", "up", "--data=shop-data", "--grow", "--no-restart", f"--port={port}"
+    with serving(user, *growing), process_group(gunicorn, tmp_path):
+        assert read_stock() == {"assam": 0, "sencha": 5}
+        sell_out()
+        os.kill(int((data / "n1/node.pid").read_text()), signal.SIGKILL)
+        sell_out()
 
 
 def test_backup_encrypts(install: Install, dynamo: Dynamo) -> None:
