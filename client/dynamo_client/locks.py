@@ -13,7 +13,7 @@ clock may be a pause of a virtual machine, so it counts too, until a renewal suc
 import asyncio
 import os
 import socket
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from math import inf
 from types import TracebackType
@@ -36,6 +36,7 @@ from dynamo_client._cluster.clock import FUTURE_MS
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._cluster.system_clocks import read_suspended_s, read_wall_offset_ms
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
+from dynamo_client._runtime.exit_guard import guard_exit, watch_statement
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.table import Key
@@ -129,6 +130,8 @@ class Lock:
         self._loss: str | None = _NOT_ACQUIRED
         """Why the lock is not held. Once the block has begun, it is never cleared."""
         self._renewer: asyncio.Task[None] | None = None
+        self._has_block_ended: Callable[[], bool] = bool
+        self._cleanup: asyncio.Task[None] | None = None
         self._block: asyncio.Task[Any] | None = None
         self._earlier_cancellations, self._has_cancelled = 0, False
 
@@ -152,11 +155,12 @@ class Lock:
             raise self._build_loss()
 
     async def __aenter__(self) -> Self:
-        await self._acquire()
+        await self._acquire(watch_statement(self))
         if (task := asyncio.current_task()) is not None:
             self._block, self._earlier_cancellations = task, task.cancelling()
         return self
 
+    @guard_exit
     async def __aexit__(
         self,
         kind: type[BaseException] | None,
@@ -170,9 +174,10 @@ class Lock:
         lost = await self._release()
         report_loss(lost, None if is_own and kind is asyncio.CancelledError else error)
 
-    async def _acquire(self) -> None:
+    async def _acquire(self, has_block_ended: Callable[[], bool]) -> None:
         if self._loop is not None:
             raise InvalidRequest("this lock was used already; call `lock` for each `with`")
+        self._has_block_ended = has_block_ended
         self._loop = loop = asyncio.get_running_loop()
         deadline_ms, backoff = self._now_ms() + self._wait_ms, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
         is_contended = False
@@ -273,7 +278,22 @@ class Lock:
         slack_ms = self._lease_ms * (1 - 1 / RENEWALS_PER_LEASE)
         while (due_ms := self._left_ms() - self._measure_step_ms() - slack_ms) > WAKE_CHECK_MS:
             await asyncio.sleep(WAKE_CHECK_MS / 1000)
+            if self._has_block_ended():
+                self._abandon()
         await asyncio.sleep(due_ms / 1000)
+        if self._has_block_ended():
+            self._abandon()
+
+    def _abandon(self) -> None:
+        """Release the lock in the background, because an interrupt kept its block from that."""
+
+        async def release() -> None:
+            with suppress(DynamoError):  # the item then expires
+                await self._release()
+
+        if self._loss is None:
+            self._block, self._loss = None, "its block was interrupted"
+            self._cleanup = asyncio.create_task(release(), name="dynamo-lock")
 
     def _may_renew(self) -> bool:
         if self._loss is None and self._left_ms() <= 0:

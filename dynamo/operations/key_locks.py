@@ -1,8 +1,8 @@
 """Per-item locks that queue one client's strong updates, so that they do not conflict."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections import OrderedDict
+from collections.abc import Callable
 from contextvars import ContextVar
 
 from dynamo.errors import Code, Failure
@@ -17,15 +17,19 @@ _QUEUED_TOO_LONG = Failure(
 
 HELD_LOCKS: ContextVar[tuple["KeyLock", ...]] = ContextVar("held_turns", default=())
 """The locks of the enclosing updates. An update nested in `fn` must not wait for them."""
+RELEASES: ContextVar[list[Callable[[], None]] | None] = ContextVar("releases", default=None)
+"""If set, it collects a function for each lock that is requested, which releases that lock. A
+blocking caller needs them, because a signal handler can raise anywhere in this module."""
 
 
 class KeyLock:
     """The lock of one item, and the state that its holders hand on."""
 
-    __slots__ = ("fastest_write_ms", "last_write", "lock", "users")
+    __slots__ = ("fastest_write_ms", "last_write", "queue")
 
     def __init__(self) -> None:
-        self.lock, self.users = asyncio.Lock(), 0
+        self.queue: OrderedDict[object, asyncio.Future[bool] | None] = OrderedDict()
+        """The holder, and then each waiter with the future that wakes it."""
         self.last_write: tuple[bytes, int] | None = None
         """The payload and version that the previous holder wrote."""
         self.fastest_write_ms = 0.0
@@ -48,31 +52,59 @@ class KeyLocks:
     def __init__(self) -> None:
         self._items: dict[ItemId, KeyLock] = {}
 
-    @asynccontextmanager
-    async def take(self, key: ItemId, left_ms: float) -> AsyncIterator[KeyLock]:
-        """Hold an item's lock. Raises DeadlineExceeded."""
-        key_lock = self._items.setdefault(key, KeyLock())
-        held = HELD_LOCKS.get()
-        if key_lock in held:
-            yield KeyLock()
+    def take(self, key: ItemId, left_ms: float) -> "LockRequest":
+        """Return a context manager that holds an item's lock. Entering raises DeadlineExceeded."""
+        return LockRequest(self._items, key, left_ms)
+
+
+class LockRequest:
+    """One place in an item's queue. Waiting needs no asyncio task."""
+
+    __slots__ = ("_held", "_items", "_key", "_left_ms")
+
+    def __init__(self, items: dict[ItemId, KeyLock], key: ItemId, left_ms: float) -> None:
+        self._items, self._key, self._left_ms, self._held = items, key, left_ms, HELD_LOCKS.get()
+
+    async def __aenter__(self) -> KeyLock:
+        if (releases := RELEASES.get()) is not None:
+            releases.append(self._release)
+        key_lock = self._items.setdefault(self._key, KeyLock())
+        if key_lock in self._held:
+            return KeyLock()
+        key_lock.queue[self] = None
+        if len(key_lock.queue) > 1:
+            try:
+                await self._wait(key_lock)
+            except BaseException:
+                self._release()
+                raise
+        HELD_LOCKS.set((*self._held, key_lock))
+        return key_lock
+
+    async def __aexit__(self, *_: object) -> None:
+        HELD_LOCKS.set(self._held)
+        self._release()
+
+    async def _wait(self, key_lock: KeyLock) -> None:
+        loop = asyncio.get_running_loop()
+        key_lock.queue[self] = is_first = loop.create_future()
+        timer = loop.call_later(self._left_ms / 1000, _wake, is_first, False)
+        # The callback also gives the loop another turn, which a waiter without a task needs.
+        is_first.add_done_callback(lambda _: timer.cancel())
+        if not await is_first:
+            raise _QUEUED_TOO_LONG.error()
+
+    def _release(self) -> None:
+        """Leave the queue. Calling it again completes a call that was interrupted."""
+        if (key_lock := self._items.get(self._key)) is None:
             return
-        key_lock.users += 1
-        try:
-            try:
-                if key_lock.users == 1:  # the lock is free, so no timer is needed
-                    await key_lock.lock.acquire()
-                else:
-                    async with asyncio.timeout(left_ms / 1000):
-                        await key_lock.lock.acquire()
-            except TimeoutError:
-                raise _QUEUED_TOO_LONG.error() from None
-            HELD_LOCKS.set((*held, key_lock))
-            try:
-                yield key_lock
-            finally:
-                HELD_LOCKS.set(held)
-                key_lock.lock.release()
-        finally:
-            key_lock.users -= 1
-            if not key_lock.users:
-                del self._items[key]
+        key_lock.queue.pop(self, None)
+        if key_lock.queue:
+            _wake(next(iter(key_lock.queue.values())), True)
+        else:
+            del self._items[self._key]
+
+
+def _wake(waiter: "asyncio.Future[bool] | None", is_first: bool) -> None:
+    if waiter is not None and not waiter.done():
+        waiter.set_result(is_first)

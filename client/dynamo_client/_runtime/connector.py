@@ -75,11 +75,17 @@ class Connector:
 
     def _start(self, key: tuple[Owner, int]) -> LoopThread:
         candidate = LoopThread(self._latest.clone(), is_spare=key[1] > 0)
-        connection = self._connections.setdefault(key, candidate)
-        if connection is candidate:
-            if not candidate.is_spare:
-                self._latest = candidate.database
-            candidate.start()
+        try:
+            connection = self._connections.setdefault(key, candidate)
+            if connection is candidate:
+                if not candidate.is_spare:
+                    self._latest = candidate.database
+                candidate.start()
+        except BaseException:
+            if self._connections.get(key) is candidate:
+                self._connections.pop(key, None)
+            candidate.cancel_start()
+            raise
         return connection
 
 

@@ -1,7 +1,10 @@
 """A client that can be created at import time and keeps one connection per event loop."""
 
 import asyncio
+import os
+import weakref
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
@@ -49,9 +52,18 @@ class Client:
         self._codec = options.get("codec", MSGPACK)
         self._connections: dict[asyncio.AbstractEventLoop, _Connection] = {}
         self._transactions: lazy.LazyTransactions | None = None
+        weakref.finalize(self, _release_all, self._connections).atexit = False
 
     async def database(self) -> Database:
         """Return the running loop's connection, for sessions and other `Database` methods."""
+        connection = self._find_connection()
+        connection.is_exposed = True
+        return await connection.wait_until_open()
+
+    async def _resolve(self) -> Database:
+        return await self._find_connection().wait_until_open()
+
+    def _find_connection(self) -> "_Connection":
         loop = asyncio._get_running_loop()
         if loop is None:
             raise Closed("no asyncio event loop is running; use dynamo_client.sync.Client")
@@ -61,7 +73,7 @@ class Client:
                 if other.is_closed():
                     self._connections.pop(other, None)
             connection = self._connections[loop] = _Connection(self._template.clone())
-        return await connection.wait_until_open()
+        return connection
 
     @overload
     def table(
@@ -111,7 +123,7 @@ class Client:
         if self._transactions is None:
             from dynamo_client.lazy.transactions import LazyTransactions
 
-            self._transactions = LazyTransactions(self.database)
+            self._transactions = LazyTransactions(self._resolve)
         return self._transactions
 
     async def transact(
@@ -120,7 +132,6 @@ class Client:
         """Run `fn` as a serializable transaction; see `Transactions.transact`."""
         return await (await self.transactions._resolve()).transact(fn, timeout_ms=timeout_ms)
 
-    _resolve = database
     create_table = forward(Database.create_table)
     alter_table = forward(Database.alter_table)
     drop_table = forward(Database.drop_table)
@@ -138,7 +149,7 @@ class Client:
             await connection.close()
 
     async def __aenter__(self) -> Self:
-        await self.database()
+        await self._resolve()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -148,7 +159,7 @@ class Client:
         return self._recreate, ()
 
     async def _database_with(self, table: str) -> Database:
-        database = await self.database()
+        database = await self._resolve()
         await database.require_table(table)
         return database
 
@@ -157,7 +168,9 @@ class _Connection:
     """Holds a database open in a task, which `asyncio.run` cancels when it ends."""
 
     def __init__(self, database: Database) -> None:
-        self._database = database
+        self._database, self._pid = database, os.getpid()
+        self.is_exposed = False
+        """Whether the application has the database, which may then outlive its client."""
         self._error: Exception | None = None
         self._settled = asyncio.Event()
         self._task = asyncio.create_task(self._hold(), name="dynamo-client")
@@ -177,6 +190,12 @@ class _Connection:
         self._task.cancel()
         await asyncio.wait([self._task])
 
+    def release(self) -> None:
+        """Begin to close, from any thread, because the client was garbage-collected."""
+        if self._pid == os.getpid() and not self.is_exposed:
+            with suppress(RuntimeError):  # the loop is closed
+                self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+
     async def _hold(self) -> None:
         try:
             async with self._database:
@@ -185,3 +204,8 @@ class _Connection:
                     await asyncio.sleep(3600)
         except Exception as error:
             self._error = error
+
+
+def _release_all(connections: dict[asyncio.AbstractEventLoop, _Connection]) -> None:
+    for connection in list(connections.values()):
+        connection.release()

@@ -4,8 +4,9 @@
         cart = db.table("cart")
         cart.update("alice", lambda values: [*sum(values, []), "apples"])
 
-One database serves any number of threads or greenlets, and reconnects in a forked child. `Client`
-is the same without `with`: it connects on first use.
+One database serves any number of threads or greenlets, and reconnects in a forked child. Without
+`with`, it stays open until `close`, or until it and its tables are garbage-collected. `Client` also
+opens its tables without connecting, so they can be created at import time.
 """
 
 import asyncio
@@ -225,7 +226,6 @@ __all__ = [
 ]
 
 T = TypeVar("T")
-_NOT_OPEN = "the database is not open; use `with connect(...) as db`, or Client(...)"
 
 
 def connect(
@@ -241,7 +241,7 @@ def connect(
     tracing: bool = False,
     regions: str | Sequence[str] | None = None,
 ) -> "Database":
-    """Return a database to open with `with`.
+    """Return a database. It connects on first use, or at the start of a `with` block.
 
     `seeds`: HOST:PORT addresses, as separate arguments or comma-separated; or one URL, whose
       options override the arguments; or `dynamo_node.Embedded(directory)`, for a store in this
@@ -288,12 +288,12 @@ class Database:
     def __init__(self, database: asynchronous.Database) -> None:
         self._codec = database.codec
         self._connector = Connector(database)
-        self._connector.refusal = _NOT_OPEN
+        self._was_entered = False
 
     def __enter__(self) -> Self:
-        if self._connector.refusal != _NOT_OPEN:
+        if self._was_entered:
             raise Closed("this database was opened already; call connect again")
-        self._connector.refusal = None
+        self._was_entered = True
         try:
             self._connector.connection()
         except BaseException:

@@ -1,15 +1,14 @@
 """The blocking interface to `dynamo_client.locks`."""
 
 import os
-from concurrent.futures import CancelledError
-from contextlib import suppress
 from types import TracebackType
 from typing import Self
 
 from dynamo.errors import DynamoError
 from dynamo_client import locks
+from dynamo_client._runtime.exit_guard import guard_exit, watch_statement
+from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.errors import Closed
-from dynamo_client.sync.calls import Caller
 
 
 class Lock:
@@ -18,7 +17,7 @@ class Lock:
     A lost lease cannot interrupt the block: call `check`. Leaving the block raises LeaseLost.
     """
 
-    def __init__(self, caller: Caller, lock: locks.Lock) -> None:
+    def __init__(self, caller: LoopThread, lock: locks.Lock) -> None:
         self._caller, self._lock, self._pid = caller, lock, os.getpid()
 
     @property
@@ -38,16 +37,17 @@ class Lock:
         self._lock.check()
 
     def __enter__(self) -> Self:
+        has_block_ended = watch_statement(self)
         try:
-            self._caller.wait(self._lock._acquire)
+            self._caller.wait(lambda: self._lock._acquire(has_block_ended))
         except DynamoError:
             raise
         except BaseException:  # an interrupt may arrive just after the lock was taken
-            with suppress(Closed):
-                self._caller.submit(self._lock._release)
+            self._caller.schedule(self._lock._abandon)
             raise
         return self
 
+    @guard_exit
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -57,9 +57,11 @@ class Lock:
         if self._pid != os.getpid():
             return
         try:
-            # Unlike `wait`, this still stops the renewals if the caller is interrupted.
-            lost = self._caller.submit(self._lock._release).result()
-        except (Closed, CancelledError):
+            lost = self._caller.wait(self._lock._release, cancels=False)
+        except Closed:
             self._lock._lose("its connection was closed")
             lost = self._lock._build_loss()
+        except BaseException:
+            self._caller.schedule(self._lock._abandon)
+            raise
         locks.report_loss(lost, error)

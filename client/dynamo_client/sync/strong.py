@@ -16,7 +16,7 @@ from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client.codecs import Codec
 from dynamo_client.strong import StrongItem, StrongWrite
 from dynamo_client.sync import lazy_types as lazy
-from dynamo_client.sync.calls import run_update
+from dynamo_client.sync.calls import run_update_in_steps
 from dynamo_client.table import Condition, Key
 from dynamo_client.unsupported import STRONG, explain_missing_calls
 
@@ -62,9 +62,9 @@ class StrongTable(Generic[V, MaybeV]):
         `ttl`: the time to live, as for `put`. By default the table's TTL starts again; in a table
           without a TTL, the item keeps its expiry.
         """
-        table = self._table
-        return run_update(
-            self._connector,
+        connection, table = self._binding.resolve()
+        return run_update_in_steps(
+            connection,
             fn,
             lambda callback: table.update(
                 key, callback, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl, **unsupported

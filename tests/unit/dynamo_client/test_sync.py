@@ -126,10 +126,9 @@ def test_opening_fails_with_the_reason() -> None:
         pass
 
 
-def test_use_before_open_or_after_close_raises_closed(cluster: ClusterThread) -> None:
+def test_a_database_opens_on_first_use_and_stays_closed(cluster: ClusterThread) -> None:
     db = connect(cluster.seeds)
-    with pytest.raises(Closed, match="not open"):
-        db.table("cart")
+    assert not db.table("cart").get("alice").found
     with db:
         cart = db.table("cart")
         with pytest.raises(UnknownTable):
