@@ -225,6 +225,10 @@ class Router:
         responsive = [peer for peer in linked if not peer.is_suspect(now_ms)]
         return min(responsive or linked, key=lambda peer: peer.in_flight, default=None)
 
+    def has_embedded_store(self) -> bool:
+        """Return whether the client is linked to a node that runs inside an application."""
+        return self.links.open_socket is not None and self.links.has_link()
+
     def may_reach_any(self) -> bool:
         """Return whether a node is linked, or may be at any moment."""
         return self.links.has_link() or self.links.is_reconnecting()

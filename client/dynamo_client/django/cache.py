@@ -16,9 +16,10 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 from dynamo.errors import ValueTooLarge
+from dynamo.model.keep import KEEP
 from dynamo.operations.overload import is_disk_full
-from dynamo_client.django.tables import clamp_ttl, hash_key, open_table
-from dynamo_client.sync import Conflict, DynamoError, StrongItem, StrongTable
+from dynamo_client.django.tables import clamp_ttl, hash_key, open_table, recreating_table
+from dynamo_client.sync import DynamoError, InvalidRequest, StrongItem, StrongTable
 
 DEFAULT_TABLE = "django_cache"
 READABLE_KEY_LENGTH = 250
@@ -54,12 +55,17 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
         self._url = location if isinstance(location, str | PathLike) else ",".join(location)
         self._table_name = params.get("OPTIONS", {}).get("TABLE", DEFAULT_TABLE)
 
+    @recreating_table
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         entry = _read_entry(self._table.get(self._build_key(key, version)))
         return default if entry is None else pickle.loads(entry.pickled)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
-        wanted, found = list(keys), {}
+        return self._get_all(list(keys), version)
+
+    @recreating_table
+    def _get_all(self, wanted: list[str], version: int | None) -> dict[str, Any]:
+        found = {}
         for start in range(0, len(wanted), BATCH_ITEMS):
             batch = wanted[start : start + BATCH_ITEMS]
             items = self._table.batch_get([self._build_key(key, version) for key in batch])
@@ -70,6 +76,7 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
                     found[key] = pickle.loads(entry.pickled)
         return found
 
+    @recreating_table
     def set(
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> None:
@@ -105,18 +112,24 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> bool:
         new = self._build_entry(value, timeout)
-        return self._change(key, version, lambda old: None if old else new) is not None
+        return self._change(key, version, lambda old: None if old else new, new.ttl) is not None
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         expires_at_s = self.get_backend_timeout(timeout)
-        touched = self._change(key, version, lambda old: old and _Entry(expires_at_s, old.pickled))
+        ttl = _Entry(expires_at_s, b"").ttl
+        touched = self._change(
+            key, version, lambda old: old and _Entry(expires_at_s, old.pickled), ttl
+        )
         return touched is not None
 
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
         def increment(old: _Entry | None) -> _Entry | None:
             return old and old._replace(pickled=pickle.dumps(pickle.loads(old.pickled) + delta))
 
-        entry = self._change(key, version, increment)
+        try:
+            entry = self._change(key, version, increment, "keep")
+        except InvalidRequest:  # nodes before 0.4.0; the entry's own expiry still applies
+            entry = self._change(key, version, increment, None)
         if entry is None:
             raise ValueError(f"Key '{key}' not found")
         return pickle.loads(entry.pickled)
@@ -125,6 +138,7 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
         """Unlike Django's default, which reads and then sets, this is atomic."""
         return await sync_to_async(self.incr)(key, delta, version)
 
+    @recreating_table
     def delete(self, key: str, version: int | None = None) -> bool:
         stored_key = self._build_key(key, version)
         item = self._table.get(stored_key)
@@ -132,6 +146,7 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
             self._table.delete(stored_key)
         return _read_entry(item) is not None
 
+    @recreating_table
     def clear(self) -> None:
         """Delete every item of the table, whatever its key prefix."""
         for entry in self._table.scan():
@@ -148,24 +163,28 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
     def _build_entry(self, value: Any, timeout: Any) -> _Entry:
         return _Entry(self.get_backend_timeout(timeout), pickle.dumps(value))
 
+    @recreating_table
     def _change(
-        self, key: str, version: int | None, change: Callable[[_Entry | None], _Entry | None]
+        self,
+        key: str,
+        version: int | None,
+        change: Callable[[_Entry | None], _Entry | None],
+        ttl: timedelta | str | None,
     ) -> _Entry | None:
-        """Atomically store and return `change(live entry)`, unless that is None."""
-        stored_key, deadline_s = (
-            self._build_key(key, version),
-            time.monotonic() + CONTENTION_TIMEOUT_S,
-        )
-        item = self._table.get(stored_key)
-        while (new := change(_read_entry(item))) is not None:
-            try:
-                self._table.put(stored_key, list(new), if_version=item.version, ttl=new.ttl)
-            except Conflict as conflict:
-                if time.monotonic() > deadline_s:
-                    raise
-                item = conflict.item
-            else:
-                break
+        """Atomically store and return `change(live entry)`, unless that is None.
+
+        `update` queues the threads of this process, which would otherwise conflict.
+        """
+        new: _Entry | None = None
+
+        def apply(value: Any) -> Any:
+            nonlocal new
+            new = change(_parse_entry(value))
+            return KEEP if new is None else list(new)
+
+        table = self._table
+        timeout_ms = max(CONTENTION_TIMEOUT_S * 1000, table._table._timeout_ms)
+        table.update(self._build_key(key, version), apply, ttl=ttl, timeout_ms=timeout_ms)
         return new
 
 
@@ -174,5 +193,9 @@ def _does_not_fit(error: DynamoError) -> bool:
 
 
 def _read_entry(item: StrongItem) -> _Entry | None:
-    entry = _Entry(*item.value) if item.found else None
+    return _parse_entry(item.get())
+
+
+def _parse_entry(value: Any) -> _Entry | None:
+    entry = None if value is None else _Entry(*value)
     return entry if entry and entry.is_live else None

@@ -10,7 +10,7 @@ from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 from django.core.exceptions import ImproperlyConfigured
 
-from dynamo_client.django.tables import clamp_ttl, hash_key, open_table
+from dynamo_client.django.tables import clamp_ttl, hash_key, open_table, recreating_table
 from dynamo_client.sync import Conflict, StrongTable
 
 DEFAULT_TABLE = "django_session"
@@ -20,6 +20,7 @@ SAVE_ATTEMPTS = 10
 class SessionStore(SessionBase):  # type: ignore[misc]
     """Uses the settings `DYNAMO_URL` and, optionally, `DYNAMO_SESSION_TABLE`."""
 
+    @recreating_table
     def load(self) -> dict[str, Any]:
         item = self._table.get(hash_key(self.session_key or ""))
         if not item.found:
@@ -27,6 +28,7 @@ class SessionStore(SessionBase):  # type: ignore[misc]
             return {}
         return dict(self.decode(item.value))
 
+    @recreating_table
     def exists(self, session_key: str) -> bool:
         return self._table.get(hash_key(session_key or "")).found
 
@@ -38,6 +40,7 @@ class SessionStore(SessionBase):  # type: ignore[misc]
                 self.modified = True
                 return
 
+    @recreating_table
     def save(self, must_create: bool = False) -> None:
         session = self._get_session(no_load=must_create or self.session_key is None)
         if self.session_key is None:
@@ -55,6 +58,7 @@ class SessionStore(SessionBase):  # type: ignore[misc]
         elif not must_create:
             self._replace(key, value, age_s)
 
+    @recreating_table
     def delete(self, session_key: str | None = None) -> None:
         if session_key := session_key or self.session_key:
             self._table.delete(hash_key(session_key))

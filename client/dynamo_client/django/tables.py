@@ -1,19 +1,26 @@
 """The connection and tables that the Django backends share."""
 
+from collections.abc import Callable
 from datetime import timedelta
-from functools import cache
+from functools import lru_cache, wraps
 from hashlib import sha256
 from os import PathLike
+from typing import ParamSpec, TypeVar
 
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 from dynamo.wire.in_process import load_shared_store
 from dynamo_client.sync import Client, InvalidRequest, StrongTable, UnknownTable
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
 DIRECTORY_TIMEOUT_MS = 5000
 """Long enough for another process to take over an embedded store."""
+CACHED_LOCATIONS = 16
+"""A test suite may use a new cluster for each test. The clients of earlier ones are then closed."""
 
 
-@cache
+@lru_cache(CACHED_LOCATIONS)
 def get_client(url: str | PathLike[str]) -> Client:
     """Django creates backends per thread or request; one client serves the whole process."""
     if isinstance(url, PathLike) or url.startswith(("/", "./", "../", "~")):
@@ -21,7 +28,7 @@ def get_client(url: str | PathLike[str]) -> Client:
     return Client(url)
 
 
-@cache
+@lru_cache(2 * CACHED_LOCATIONS)
 def open_table(url: str | PathLike[str], name: str) -> StrongTable:
     """Return a strong table, creating it if it is missing. A failure is not cached."""
     client = get_client(url)
@@ -35,6 +42,20 @@ def open_table(url: str | PathLike[str], name: str) -> StrongTable:
             if name not in client.tables():  # otherwise another process was first
                 raise
     return table
+
+
+def recreating_table(method: Callable[P, T]) -> Callable[P, T]:
+    """Repeat a call whose table was dropped, as a shared fixture does between tests."""
+
+    @wraps(method)
+    def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return method(*args, **kwargs)
+        except UnknownTable:
+            open_table.cache_clear()
+        return method(*args, **kwargs)
+
+    return call
 
 
 def hash_key(key: str) -> str:

@@ -102,6 +102,10 @@ class NodeTransport:
     ) -> tuple[str, bytes]:
         calls, link = self._router.calls, peer.link
         now_ms = calls.now_ms()
+        if now_ms >= deadline_ms:
+            raise Failure(
+                Code.DEADLINE_EXCEEDED, "the request timed out before it was sent"
+            ).error()
         timeout_ms = max(int(deadline_ms - now_ms), 1)
         if isinstance(request, requests.Write):
             self._written.add(peer.node)

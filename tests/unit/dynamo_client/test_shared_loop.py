@@ -220,6 +220,52 @@ def test_an_interrupt_of_a_request_that_is_handed_over_reaches_the_caller(
     gc.collect()
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("explicit_collections")
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("stride", [13, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("name", ["update", "lock"])
+def test_an_interrupt_anywhere_leaves_no_item_locked(
+    cluster: ClusterThread, monkeypatch: pytest.MonkeyPatch, name: str, stride: int
+) -> None:
+    monkeypatch.setattr("dynamo_client.locks.WAKE_CHECK_MS", 10.0)
+    with connect(cluster.seeds) as db:
+        table, kept = db.strong("ledger"), []
+
+        def hold() -> None:
+            kept.append(table.lock("k", ttl="1h", wait_ms=20_000))  # as a traceback would
+            with kept[-1]:
+                pass
+
+        request = hold if name == "lock" else lambda: table.update("k", lambda _: 1)
+        request()
+        point = misses = 0
+        while misses < 5:
+            if interrupt_at(point, KeyboardInterrupt(), request):
+                point, misses = point + stride, 0
+                request()
+            else:
+                misses += 1
+        assert point > 50
+    gc.collect()
+
+
+def test_a_lock_whose_exit_is_skipped_is_released(db: Database) -> None:
+    def interrupt_exit(frame: Any, event: str, _: object) -> None:
+        if event == "call" and frame.f_code.co_name == "__exit__":
+            raise KeyboardInterrupt
+
+    table = db.strong("ledger")
+    explicit = table.lock("other", ttl="1h")
+    assert hasattr(explicit, "__exit__")
+    explicit.__enter__()
+    with pytest.raises(KeyboardInterrupt), table.lock("k", ttl="1h") as first:
+        sys.setprofile(interrupt_exit)
+    with table.lock("k", wait_ms=20_000):
+        assert not first.is_held
+        assert explicit.is_held
+
+
 def interrupt_everywhere(db: Database, kind: type[BaseException], stride: int) -> int:
     """Interrupt a request at every `stride`th place, and return the number of places."""
     table = db.session().table("session", RAW)

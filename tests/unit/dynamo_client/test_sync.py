@@ -1,8 +1,11 @@
 """The blocking client, from one thread and from several."""
 
+import asyncio
+import gc
 import os
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -194,3 +197,47 @@ def test_exports_match_the_asyncio_client() -> None:
         transactional = ("Action", "Records", "Transaction", "TransactionalTable", "Transactions")
         if name not in ("connect", "Client", "Lock", "Security", *own, *transactional):
             assert getattr(sync, name) is getattr(dynamo_client, name)
+
+
+@pytest.mark.parametrize("create", [connect, sync.Client])
+def test_an_abandoned_client_closes_after_its_last_iterator(
+    cluster: ClusterThread, create: Any
+) -> None:
+    before = set(threading.enumerate())
+    db = create(cluster.seeds)
+    db.table("cart").put("k", 1)
+    entries, loop = db.table("cart").scan(), db.check()
+    (thread,) = set(threading.enumerate()) - before
+    del db
+    gc.collect()
+    assert [entry.key for entry in entries] == [b"k"]
+    del entries
+    gc.collect()
+    thread.join(20)
+    assert loop.is_closed()
+
+
+def test_an_abandoned_asyncio_client_closes_unless_its_database_was_taken(
+    cluster: ClusterThread,
+) -> None:
+    async def run() -> None:
+        db = await dynamo_client.Client(cluster.seeds).database()
+        before = asyncio.all_tasks()
+        await dynamo_client.Client(cluster.seeds).table("cart").put("k", 1)
+        _, pending = await asyncio.wait(asyncio.all_tasks() - before, timeout=20)
+        assert not pending
+        assert (await db.table("cart").get("k")).value == 1
+
+    asyncio.run(run())
+
+
+def test_threads_queue_for_a_strong_item(db: Database) -> None:
+    table, seen = db.strong("ledger"), []
+
+    def increment(value: int | None) -> int:
+        seen.append(value or 0)
+        return seen[-1] + 1
+
+    with ThreadPoolExecutor(32) as pool:
+        list(pool.map(lambda _: table.update("k", increment), range(96)))
+    assert seen == list(range(96)), "no update conflicts with another"

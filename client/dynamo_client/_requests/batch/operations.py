@@ -396,7 +396,8 @@ class BatchOperations(Operations):
         elif failure.code is Code.OVERLOADED:
             # Skipping a full disk adds no load, so it needs no retry budget.
             is_final = not (self._can_fail_over(place, failure) or self._calls.retries.spend())
-        if is_final or self.left_ms(deadline_ms) <= 0:
+        has_grace = failure.unknown and self._router.has_embedded_store()
+        if is_final or (self.left_ms(deadline_ms) <= 0 and not has_grace):
             return write_error(failure, place, operation)
         handle = TableHandle(place.table.id, RAW, place.strict, ttl=ttl)
         time_limit, tried = TimeLimit(0.0, deadline_ms), (operation, failure.unknown)

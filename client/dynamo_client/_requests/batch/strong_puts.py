@@ -119,7 +119,8 @@ class StrongPutBatch:
     def advance(self, now_ms: float) -> None:
         router, peer, count = self._router, self._peer, len(self._rows)
         link = peer.link
-        if link is None or link.version < PROTOCOL_12 or peer.in_flight + count > IN_FLIGHT_MAX:
+        may_send = now_ms < self.deadline_ms and peer.in_flight + count <= IN_FLIGHT_MAX
+        if link is None or link.version < PROTOCOL_12 or not may_send:
             self._calls.finish(self, NOT_SENT)
             return
         self._open, self._sent_ms, self._progress_ms = count, now_ms, now_ms

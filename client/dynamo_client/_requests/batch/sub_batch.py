@@ -69,6 +69,9 @@ class SubBatch:
         if self.peer.link is None:
             self._fail(Code.NOT_SERVING, "not connected")
             return
+        if now_ms >= self.deadline_ms:
+            self._fail(Code.DEADLINE_EXCEEDED, "timed out before it was sent")
+            return
         self.was_sent, self._was_ejected, self._sent_ms = True, self.peer.is_ejected, now_ms
         request = (self._kind, self.id, *self.body)
         if self._response_kind == REPLICA_RECORDS:

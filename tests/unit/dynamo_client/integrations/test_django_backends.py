@@ -158,3 +158,12 @@ def test_a_session_that_does_not_fit_is_refused_whole():
     with pytest.raises(ValueTooLarge):
         session.save()
     assert SessionStore(session.session_key).load() == {"user": "alice"}
+
+
+def test_the_backends_create_their_tables_again_after_a_drop(url):
+    for number in range(2):
+        assert cache.add("dropped", number)
+        assert Client().get("/").content == b"1"
+        with sync.connect(url) as database:
+            database.drop_table("django_cache")
+            database.drop_table("django_session")
