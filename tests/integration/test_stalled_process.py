@@ -22,6 +22,9 @@ WRITES: dict[str, Callable[[Database], Any]] = {
     "exact batch": lambda db: db.strong("exact").batch_put([("k", 1), ("l", 1)])[0],
     "counts add": lambda db: db.table("counts").counter("k").add(),
     "orders put": lambda db: db.transactions.table("orders").put("k", 1),
+    "orders transaction": lambda db: db.transact(
+        lambda tx: [tx.put(db.transactions.table("orders"), key, 1) for key in "kl"]
+    ),
 }
 
 

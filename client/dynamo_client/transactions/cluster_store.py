@@ -80,6 +80,9 @@ class ClusterStore(RetryingStore):
     def now_ms(self) -> float:
         return self._router.calls.now_ms()
 
+    def extend_deadline(self, deadline_ms: float) -> float:
+        return self._operations.extend_deadline(deadline_ms)
+
     def wall_ms(self) -> int:
         return self._router.clock.wall_ms(self.now_ms())
 

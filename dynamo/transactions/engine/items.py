@@ -120,6 +120,7 @@ class Items:
 
     async def _catch_up(self, item: ItemLocation, deadline_ms: float) -> None:
         """Upgrade a written item if its table has changed meanwhile. Raises OutcomeUnknown."""
+        deadline_ms = self._store.extend_deadline(deadline_ms)
         try:
             table = await self._catalog.open(item.table.ref, deadline_ms)
             if table.generation > item.table.generation:

@@ -106,6 +106,10 @@ class Store(Protocol):
     def now_ms(self) -> float:
         """Return a monotonic time."""
 
+    def extend_deadline(self, deadline_ms: float) -> float:
+        """Return the deadline for confirming a write that is already stored."""
+        return deadline_ms
+
     def wall_ms(self) -> int:
         """Return the cluster's time since 1970. A server's worker thread may call this too."""
 
