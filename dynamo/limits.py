@@ -132,6 +132,10 @@ class NodeLimits:
     """The same for the versions of strong items, each with 200 bytes more, and separately for the
     keys of those writes. Raising it lets consumers lag further; lowering it saves memory, and disk
     writes in each checkpoint."""
+    watched_tables_bytes_max: int = 32 * MIB
+    """Further history for the tables that have been watched, of which each is sure of an equal
+    share. A write counts with its key, 200 bytes and, in a strong table, its value. Raising it lets
+    consumers lag further; lowering it saves memory and disk space."""
 
     def __post_init__(self) -> None:
         self.validate()

@@ -6,10 +6,10 @@ token to the kernel in a `Persisted` event.
 The string constants here are wire or disk values: do not reword them.
 """
 
-from collections.abc import Collection, Hashable
+from collections.abc import Callable, Collection, Hashable
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from dynamo.model.types import ItemKey, PartitionId
+from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.reasons import Reason
 
 if TYPE_CHECKING:  # The client imports this module, and only nodes have the forest's zlib-ng.
@@ -71,6 +71,12 @@ class Copied:
 
 COPIED = Copied()
 """Writes with this token produce no `Persisted` token and no change log entry."""
+
+PLACE_BITS = 20
+"""A position in the change log is a group's number, and this many bits for the index in the group.
+A 4 MiB group holds fewer records than that."""
+LOG_START = 1 << PLACE_BITS
+"""The position before a disk's first write."""
 
 
 class ChangeLogPage(NamedTuple):
@@ -218,6 +224,13 @@ class RecordStore(Protocol):
 
         Positions come from earlier results and stay valid across restarts on the same disk.
         """
+
+    def watch(self, table: TableId, position: int, limit: int) -> ChangeLogPage:
+        """Like `changed`, but it may omit other tables' keys. From the first call on, the table
+        has a history that other tables' writes do not evict."""
+
+    def unwatch(self, is_dropped: Callable[[TableId], bool]) -> None:
+        """Discard the histories of dropped tables."""
 
     def written(self, key: ItemKey, position: int) -> KeyWrites:
         """Return the retained durable records of one strong register after `position`.

@@ -4,6 +4,7 @@ Requests are long polls. The replica keeps no other state about consumers.
 """
 
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any
 
 from dynamo.component import Component, Handler
@@ -114,9 +115,10 @@ class ChangeReader(Component):
 
     def _read_changes(self, request: ChangesRequest, position: int) -> ChangesResponse:
         table = request.table
+        read = self._store.changed if table == LOG_END else partial(self._store.watch, table)
         found: dict[ItemKey, None] = {}
         for _ in range(PAGES_AT_ONCE):
-            changed = self._store.changed(position, CHANGES_AT_ONCE)
+            changed = read(position, CHANGES_AT_ONCE)
             position = changed.upto
             # Hint keys match no table.
             keys = (item_of_register(k) if is_register_key(k) else k for k in changed.keys)

@@ -97,7 +97,9 @@ async def test_the_configured_history_survives_a_restart(
     monkeypatch.setattr(changed_keys, "KEPT_KEYS_MAX", 100)
     keys = {f"key-{number}" for number in range(1000)}
     config = builtin(1)
-    node = replace(config.nodes[0], limits=NodeLimits(watch_writes_max=retained))
+    node = replace(
+        config.nodes[0], limits=NodeLimits(watch_writes_max=retained, watched_tables_bytes_max=1)
+    )
     async with LocalCluster(path=tmp_path, config=replace(config, nodes=(node,))) as cluster:
         async with connect(cluster.seeds) as db:
             changes = db.table("cart").watch()

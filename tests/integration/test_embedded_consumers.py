@@ -1,10 +1,12 @@
 """Consumers of an embedded store can wait with a timeout, and miss no change."""
 
+import os
 import time
 from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+from cluster_process import ClusterProcess
 
 from dynamo_client import InvalidRequest, sync
 from dynamo_node import Embedded
@@ -35,3 +37,32 @@ def test_short_polls_deliver_every_change(is_group: bool, tmp_path: Path) -> Non
                 for wrong in -1, None, float("nan"):
                     with pytest.raises(InvalidRequest, match="timeout_ms"):
                         changes.poll(wrong)
+
+
+@pytest.mark.integration
+async def test_groups_continue_after_other_writes_and_growth(tmp_path: Path) -> None:
+    cluster = ClusterProcess(tmp_path / "data", 3, "--grow", "--no-restart")
+    keys = [b"%d" % number for number in range(40)]
+
+    def list_tables(db: sync.Database) -> list:
+        return [db.strong("jobs"), db.table("session"), db.transactions.table("orders")]
+
+    with sync.connect(Embedded(cluster.data)) as db:
+        db.create_table("jobs", conflict_rule="strong")
+        db.transactions.create_table("orders", change_log=True)
+        for table in list_tables(db):
+            with table.group("g", db.strong("ledger")):
+                table.batch_put([(key, os.urandom(20_000)) for key in keys])
+    with sync.connect(Embedded(cluster.data)) as db:
+        for _ in range(20):
+            db.strong("ledger").put("other", os.urandom(50_000))
+    async with cluster:
+        with sync.connect(cluster.seeds) as db:
+            for table in list_tables(db):
+                table.batch_put([(key, b"new") for key in keys[:10]])
+                missing = {(key, True) for key in keys[:10]}
+                missing |= {(key, False) for key in keys[10 if table.name == "session" else 0 :]}
+                with table.group("g", db.strong("ledger")) as changes:
+                    while missing and (change := changes.poll(20_000)) is not None:
+                        missing.discard((change.key, change.value == b"new"))
+                assert not missing

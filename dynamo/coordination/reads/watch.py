@@ -10,7 +10,7 @@ Any node can coordinate, and no state is kept between pages. A page has keys, no
 consumer reads those with blocking repair, so successive values never go back (decisions 024, 031).
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 from itertools import repeat
 from typing import Any
@@ -52,9 +52,12 @@ from dynamo.model.cursors import (
     decode_cursor,
     encode_cursor,
     find_position,
+    node_of,
 )
 from dynamo.model.restores import Restores
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.workers import count_nodes
+from dynamo.ports import LOG_START
 from dynamo.ring.ring import Region, Ring
 from dynamo.util.timers import TimerWheel
 
@@ -67,6 +70,8 @@ UNMARKED = (0, 0, "")
 """Placeholder ballot for items of tables that are not strong."""
 WATCHES_MAX = 1024
 """Open watches per node. Each holds a long poll on every member."""
+SMALL_CLUSTER_NODES = 2
+"""So few nodes cannot report the writes of those that join them."""
 _BEFORE_RESTORE = Failure(
     Code.CURSOR_TOO_OLD,
     "the cursor is too old: the cluster was lost or restored since; take a new cursor and rescan",
@@ -111,7 +116,11 @@ class WatchCoordinator(Component):
 
     tag = STREAMS
 
-    def __init__(self, state: CoordinatorState, restores: Restores) -> None:
+    def __init__(
+        self, state: CoordinatorState, restores: Restores, joined: Callable[[NodeId], int]
+    ) -> None:
+        """`joined` returns the epoch in which a member joined, or 0 for a founder."""
+        self._joined = joined
         self._state, self._restores = state, restores
         self._ids = RequestIds(STREAMS, state.identity.first_request())
         self._open: dict[int, _PendingWatch] = {}
@@ -280,6 +289,11 @@ class WatchCoordinator(Component):
         state, request = self._state, watch.request
         if not watch.answers:
             return self._fail(id, Failure(Code.NOT_SERVING, CursorProblem.UNREACHED.value))
+        newcomers = self._list_newcomers(watch)
+        if starts := {each.actor: LOG_START for n, each in watch.answers.items() if n in newcomers}:
+            del self._open[id]
+            grown = encode_cursor(watch.cursor._replace(numbers={**watch.cursor.numbers, **starts}))
+            return [Send(watch.source, WatchResponse(WATCH_RESPONSE, request.id, (), grown, 1))]
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
         if (owning := self._ownership.get(request.table)) is None:
             owning = _build_ownership(state.ring, state.tables[request.table])
@@ -291,6 +305,7 @@ class WatchCoordinator(Component):
             is_void = cursor is CursorProblem.TOO_OLD and not is_known
             return self._fail(id, _BEFORE_RESTORE if is_void else _build_behind(watch.cursor))
         if isinstance(cursor, CursorProblem):
+            cursor = CursorProblem.UNREACHED if newcomers else cursor
             too_old = cursor is CursorProblem.TOO_OLD
             code = Code.CURSOR_TOO_OLD if too_old else Code.NOT_SERVING
             return self._fail(id, Failure(code, cursor.value))
@@ -313,6 +328,20 @@ class WatchCoordinator(Component):
             WATCH_RESPONSE, request.id, tuple(found), encode_cursor(cursor), left, marks
         )
         return [Send(watch.source, response)]
+
+    def _list_newcomers(self, watch: _PendingWatch) -> set[NodeId]:
+        """Return the members that have joined a small cluster since the cursor was drained.
+
+        All their writes are after the cursor, so it continues at the start of their logs.
+        """
+        cursor, members = watch.cursor, set(self._list_members(watch))
+        known = set(map(node_of, cursor.numbers))
+        if not known or not known < members or cursor.gone or cursor.epoch > self._state.ring.epoch:
+            return set()
+        joined = {node for node in members if self._joined(node) >= max(1, cursor.whole)}
+        resumes = all(each.reaches for node, each in watch.answers.items() if node in known)
+        is_small = count_nodes(members - joined) <= SMALL_CLUSTER_NODES
+        return joined - known if resumes and is_small and watch.region is None else set()
 
     def _fail(self, id: int, failure: Failure) -> list[Decision]:
         watch = self._open.pop(id)

@@ -526,6 +526,12 @@ class MerkleStore(MerkleTrees):
     def changed(self, position: int, limit: int) -> ChangeLogPage:
         return self._engine.changed(position, limit)
 
+    def watch(self, table: TableId, position: int, limit: int) -> ChangeLogPage:
+        return self._engine.watch(table, position, limit)
+
+    def unwatch(self, is_dropped: Callable[[TableId], bool]) -> None:
+        self._engine.unwatch(is_dropped)
+
     def written(self, key: ItemKey, position: int) -> KeyWrites:
         return self._engine.written(key, position)
 

@@ -79,6 +79,7 @@ class DroppedTableCleanup(Component):
             self._remaining[first, last] = 2 * self._partitions
             self._owners, self._after = sorted(self._hints.kept()), ItemKey(b"")
         self._schema = schema
+        self._store.unwatch(schema.is_dropped)
 
     def pace(self, share: float) -> None:
         assert 0 < share <= 1, "share out of range"

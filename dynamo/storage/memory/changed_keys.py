@@ -9,6 +9,7 @@ keys (`saved_history`), and replay adds the rest.
 
 Every put pays for the index, so it is two flat lists that give the garbage collector no work, and
 groups are indexed in batches. Strong registers also keep their records (`register_writes`).
+A watched table has a second history, which reaches further back (`table_history`).
 """
 
 from bisect import bisect_left, bisect_right
@@ -19,15 +20,14 @@ from itertools import islice
 import msgpack
 
 from dynamo.limits import NodeLimits
-from dynamo.model.keys import ITEM_KEY_BYTES_MIN, REGISTERS, item_of_register
-from dynamo.model.types import ItemKey
-from dynamo.ports import ChangeLogPage, KeyWrites
+from dynamo.model.keys import ITEM_KEY_BYTES_MIN, REGISTERS, is_register_key, item_of_register
+from dynamo.model.types import ItemKey, TableId
+from dynamo.ports import PLACE_BITS, ChangeLogPage, KeyWrites
 from dynamo.storage.memory.register_writes import RegisterWrites
 from dynamo.storage.memory.saved_history import History
+from dynamo.storage.memory.table_history import TableHistory, WatchedTables
 from dynamo.storage.wal.segment import Writes
 
-PLACE_BITS = 20
-"""Bits for the index in a group; a 4 MiB group holds fewer records than that."""
 SEARCHED_KEYS_MAX = 100_000
 """The newest keys among which anti-entropy looks for missed writes. Raising it: longer pauses."""
 FRESH_MAX, FRESH_BYTES_MAX = 64, 1 << 20
@@ -54,11 +54,13 @@ class ChangedKeys:
         number: int = 0,
         keys_max: int = NodeLimits.watch_writes_max,
         bytes_max: int = NodeLimits.watch_bytes_max,
+        watched_bytes_max: int = 0,
     ) -> None:
         """`number` is the group before the first one to be added.
 
         At least `keys_max` keys are retained, unless they exceed `bytes_max` or are spread over
-        twice as many groups; and at least `bytes_max` of register records.
+        twice as many groups; and at least `bytes_max` of register records. Watched tables share
+        `watched_bytes_max` more.
         """
         self._keys_max, self._bytes_max = keys_max, bytes_max
         self.since = number + 1
@@ -67,6 +69,7 @@ class ChangedKeys:
         """The cumulative key count at the end of each group."""
         self._evicted = self._bytes = 0
         self._registers = RegisterWrites(self.since, bytes_max)
+        self._watched = WatchedTables(watched_bytes_max)
         self._fresh: list[tuple[Writes, AbstractSet[bytes | str]]] = []
         self._fresh_bytes = 0
 
@@ -96,6 +99,63 @@ class ChangedKeys:
             next_position = last + 1 << PLACE_BITS
         return ChangeLogPage(tuple(keys), next_position, end - upto, reaches=True)
 
+    def behind_in(self, table: TableId, position: int, durable: int, limit: int) -> ChangeLogPage:
+        """Like `behind`, but continue in the table's own history where that does not reach."""
+        page, own = self.behind(position, durable, limit), self._watched.histories.get(table)
+        if page.reaches or own is None or not own.since << PLACE_BITS <= position <= page.upto:
+            return page
+        return own.read_keys(position, (page.upto >> PLACE_BITS) - 1, limit)
+
+    def watch(self, table: TableId, first: int) -> bool:
+        """Keep a table's history from group `first`, or as far back as possible; True if new."""
+        watched = self._watched
+        if table in watched.histories or not watched.bytes_max:
+            return False
+        self._index_buffered()
+        end = self.since + len(self._ends)
+        first = min(end, max(first, self.since, self._registers.since))
+        own = watched.histories[table] = TableHistory(first)
+        for number in range(first, end):
+            keys: list[ItemKey] = self._copy(number, number + 1)[2]  # type: ignore[assignment]
+            for position, key in enumerate(keys, number << PLACE_BITS):
+                if watched.find(key) is own:
+                    found = is_register_key(key) and self._registers.behind(key, number, number)
+                    own.add(position, key, found[0] if found else b"")
+        return True
+
+    def unwatch(self, is_dropped: Callable[[TableId], bool]) -> bool:
+        """Discard the histories of some tables; return whether there were any."""
+        dropped = [*filter(is_dropped, self._watched.histories)]
+        for table in dropped:
+            del self._watched.histories[table]
+        return bool(dropped)
+
+    def pack_watched(self) -> bytes:
+        """Serialize which tables are watched, for the log."""
+        firsts = [(table, own.since) for table, own in self._watched.histories.items()]
+        packed: bytes = msgpack.packb(firsts)
+        return packed
+
+    def restore_watched(self, data: bytes) -> None:
+        """Watch exactly the tables in a result of `pack_watched`."""
+        firsts = dict(msgpack.unpackb(data))
+        self.unwatch(lambda table: table not in firsts)
+        for table, first in firsts.items():
+            self.watch(table, first)
+
+    def pack_tails(self) -> bytes:
+        """Serialize the tails of the watched tables for a checkpoint."""
+        self._index_buffered()
+        end = self.since + len(self._ends)
+        packed: bytes = msgpack.packb((end, self._watched.copy_tails(end)))
+        return packed
+
+    def restore_tails(self, data: bytes) -> None:
+        """Load those tails, unless an earlier release has written a checkpoint since."""
+        end, tails = msgpack.unpackb(data)
+        if end == self.since + len(self._ends):
+            self._watched.restore(tails)
+
     def newest(self, prefix: bytes) -> list[ItemKey]:
         """Return the distinct keys with a two-byte prefix, newest first, durable or not."""
         self._index_buffered()
@@ -117,7 +177,10 @@ class ChangedKeys:
     def written(self, key: ItemKey, position: int, durable: int) -> KeyWrites:
         """Return a register's records after a position, from groups up to `durable`."""
         self._index_buffered()
-        number, registers = max(1, position >> PLACE_BITS), self._registers
+        number, own = max(1, position >> PLACE_BITS), self._watched.find(key)
+        registers = (
+            own if own and max(own.since, number) < self._registers.since else self._registers
+        )
         reaches = registers.since <= number <= self.since + len(self._ends)
         return KeyWrites(registers.behind(key, number, durable), reaches)
 
@@ -128,11 +191,15 @@ class ChangedKeys:
         self._keys = [_ERASED if key == _ERASED or is_erased(key) else key for key in keys]
         self._bytes = sum(map(len, self._keys))
         self._registers.forget(is_erased)
+        for own in self._watched.histories.values():
+            own.forget(is_erased)
 
-    def list_histories(self) -> list[History]:
-        """Return the keys and the records, for `SavedHistory`."""
+    def list_histories(self) -> dict[int, History]:
+        """Return the keys, the records and the watched tables by number, for `SavedHistory`."""
         self._index_buffered()
-        return [self, self._registers]
+        histories: dict[int, History] = {0: self, 1: self._registers}
+        histories.update((2 + table, own) for table, own in self._watched.histories.items())
+        return histories
 
     def find_tail(self) -> int:
         ends, surplus = self._ends, len(self._keys) - KEPT_KEYS_MAX
@@ -184,6 +251,8 @@ class ChangedKeys:
             if keys and max(keys) > after:  # type: ignore[operator]  # metadata is silent
                 records = {key: writes[key] for key in keys if after < key < until}  # type: ignore[operator]
                 self._registers.add(self.since + len(self._ends), records, size)  # type: ignore[arg-type]
+            if self._watched.histories:
+                self._watched.add(self.since + len(self._ends), keys, writes)
             self._keys.extend(keys)
             self._ends.append(self._evicted + len(self._keys))
             self._bytes += size

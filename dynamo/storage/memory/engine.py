@@ -3,7 +3,7 @@
 Its node loses all data at every stop and announces the durability `memory` in handshakes.
 """
 
-from collections.abc import Collection, Hashable
+from collections.abc import Callable, Collection, Hashable
 from itertools import islice
 from typing import Any
 
@@ -52,7 +52,9 @@ class MemoryEngine:
         self._bytes_max = options.memory_bytes_max
         self._tokens: list[Hashable] = []
         self._pending: Writes = {}
-        self._changed = ChangedKeys(0, options.watch_writes_max, options.watch_bytes_max)
+        self._changed = ChangedKeys(
+            0, options.watch_writes_max, options.watch_bytes_max, options.watched_tables_bytes_max
+        )
         self._number = 0
         self._in_flight: MemoryGroup | None = None
         self.damaged_keys: dict[bytes, None] = {}
@@ -142,6 +144,13 @@ class MemoryEngine:
 
     def changed(self, position: int, limit: int) -> ChangeLogPage:
         return self._changed.behind(position, self._number, limit)
+
+    def watch(self, table: TableId, position: int, limit: int) -> ChangeLogPage:
+        self._changed.watch(table, self._number + 1)
+        return self._changed.behind_in(table, position, self._number, limit)
+
+    def unwatch(self, is_dropped: Callable[[TableId], bool]) -> None:
+        self._changed.unwatch(is_dropped)
 
     def written(self, key: ItemKey, position: int) -> KeyWrites:
         return self._changed.written(key, position, self._number)

@@ -60,7 +60,7 @@ class SavedHistory:
         """The slots that may hold anything."""
         self._version = 0
 
-    def load(self, histories: list[History], read: Callable[[str], bytes | None]) -> None:
+    def load(self, histories: dict[int, History], read: Callable[[str], bytes | None]) -> None:
         """Extend each history, whose tail is loaded, up to the first part that is missing."""
         found: dict[tuple[int, int], tuple[Part, Any]] = {}
         for slot in count():
@@ -75,7 +75,7 @@ class SavedHistory:
                 index, first, end, copy = msgpack.unpackb(data)
                 found[index, end] = Part(slot, index, first, end), copy
                 self._filled.add(slot)
-        for index, history in enumerate(histories):
+        for index, history in histories.items():
             first, chain = history.since, []
             while (previous := found.get((index, first))) is not None:
                 chain.append(previous)
@@ -88,14 +88,14 @@ class SavedHistory:
         """Make the next plan replace every part, because the histories have forgotten some keys."""
         self._version += 1
 
-    def plan(self, histories: list[History]) -> tuple[Encoders, Encoders]:
+    def plan(self, histories: dict[int, History]) -> tuple[Encoders, Encoders]:
         """Return the parts to write before the next checkpoint's final transaction, and the slots
         to clear in it. Without histories, all are cleared."""
         taken = {part.slot for part in self._parts}
         free = (slot for slot in count() if slot not in taken)
         parts: list[Part] = []
         written: Encoders = {}
-        for index, history in enumerate(histories):
+        for index, history in histories.items():
             first, tail = history.since, history.find_tail()
             own = [
                 each

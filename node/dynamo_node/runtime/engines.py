@@ -47,6 +47,7 @@ def open_store(
         disk_reserve_bytes=node.limits.disk_reserve_bytes,
         watch_writes_max=node.limits.watch_writes_max,
         watch_bytes_max=node.limits.watch_bytes_max,
+        watched_tables_bytes_max=node.limits.watched_tables_bytes_max,
         is_pinned=is_pinned,
     )
     root = Path(node.data)

@@ -47,6 +47,13 @@ STREAMS: tuple[Bound, ...] = (
         f"{_VERSIONS_TEST}::test_evicted_history_reports_cursor_too_old",
     ),
     Bound(
+        "retained writes of watched tables",
+        (f"{_NODE}.watched_tables_bytes_max", f"{_ENGINE}.watched_tables_bytes_max"),
+        "the oldest of the tables that exceed an equal share are evicted",
+        "",
+        "unit/dynamo/storage/test_watched_tables.py::test_each_table_keeps_its_share",
+    ),
+    Bound(
         "strong versions in a checkpoint's last transaction",
         (f"{_REGISTERS}:KEPT_REGISTERS_BYTES_MAX",),
         "older ones are saved in parts, unless the disk is nearly full",
