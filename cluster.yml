@@ -42,5 +42,5 @@ tables:
 # A preset (lan, wan, local or test) and overrides, such as request_timeout_ms: 2000.
 timing: {preset: local}
 
-# Overrides of the size limits. They must be equal on all nodes.
+# Overrides of the size limits. Give all nodes the same.
 limits: {}

@@ -1,7 +1,7 @@
 """Cluster, node and table configuration, as immutable values validated on construction.
 
-The settings that must match on all nodes (cluster id, Q, hash and `Limits`) form a fingerprint that
-is compared in the handshake. Field docstrings generate docs/reference/configuration.md.
+The cluster id, Q, the hash and the `Limits` at the cluster's founding form a fingerprint that is
+compared in the handshake. Field docstrings generate docs/reference/configuration.md.
 """
 
 import re
@@ -151,7 +151,7 @@ class NodeConfig:
     durability: Durability = "fsync"
     """`fsync` acknowledges writes after syncing them; `interval` before, so a power loss can lose
     `interval_ms` of writes; `memory` never writes to disk. The durability and consistency
-    guarantees require `fsync`."""
+    guarantees require `fsync`. With `interval`, a node serves no strong or transactional table."""
     interval_ms: int = 100
     """Time between syncs in `interval` mode. Raising it risks more writes; lowering it syncs more
     often."""
@@ -364,6 +364,10 @@ class ClusterConfig:
     limits: Limits = field(default_factory=Limits)
     timing: Timing = field(default_factory=Timing)
     security: SecurityConfig = field(default_factory=SecurityConfig)
+    founding_limits: Limits | None = None
+    """The `limits` of the cluster's first start, which are part of its fingerprint; `{}` stands for
+    the defaults. The nodes remember them. Set it to keep the fingerprint even if every disk is lost
+    after `limits` have changed."""
 
     def __post_init__(self) -> None:
         self.validate()
@@ -422,8 +426,15 @@ class ClusterConfig:
         return updated
 
     def fingerprint(self) -> bytes:
-        """Return a 16-byte digest of the cluster id, Q, hash and `Limits`."""
-        parts = (self.id, self.partitions, self.hash, *astuple(self.limits))
+        """Return a 16-byte digest of the cluster id, Q, hash and founding `Limits`."""
+        return self._hash_identity(astuple(self.founding_limits or self.limits))
+
+    def is_same_cluster(self, fingerprint: bytes, founding_limits: Sequence[int]) -> bool:
+        """Return whether a node that announces these has this cluster's id, Q and hash."""
+        return fingerprint in (self.fingerprint(), self._hash_identity(founding_limits))
+
+    def _hash_identity(self, limits: Sequence[int]) -> bytes:
+        parts = (self.id, self.partitions, self.hash, *limits)
         return blake2b(repr(parts).encode(), digest_size=16).digest()
 
     def validate(self) -> None:

@@ -1,6 +1,6 @@
 """Configurable limits and timeouts, validated on construction.
 
-`Limits` is part of the cluster fingerprint; `NodeLimits` and `Timing` may differ between nodes.
+`NodeLimits` and `Timing` may differ between nodes, and `Limits` during a rolling restart.
 Field docstrings generate docs/reference/configuration.md.
 """
 
@@ -34,11 +34,11 @@ class ConfigError(ValueError):
 
 @dataclass(frozen=True)
 class Limits:
-    """Size limits that must be equal on all nodes, because records move between them."""
+    """Size limits. Give all nodes the same, because any of them may coordinate a request."""
 
     key_bytes_max: int = KIB
     """Longest partition key. Raising it enlarges indexes; lowering it makes longer existing keys
-    unwritable."""
+    inaccessible."""
     sort_key_bytes_max: int = KIB
     """Longest sort key, with the same trade-off. 0 allows only the empty sort key."""
     value_bytes_max: int = MIB

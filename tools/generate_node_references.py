@@ -71,7 +71,8 @@ def _render_configuration() -> str:
         rows = [
             (f"`{field.name}`", _format_default(field.default), docstrings[field.name])
             for field in fields(settings)
-            if field.name not in not_settings and not _is_section(field.type)
+            if field.name not in not_settings
+            and (field.name in docstrings or not _is_section(field.type))
         ]
         text += f"\n## `{path}`\n\n{inspect.getdoc(settings)}\n"
         if rows:

@@ -90,6 +90,7 @@ def _describe_step(name: str, step_ms: int) -> Finding:
 
 def check_limits(cluster: ClusterReport) -> Iterator[Finding]:
     """Find nodes that are short of descriptors, connections or memtable space."""
+    yield from _compare_limits(cluster)
     for name, host in cluster.hosts():
         if host.clients_limit < count_required_clients(host.clients_configured):
             yield Finding(
@@ -118,6 +119,21 @@ def check_limits(cluster: ClusterReport) -> Iterator[Finding]:
                 f"{format_bytes(host.memtable_limit_bytes)}, so writes are delayed",
                 "Use faster disks or more nodes. A larger `memory_table_bytes_max` absorbs bursts.",
                 name,
+            )
+
+
+def _compare_limits(cluster: ClusterReport) -> Iterator[Finding]:
+    settings: dict[str, dict[int, list[str]]] = {}
+    for name, host in cluster.hosts():
+        for setting, value in host.limits.items():
+            settings.setdefault(setting, {}).setdefault(value, []).append(name)
+    for setting, values in settings.items():
+        if len(values) > 1:
+            groups = "; ".join(f"{each} on {format_names(at)}" for each, at in values.items())
+            yield Finding(
+                "warning",
+                f"The members differ in `limits.{setting}`: {groups}",
+                "Give all nodes the same `limits`, and restart the changed ones one at a time.",
             )
 
 

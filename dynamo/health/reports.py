@@ -291,6 +291,8 @@ class HostFacts(Struct, frozen=True):
     """Why it has lately taken a node for a clone's."""
     moved_peers: dict[str, str] = {}
     """The old and new host of each member that it has lately accepted on another one."""
+    limits: dict[str, int] = {}
+    """The section `limits`; empty in releases before 0.5.0."""
 
 
 class TrafficSample(Struct, frozen=True, array_like=True):

@@ -107,6 +107,11 @@ class Hello(NamedTuple):
     """Between nodes: the receiver's last progress mark (dynamo.repair.recovery.progress_marks)."""
     is_administrative: bool = False
     """From a client: it may use the connections that a full node reserves. It grants no access."""
+    founding_limits: tuple[int, ...] = ()
+    """To a node, once protocol 13 is active: the `Limits` that the fingerprint covers."""
+    limits: tuple[int, ...] = ()
+    authorization: str = ""
+    """These two let a starting node compare its settings with those of a running one."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"
@@ -239,6 +244,9 @@ def _decode(body: bytes) -> Hello | Refusal:
         relays=fields.get("relays") is True,
         relay_to=_read_optional(fields, "relay_to", _Text),
         is_administrative=fields.get("is_administrative") is True,
+        founding_limits=_read_optional(fields, "founding_limits", tuple[int, ...]),
+        limits=_read_optional(fields, "limits", tuple[int, ...]),
+        authorization=_read_optional(fields, "authorization", _Text),
         traces=fields.get("traces") is True,
         access_key=_read_optional(fields, "access_key", _Text),
         relayed_user=(

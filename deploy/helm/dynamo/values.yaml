@@ -15,6 +15,7 @@ cluster:
   partitions: 256 # cannot be changed later
   # Set it once the cluster holds data. The pods then never found a cluster, even if every volume is lost.
   existing: false
+  foundingLimits: null # optional once `limits` have changed; see docs/operate/settings.md
 
 # One release per region; see values-regions.yaml. `region` is this release's, and `regions` lists all.
 region: ""

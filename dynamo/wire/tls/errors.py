@@ -5,6 +5,9 @@ from typing import Final
 
 from dynamo.errors import TlsFailed
 
+TLS_REQUIRED: Final = "this port requires TLS"
+"""In the refusal of a plaintext connection. A wire value: do not reword it."""
+
 _UNKNOWN_CA: Final = "is not signed by a trusted CA; use the cluster's CA file on both sides"
 
 _VERIFY_CODES: Final = {

@@ -20,7 +20,7 @@ from typing import Any, Final, cast
 
 from dynamo.errors import TlsFailed
 from dynamo.wire.handshake import MAGIC, encode_refusal
-from dynamo.wire.tls.errors import PeerWithoutTls, translate
+from dynamo.wire.tls.errors import TLS_REQUIRED, PeerWithoutTls, translate
 from dynamo.wire.tls.identity import identity_from
 from dynamo.wire.wrong_protocol import describe_mismatch, encode_http_refusal
 
@@ -178,7 +178,7 @@ class TlsProtocol(asyncio.Protocol):
             self._release_held()
             self.inner.data_received(first)
         else:
-            reason = "this port requires TLS; connect with the cluster's CA certificate"
+            reason = f"{TLS_REQUIRED}; connect with the cluster's CA certificate"
             http = encode_http_refusal(first, f"{reason} (https://)")
             native = encode_refusal(f"{reason} (DYNAMO_TLS_CA, --tls-ca, or tls= in Python)")
             self.fail(TlsFailed("a plaintext connection was refused"), http or native)

@@ -65,7 +65,9 @@ def parse(text: str, file: str = "cluster.yml") -> ClusterConfig:
 def _parse_cluster(root: Section) -> ClusterConfig:
     sections = ("cluster", "defaults", "nodes", "tables", "timing", "limits", "security")
     _reject_unknown("", root, sections)
-    cluster = _section(root, "", "cluster", ("name", "id", "partitions", "hash"))
+    cluster = _section(root, "", "cluster", ("name", "id", "partitions", "hash", "founding_limits"))
+    if "founding_limits" in cluster:
+        cluster["founding_limits"] = _parse_founding_limits(cluster)
     for key in ("name", "id"):
         _require("cluster", cluster, key)
     _require("", root, "nodes")
@@ -86,6 +88,14 @@ def _parse_cluster(root: Section) -> ClusterConfig:
         security=_parse_nested(root, "", "security", SecurityConfig),
         **cluster,
     )
+
+
+def _parse_founding_limits(cluster: Section) -> Limits:
+    section = _section(cluster, "cluster", "founding_limits", _field_names(Limits))
+    try:
+        return Limits(**section)
+    except ConfigError as error:
+        raise ConfigError(f"cluster.founding_{error.path}", error.sentence) from error
 
 
 def _parse_node(name: str, section: Section, defaults: Section) -> NodeConfig:

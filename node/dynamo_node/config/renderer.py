@@ -36,7 +36,7 @@ cluster:
   id: {id}
   # Q: a power of two; best at least 4 per node and 2 per worker. Cannot be changed later.
   partitions: {partitions}
-
+{founding_limits}
 # Defaults for every node and table. durability: fsync, interval or memory.
 # sloppy: use fallback nodes when owners are unreachable; false means strict quorums.
 defaults:
@@ -59,7 +59,7 @@ tables:
 # A preset (lan, wan, local or test) and overrides, such as request_timeout_ms: 2000.
 timing: {timing}
 
-# Overrides of the size limits. They must be equal on all nodes.
+# Overrides of the size limits. Give all nodes the same.
 limits: {limits}
 """
 
@@ -81,12 +81,14 @@ def render(config: ClusterConfig) -> str:
     nodes = {str(node.name): _node_settings(node, node_defaults) for node in config.nodes}
     tables = {table.name: _table_settings(table, table_defaults) for table in config.tables}
     security = _nested_settings(config.security)
+    founding = config.founding_limits and _flow(_differences(config.founding_limits, Limits, {}))
     # Older releases reject the key `security`, so an empty section is left out.
     return (_TEMPLATE + (_SECURITY if security else "")).format(
         first=config.nodes[0].name,
         name=_flow(config.name),
         id=_flow(config.id),
         partitions=config.partitions,
+        founding_limits=f"  founding_limits: {founding}\n" if founding else "",
         node_defaults=_flow(node_defaults),
         table_defaults=_flow(table_defaults),
         nodes=_format_aligned(nodes),

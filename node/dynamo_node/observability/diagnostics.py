@@ -87,6 +87,7 @@ class DiagnosticsSource:
             tls_mode=node.config.security.tls.mode if node.config.security.tls else "",
             certificate_expiry_s=node.tls.credentials.expiry if node.tls else {},
             tls_reload_failed=bool(node.tls and node.tls.reload_error),
+            limits=vars(node.config.limits),
             machine=self._machine,
             refused_peer=node.identity.describe_refusal(time.monotonic() * 1000),
             moved_peers=node.identity.describe_moves(time.monotonic() * 1000),

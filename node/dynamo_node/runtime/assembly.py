@@ -51,6 +51,7 @@ from dynamo.storage.port import Engine, ValueFormats
 from dynamo.storage.wal.recovery import Recovery
 from dynamo.util.addresses import format_address
 from dynamo.wire.endpoints import LinkSet
+from dynamo.wire.frames import FRAME_BYTES_TARGET
 from dynamo.wire.handshake import Hello
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.link import Callbacks, Link
@@ -67,6 +68,7 @@ from dynamo_node.observability.traffic import TrafficHistory
 from dynamo_node.observability.vitals.monitor import VitalsMonitor
 from dynamo_node.recovery.erasure import RecoveredStores
 from dynamo_node.recovery.reinstate import reinstate_registers
+from dynamo_node.runtime.changed_settings import SettingsCheck
 from dynamo_node.runtime.directory import CannotStart, identify_host_boot, identify_place
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.node import Node
@@ -93,6 +95,8 @@ class Origin(NamedTuple):
     topology: Topology
     roster: str = ""
     """Set if the node is a founder (dynamo.membership.founding): its empty store is complete."""
+    seeds: tuple[str, ...] = ()
+    """Where the topology was fetched."""
 
 
 OriginFinder = Callable[[bool], Awaitable[Origin]]
@@ -132,14 +136,15 @@ async def running_node(
     tls = NodeTls.load(config.security, name)
     key_file = config.security.encryption_key_file
     opener = partial(open_store, me, engine, key_file, has_small_log, is_pinned=embed is not None)
+    check = SettingsCheck(config, name, tls, is_recorded=engine is None)
     try:
-        opened = await _open_core(config, me, bootstrap, opener, find_origin, metrics)
+        opened = await _open_core(config, me, bootstrap, opener, find_origin, check, metrics)
     except CorruptData as error:
         if engine is not None:
             raise
         mark_suspect(me, str(error))  # The node's own metadata is unreadable.
-        opened = await _open_core(config, me, bootstrap, opener, find_origin, metrics)
-    store, this_boot, core, roster = opened
+        opened = await _open_core(config, me, bootstrap, opener, find_origin, check, metrics)
+    (store, this_boot, core, roster), config = opened, check.config
     store.follow_formats(partial(_select_formats, core))
     core.on_epoch = partial(_erase_vacated_tables, core, store, me.name)
     core.on_epoch()
@@ -221,6 +226,7 @@ async def _open_core(
     bootstrap: bool,
     opener: Callable[[], tuple[Engine, Recovery]],
     find_origin: OriginFinder | None,
+    check: SettingsCheck,
     metrics: Metrics,
 ) -> tuple[Engine, Boot, NodeCore, str]:
     """Open the store and build the core; also return a founder's roster. Raises CorruptData."""
@@ -228,10 +234,12 @@ async def _open_core(
     store, recovery = await loop.run_in_executor(None, opener)
     try:
         if find_origin is None or store.get_meta(EPOCH_STATE) is not None:
-            initial, roster = build_initial_topology(build_initial_ring(config), config), ""
+            origin = Origin(build_initial_topology(build_initial_ring(config), config))
         else:
-            initial, roster = await find_origin(recovery.fresh)
+            origin = await find_origin(recovery.fresh)
+        initial, roster, seeds = origin
         bootstrap = bootstrap or bool(roster)
+        await check.run(store, initial, seeds, is_founder=bootstrap and recovery.fresh)
         this_boot, stored = _persist_boot(store, recovery, initial, me.name, bootstrap)
         identity = Identity(
             me.name,
@@ -241,7 +249,7 @@ async def _open_core(
             config.partitions,
             this_boot.wall_ms,
         )
-        core = NodeCore(config, identity, store, metrics, stored, this_boot.missing)
+        core = NodeCore(check.config, identity, store, metrics, stored, this_boot.missing)
         place = identify_place(me.address, Path(me.data)) if me.data else ""
         core.archive.identify_store(
             place, (*this_boot.history, this_boot.number), identify_host_boot()
@@ -325,6 +333,11 @@ def _log_ignored_config(stored: Topology, initial: Topology) -> None:
             ring=[_describe_member(member) for member in stored.ring.members],
             cluster_yml=[_describe_member(member) for member in initial.ring.members],
         )
+    listed = {*stored.members} & {*initial.members}
+    if moved := sorted(at for at in listed if stored.region_of(at) != initial.region_of(at)):
+        log.info(
+            "ignoring the regions in cluster.yml; use `dynamo region` to change them", nodes=moved
+        )
     if stored.schema.tables != initial.schema.tables:
         log.info(
             "ignoring the tables in cluster.yml; use `dynamo table` to change them",
@@ -367,6 +380,7 @@ def _build_link_limits(
     return LinkLimits(
         outgoing_bytes_max=me.limits.link_bytes_max,
         frame_bytes_max=config.limits.frame_bytes_max,
+        frame_bytes_target=min(FRAME_BYTES_TARGET, config.limits.frame_bytes_max),
         handshake_timeout_ms=timing.handshake_timeout_ms,
         ping_interval_ms=timing.ping_interval_ms,
         idle_timeout_ms=timing.idle_timeout_ms,

@@ -160,7 +160,8 @@ class AutoStart:
                 reason = "; ".join([decision.reason, *failures])
             else:
                 try:
-                    return Origin(await fetch_topology(",".join(running), self._config, self._tls))
+                    topology = await fetch_topology(",".join(running), self._config, self._tls)
+                    return Origin(topology, seeds=tuple(running))
                 except CannotStart as failure:
                     reason = str(failure)
             self._log_progress("waiting for the other nodes", reason)
@@ -170,7 +171,9 @@ class AutoStart:
         """Report to a starting node. Refuse anyone else, who would take this for a running node."""
         assert theirs is not None, "this link set never dials"
         me, fingerprint = self._me, self._config.fingerprint()
-        if theirs.role == "node" and theirs.cluster == fingerprint:
+        if theirs.role == "node" and self._config.is_same_cluster(
+            theirs.cluster, theirs.founding_limits
+        ):
             founding.withdraw()
             if theirs.address is not None:
                 self._caller = format_address(*theirs.address)

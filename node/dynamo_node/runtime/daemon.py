@@ -157,7 +157,8 @@ def fetch_origin_from(seeds: str | None, config: ClusterConfig, name: str) -> Or
         return None
 
     async def fetch(is_fresh: bool) -> Origin:
-        return Origin(await fetch_topology(seeds, config, NodeTls.load(config.security, name)))
+        topology = await fetch_topology(seeds, config, NodeTls.load(config.security, name))
+        return Origin(topology, seeds=tuple(map(str.strip, seeds.split(","))))
 
     return fetch
 

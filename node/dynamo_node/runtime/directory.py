@@ -68,7 +68,8 @@ def claim_directory(directory: Path, cluster: str, node: str) -> None:
         raise ConfigError(
             f"nodes.{node}.data",
             f"{directory} holds the data of {owner}, not of {expected}; "
-            "check --data, --name and the cluster id",
+            "check --data and --name. A node's name and `cluster.id` cannot change: replace the "
+            "node with `dynamo member commit replace`, or restore a backup into a new cluster",
         )
 
 

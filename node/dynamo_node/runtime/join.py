@@ -1,6 +1,6 @@
 """`dynamo-node run --join`: fetch the topology of the cluster to join.
 
-The id, Q and limits come from cluster.yml, and the members from any seed. The node then waits until
+The id and Q come from cluster.yml, and the members from any seed. The node then waits until
 `dynamo member commit join` adds it, and copies the partitions that it gains.
 """
 
@@ -73,8 +73,11 @@ async def fetch_topology(seeds: str, config: ClusterConfig, tls: NodeTls | None 
     raise CannotStart("; ".join(failures))
 
 
-async def greet(seed: str, config: ClusterConfig, tls: NodeTls | None) -> Hello:
-    """Return the handshake of the node at HOST:PORT. Raises CannotStart."""
+async def greet(seed: str, config: ClusterConfig | None, tls: NodeTls | None) -> Hello:
+    """Return the handshake of the node at HOST:PORT. Raises CannotStart.
+
+    Without `config`, it may be of any cluster.
+    """
     async with _connect(seed, config, tls) as (link, _):
         assert link.their_hello is not None, "the link is open"
         return link.their_hello
@@ -101,7 +104,7 @@ async def ask(
 
 @asynccontextmanager
 async def _connect(
-    seed: str, config: ClusterConfig, tls: NodeTls | Credentials | None
+    seed: str, config: ClusterConfig | None, tls: NodeTls | Credentials | None
 ) -> AsyncIterator[tuple[Link, "asyncio.Future[Message | str]"]]:
     """Yield a client link and a future of its first message, or of the reason why it closed."""
     host, port = parse_address(seed)
@@ -125,7 +128,11 @@ async def _connect(
         ):
             link = await links.dial(host, port)
             theirs = link.their_hello
-            if theirs is not None and theirs.cluster != config.fingerprint():
+            if (
+                theirs is not None
+                and config
+                and not config.is_same_cluster(theirs.cluster, theirs.founding_limits)
+            ):
                 raise WrongCluster(
                     f"its id is not {config.id}, or its partition count or limits differ from "
                     "cluster.yml; compare with that cluster's cluster-id file and configuration"

@@ -56,10 +56,20 @@ securityContext:
 {{/* cluster.yml without its nodes: a change to this part restarts the pods, and scaling does not. */}}
 {{- define "dynamo.settings" -}}
 {{- $node := dict "port" 7400 "listen_address" "0.0.0.0" -}}
+{{- /* The Services, the probes and the volume depend on these. */ -}}
+{{- $fixed := dict "port" "7400" "listen_port" "0 7400" "grpc_port" "0 7500" "metrics_port" "0 7600" "listen_address" "0.0.0.0 ::" "address" "" "data" "/var/lib/dynamo/data" -}}
+{{- range $key, $allowed := $fixed -}}
+{{- if and (hasKey $.Values.nodeDefaults $key) (not (has (toString (get $.Values.nodeDefaults $key)) (splitList " " $allowed))) -}}
+{{- fail (printf "nodeDefaults.%s is set by the chart; remove it. For another port or name, add a Service of your own" $key) -}}
+{{- end -}}
+{{- end -}}
 cluster:
   name: {{ include "dynamo.name" . }}
   id: {{ .Values.cluster.id | default (printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 32) | quote }}
   partitions: {{ int .Values.cluster.partitions }}
+{{- if kindIs "map" .Values.cluster.foundingLimits }}
+  founding_limits: {{ toJson .Values.cluster.foundingLimits }}
+{{- end }}
 defaults:
   node: {{ toJson (mergeOverwrite $node .Values.nodeDefaults) }}
 tables: {{ toJson .Values.tables }}

@@ -16,6 +16,7 @@ from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message, reason_of
+from dynamo.wire.frames import FRAME_BYTES_MAX
 from dynamo_node.api.callers import speak_for
 from dynamo_node.api.console.access import Viewer
 from dynamo_node.api.node_api import ServedNode
@@ -104,8 +105,11 @@ class MemberDialer:
     def __init__(self, node: ServedNode, capacity: int) -> None:
         self._node = node
         self._slots = asyncio.Semaphore(capacity)
+        frame_bytes = max(node.config.limits.frame_bytes_max, FRAME_BYTES_MAX)
         limits = LinkLimits(
-            frame_bytes_max=node.config.limits.frame_bytes_max, handshake_timeout_ms=TIMEOUT_MS
+            outgoing_bytes_max=frame_bytes,
+            frame_bytes_max=frame_bytes,
+            handshake_timeout_ms=TIMEOUT_MS,
         )
         self._hello = Hello(
             "client",

@@ -1,0 +1,83 @@
+"""What a changed Helm value does to the nodes. test_changing_settings.py rolls out the results."""
+
+import re
+from functools import cache, reduce
+from operator import attrgetter
+from typing import Any
+
+import pytest
+from deploy_files import CHART, Document, needs_outside_ci, render_chart
+
+from dynamo.config import ClusterConfig, Limits
+from dynamo_node.config.loader import parse
+
+pytestmark = needs_outside_ci("helm")
+
+BASE: Document = {"tls": {"secretName": "node", "adminSecretName": "root"}}
+VALUES = {
+    "cluster.id": ("ab" * 8, "id", "ab" * 8),
+    "cluster.partitions": (512, "partitions", 512),
+    "cluster.foundingLimits": ({}, "founding_limits", Limits()),
+    "limits": ({"value_bytes_max": 2 << 20}, "limits.value_bytes_max", 2 << 20),
+    "timing": ({"tombstone_age_ms": 10**9}, "timing.tombstone_age_ms", 10**9),
+    "tables": ({"cart": {}}, "table.name", "cart"),
+    "nodeDefaults": ({"port": 7400, "workers": 2}, "node.workers", 2),
+    "console": ({"access": "open"}, "security.console.access", "open"),
+    "tls.secretName": ("", "security.tls", None),
+    "tls.mode": ("optional", "security.tls.mode", "optional"),
+    "authorization": ("permissive", "security.authorization", "permissive"),
+    "encryption.secretName": ("k", "security.encryption_key_file", "/etc/dynamo-encryption/keys"),
+    "clusterDomain": ("other", "node.address", "dynamo-0.dynamo-peers.shop.svc.other"),
+}
+"""By Helm value: a new value, and the setting and value that the nodes then get."""
+MEMBERS = {"replicas", "region", "regions"}
+"""These add and remove members: test_deployment_lifecycle.py and test_regions_chart.py."""
+
+
+def render_nodes(values: Document) -> tuple[ClusterConfig, Document]:
+    objects = render_chart(values)
+    config = parse(objects["ConfigMap", "dynamo"]["data"]["cluster.yml"])
+    return config, objects["StatefulSet", "dynamo"]["spec"]["template"]
+
+
+@cache
+def render_base_pod() -> Document:
+    return render_nodes(BASE)[1]
+
+
+def read_setting(config: ClusterConfig, path: str) -> Any:
+    section, _, name = path.partition(".")
+    if section in ("node", "table"):
+        return getattr(getattr(config, f"{section}s")[0], name)
+    return attrgetter(path)(config)
+
+
+def test_every_value_that_reaches_the_nodes_has_a_case() -> None:
+    text = (CHART / "templates/_helpers.tpl").read_text().partition('define "dynamo.settings"')[2]
+    text += (CHART / "templates/configmap.yaml").read_text()
+    assert {*re.findall(r"\.Values\.([\w.]+)", text), "clusterDomain"} == {*VALUES, *MEMBERS}
+
+
+@pytest.mark.parametrize("name", VALUES)
+def test_a_value_changes_its_setting_and_restarts_the_pods(name: str) -> None:
+    value, setting, expected = VALUES[name]
+    values = reduce(lambda inner, key: {key: inner}, reversed(name.split(".")), value)
+    config, pod = render_nodes(values | {"tls": BASE["tls"] | values.get("tls", {})})
+    assert read_setting(config, setting) == expected
+    assert pod != render_base_pod()
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["port", "listen_port", "grpc_port", "metrics_port", "address", "listen_address", "data"],
+)
+def test_a_setting_that_the_chart_depends_on_is_refused(name: str) -> None:
+    with pytest.raises(AssertionError, match=f"nodeDefaults.{name} is set by the chart"):
+        render_chart({"nodeDefaults": {name: 9000 if name.endswith("port") else "other"}})
+
+
+def test_a_hung_node_is_killed_after_about_two_minutes() -> None:
+    pod = render_base_pod()["spec"]
+    probe = pod["containers"][0]["livenessProbe"]
+    grace_s = (pod | probe)["terminationGracePeriodSeconds"]
+    assert probe["periodSeconds"] * probe["failureThreshold"] + grace_s == 130
