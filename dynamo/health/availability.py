@@ -107,6 +107,11 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
         return
     steps = {"Start": stopped, "Repair the disk of": stalled}.items()
     remedy = " ".join(f"{step} {', '.join(group_by_node(at))}." for step, at in steps if at)
+    if stopped and cluster.blocks_changes(stopped) and not cluster.regions:
+        remedy += (
+            " If their hosts are gone for good, run "
+            f"`dynamo member force {' '.join(group_by_node(stopped))}`, and then replace each."
+        )
     affected: dict[tuple[str, int], list[str]] = {}
     for tables, (reads, writes, *_), _ in LossModel(cluster).assess((), down):
         failing = {"reads": reads, "writes": writes}

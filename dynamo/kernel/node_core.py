@@ -464,6 +464,7 @@ class NodeCore:
             RequestIds(0, identity.first_request() + _TRANSFER_ID_OFFSET).next,
             self._store,
             topology.schema.resizes,
+            topology.lost,
         )
         self.reconfiguration.lacking = transfers.lacking
         return transfers

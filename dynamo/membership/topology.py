@@ -133,6 +133,11 @@ class Topology(NamedTuple):
             voter == member for voter in self.voters if voter.node == member.node
         )
 
+    @property
+    def lost(self) -> frozenset[NodeId]:
+        """The members that were given up and have not returned. No copy waits for them."""
+        return frozenset(self.given_up).difference(voter.node for voter in self.voters)
+
     def since(self, node: NodeId) -> int:
         """Return the epoch in which a node last joined; 0 for a founder."""
         return dict(self.entered).get(node, 0)
@@ -451,7 +456,7 @@ def force_epoch(before: Topology, lost: frozenset[NodeId], proposer: Voter) -> T
     ring = before.ring.at(before.epoch + FORCED_STEP)
     return before._replace(
         ring=ring,
-        target=ring if before.is_resizing else None,
+        target=None if before.target is None else before.target.at(ring.epoch),
         voters=voters,
         change=f"forced: {before.change.removeprefix('forced: ')}",
         given_up=tuple(sorted({*before.given_up, *lost})),

@@ -228,7 +228,7 @@ class RingChange:
     def _barrier_blocker(self, old: frozenset[NodeId], quorum: Quorum) -> str | None:
         """Return why the old owners alone could still form a quorum, or None."""
         needed = max(len(old) - quorum.min_quorum + 1, 1)
-        missing = sorted(node for node in old if not self._has_epoch(node))
+        missing = sorted(node for node in old - self.topology.lost if not self._has_epoch(node))
         short = needed - (len(old) - len(missing))
         if short <= 0:
             return None

@@ -38,7 +38,7 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.system_tables import SHARED
 from dynamo.model.transactional_regions import is_for_jobs
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_13
 
 
 class CommandContext(NamedTuple):
@@ -113,7 +113,8 @@ def _plan_membership(command: AdminRequest, context: CommandContext) -> Topology
             return undone
     if topology.is_resizing and command.action not in ("cancel", "force"):
         topology, change = _interrupt_resize(topology), None
-    planned = plan_member_command(command, topology, change, context.addresses, context.me)
+    up = {context.me.node, *context.up} if context.protocol >= PROTOCOL_13 else None
+    planned = plan_member_command(command, topology, change, context.addresses, context.me, up)
     # The rest of a frame is for tables that are created later.
     if planned.has_workers and len(planned.encoded()) > 0.9 * context.limits.frame_bytes_max:
         raise InvalidRequest(

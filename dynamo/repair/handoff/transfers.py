@@ -44,6 +44,7 @@ class Transfers(Rebuild):
         next_id: Callable[[], int],
         store: RecordStore,
         resizes: tuple[Resize, ...] = (),
+        lost: frozenset[NodeId] = frozenset(),
     ) -> None:
         """`copied` is the progress from before a restart. `holds` returns whether a node has
         persisted the joint epoch."""
@@ -71,7 +72,7 @@ class Transfers(Rebuild):
             refusal = store.refusal()
             return refusal is None or (is_small and refusal != MEMORY_FULL)
 
-        super().__init__(me, old, (), missing, next_id, has_room, holds=holds)
+        super().__init__(me, old, (), missing, next_id, has_room, holds=holds, lost=lost)
         self.total = len(self.gained)
         self._syncing: set[PartitionId] = set()
         self.done = self.gained & copied

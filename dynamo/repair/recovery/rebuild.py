@@ -6,7 +6,8 @@ writes but serves no reads.
 
 A source that is itself rebuilding at any page does not count, because it may later receive keys
 behind the cursor; it is rescanned after a pause. If too many disks were lost to leave enough
-sources, `dynamo member force NODE …` accepts the loss and makes those nodes count.
+sources, `dynamo member force NODE …` accepts the loss. The copy then ends when every source has been
+read, except those of the named nodes that have not returned.
 
 A source that omitted a corrupt record does not count either. If too few intact sources exist, the
 copy ends when every source has been read (decision 069).
@@ -98,19 +99,22 @@ class Rebuild(Component):
         has_room: Callable[[], bool] = lambda: True,
         is_given_up: Callable[[NodeId], bool] = lambda node: False,
         holds: Callable[[NodeId], bool] = lambda node: True,
+        lost: frozenset[NodeId] = frozenset(),
     ) -> None:
         """Copying pauses while `has_room` is false. A source that `is_given_up` counts even if
         incomplete. `holds` returns whether a node has persisted this epoch, after which it casts no
-        strong-table vote of an older epoch that the copy could miss."""
+        strong-table vote of an older epoch that the copy could miss. `lost` members are read if
+        they are linked, but never waited for."""
         self._me, self._ring = me, ring
         self._quorums = sorted({_find_quorum(table, me, ring) for table in tables})
         region = ring.region_of(me)
         self._neighbours = () if region is None else region.members
         self._next_id, self._has_room, self.is_given_up = next_id, has_room, is_given_up
         self._holds_epoch = holds
+        self._lost, self._absent = lost, frozenset[NodeId]()
         self._copied: dict[PartitionId, set[NodeId]] = {p: set() for p in sorted(missing)}
         self._partial: dict[PartitionId, set[NodeId]] = {}
-        """Sources that were read to the end but omitted corrupt records."""
+        """Sources that were read to the end but omitted corrupt records, or were incomplete."""
         self._omitting: set[PartitionId] = set()
         """Partitions whose current scan has returned a partial page."""
         self._scans: dict[int, _Scan] = {}
@@ -142,6 +146,7 @@ class Rebuild(Component):
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Drop timed-out scans, resume paused ones, and start new ones up to the limit."""
+        self._absent = self._lost - up
         up = {node for node in up if self._holds_epoch(node)}
         for id, scan in list(self._scans.items()):
             if scan.node not in up or now_ms - scan.sent_ms > SCAN_TIMEOUT_MS:
@@ -149,6 +154,9 @@ class Rebuild(Component):
         effects: list[Decision] = self._resume_scans(up, now_ms)
         scans_max = IDLE_SCANS_MAX if self.is_idle() else SCANS_MAX
         busy = {scan.partition for scan in self._active_scans()}
+        if self._absent:  # no page arrives for a partition whose unread sources are all absent
+            for partition in [at for at in self._copied if at not in busy]:
+                effects += self._finish_if_complete(partition)
         for partition in self._copied:
             if len(self._active_scans()) >= scans_max or not self._has_room():
                 break
@@ -165,7 +173,7 @@ class Rebuild(Component):
         if not self.waits_for(node, page.id):
             return []
         partition = self._scans.pop(page.id).partition
-        if page.kind == REPLICA_PARTIAL_PAGE:
+        if page.kind == REPLICA_PARTIAL_PAGE or not page.whole:
             self._omitting.add(partition)
         if page.whole:
             self._incomplete.get(partition, set()).discard(node)
@@ -185,6 +193,9 @@ class Rebuild(Component):
             self._not_before_ms[partition, node] = now_ms + RESCAN_MS
         else:
             self._copied[partition].add(node)
+        return self._finish_if_complete(partition)
+
+    def _finish_if_complete(self, partition: PartitionId) -> list[Decision]:
         if not self._is_complete(partition):
             return []
         read = self._copied.pop(partition).union(self._partial.get(partition, ()))
@@ -215,7 +226,7 @@ class Rebuild(Component):
     def _is_complete(self, partition: PartitionId) -> bool:
         """Return whether enough sources were copied for every table."""
         copied = self._copied[partition]
-        read = copied.union(self._partial.get(partition, ()))
+        read = copied.union(self._partial.get(partition, ()), self._absent)
         return all(
             sum(node in copied for node in sources) >= needed or read.issuperset(sources)
             for sources, needed in self._required_sources(partition)
@@ -243,7 +254,7 @@ class Rebuild(Component):
 
     def _list_stranded(self, partition: PartitionId) -> list[_Quorum]:
         """Return the quorums that have too few sources in this region, and owners in another."""
-        stranded, incomplete = [], self._incomplete.get(partition, ())
+        stranded, incomplete = [], self._absent.union(self._incomplete.get(partition, ()))
         for quorum in self._quorums:
             if quorum.elsewhere and self._me in self._ring.preference_list(partition, quorum.n):
                 owners = self._co_owners(partition, quorum.n)
@@ -254,7 +265,6 @@ class Rebuild(Component):
 
     def _note_incomplete(self, partition: PartitionId, node: NodeId) -> None:
         """Prefer other sources to this one. If that begins a refill, read remote ones again."""
-        self._omitting.add(partition)
         was_refill = bool(self._list_stranded(partition))
         self._incomplete.setdefault(partition, set()).add(node)
         if not was_refill and self._list_stranded(partition):

@@ -231,14 +231,16 @@ def force(
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Confirm, accepting data loss.")] = False,
 ) -> None:
-    """Complete a change that permanently lost members are blocking.
+    """Give up permanently lost members, so that changes and rebuilds finish without them.
 
     Without --yes, only lists what may be lost. Members that serve and vote cannot be named.
     Warns if a named member has a quarantined store, which `dynamo-node recover` should merge first.
 
-    With no change in progress, accepts the loss of the named members' disks, so that those members
-    count towards quorums again with whatever data remains. Use this when half of the voters, or
-    more copies than W tolerates, are lost.
+    Use this when half of the voters, or more copies than W tolerates, are lost. Then replace each
+    named member, or let it rebuild: it counts towards quorums again with whatever data remains.
+
+    A change in progress goes on copying from the survivors if it can, or if no majority is left.
+    Otherwise, and if no member is named, it ends at once, without the remaining copies.
     """
     run(context, lambda db: member_change.force(db, lost or [], yes))
 
