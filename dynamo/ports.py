@@ -247,5 +247,8 @@ class RecordStore(Protocol):
     def refusal(self) -> str | None:
         """Return MEMORY_FULL or DISK_FULL if new writes must be refused, else None."""
 
+    def copy_room_bytes(self) -> int:
+        """Return how much may be copied here before only the headroom for clients is left."""
+
     def has_reserve(self) -> bool:
         """Return whether the records that accompany deletes still fit into the disk reserve."""

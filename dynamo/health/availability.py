@@ -8,7 +8,7 @@ from dynamo.health.loss_summary import name_tables
 from dynamo.health.losses import LossModel
 from dynamo.health.regions import list_states
 from dynamo.health.workers import check_workers
-from dynamo.model.workers import group_by_node
+from dynamo.model.workers import group_by_node, node_of
 from dynamo.util.quantities import format_bytes, format_count, format_elapsed
 
 IN_SYNC_AGE_WARNING_MS = 600_000
@@ -141,6 +141,15 @@ def check_replication(cluster: ClusterReport) -> Iterator[Finding]:
             f"{change.what}",
             "`dynamo transfers` shows what it waits for; `dynamo member cancel` undoes it.",
         )
+    for name, status in cluster.of_workers.statuses():
+        if status.table_copy_paused or (status.transfers and status.transfers.paused):
+            yield Finding(
+                "warning",
+                f"{name} has paused copying, to leave its remaining disk space to clients' writes",
+                "Give it more space, delete data or drop a table. Or undo the change: run "
+                "`dynamo member cancel`, or set the table's N back.",
+                node_of(name),
+            )
     for owner in (name for name, node in cluster.nodes.items() if not node.is_reachable):
         if hints := sum(status.hints.get(owner, 0) for _, status in cluster.statuses()):
             yield Finding(

@@ -115,6 +115,7 @@ class TransferCounts(Struct, frozen=True):
 
     copied: int = 0
     of: int = 0
+    paused: bool = False
 
 
 class RingChange(Struct, frozen=True):
@@ -216,6 +217,8 @@ class NodeStatus(Struct, frozen=True):
     copies: tuple[CopyGroup, ...] | None = None
     """None in releases before 0.4.0."""
     transfers: TransferCounts | None = None
+    table_copy_paused: bool = False
+    """Whether it lacks the disk space to copy a plain table whose N or regions are changing."""
     change: RingChange | None = None
     waits_for_vote: bool = False
     """Whether it has lost its disk, and no epoch has given it a vote again."""

@@ -40,7 +40,7 @@ from dynamo.membership.reconfiguration.epochs import (
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.saved_clock import SavedClock
-from dynamo.membership.topology import Topology, has_same_quorums, initial_topology
+from dynamo.membership.topology import Topology, has_same_quorums, initial_topology, only_drops
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.anti_entropy import STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE
 from dynamo.messages.batch import REPLICA_PUTS
@@ -392,11 +392,14 @@ class NodeCore:
         return ring.of_region(old.name).owners == after.of_region(new.name).owners
 
     def _find_still_copied(self, previous: Topology) -> frozenset[PartitionId]:
-        """Return a resize's progress if the new epoch only changes other tables."""
+        """Return the progress of the copies if the new epoch leaves their tables as they were."""
         topology, transfers = self.topology, self._transfers
-        if transfers is None or not topology.is_resizing or topology.epoch != previous.epoch + 1:
+        if transfers is None or topology.epoch != previous.epoch + 1:
             return frozenset()
-        is_same = topology.schema.resizes == previous.schema.resizes
+        if topology.is_resizing:
+            is_same = topology.schema.resizes == previous.schema.resizes
+        else:
+            is_same = previous.is_changing_ring and only_drops(previous.schema, topology.schema)
         return transfers.done if is_same and topology.voters == previous.voters else frozenset()
 
     def _find_widened(self, kernel: Kernel, after: Ring) -> frozenset[PartitionId]:

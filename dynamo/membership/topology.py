@@ -279,7 +279,7 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     The ring's n_max follows the largest N. Lowering an N creates former owners. The epoch is joint
     if the schema has resizes. Raises InvalidRequest if a region cannot hold its tables.
     """
-    assert not before.is_changing_ring, "schema change during a ring change"
+    assert not before.is_changing_ring or only_drops(before.schema, schema), "the ring is changing"
     epoch = before.epoch + 1
     schema = schema._replace(version=epoch, slots=before.ring.slots).with_vacated(before.schema)
     _check_regions(schema, before.ring)
@@ -290,6 +290,8 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     )
     widest = unite(*copies.values()) if schema.slots else max(copies.values(), default=1)
     ring, is_resizing = before.ring.at(epoch, widest), bool(schema.resizes)
+    if before.target is not None and before.is_changing_ring:
+        return before._replace(ring=ring, target=before.target.at(epoch, widest), schema=schema)
     return before._replace(
         ring=ring,
         target=ring if is_resizing else None,
@@ -298,6 +300,11 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
         schema=schema,
         revision=0,
     )
+
+
+def only_drops(before: Schema, after: Schema) -> bool:
+    """Return whether `after` lacks some of the tables, and leaves the others as they were."""
+    return set(after.tables) < set(before.tables) and set(after.before) <= set(before.before)
 
 
 def _check_regions(schema: Schema, ring: Ring) -> None:
@@ -399,7 +406,8 @@ def is_valid_successor(before: Topology, after: Topology) -> bool:
 
     The ring may change only to the target of a joint epoch, and the schema only outside a ring
     change, or as one replaces a resize. This stops a node with a stale cluster.yml from
-    overwriting the topology. The exceptions are naming the ring, and evicting a region.
+    overwriting the topology. The exceptions are naming the ring, evicting a region, and dropping
+    a table.
     """
     if after.revision and after != as_revision(before, after._replace(revision=0)):
         return False
@@ -407,8 +415,13 @@ def is_valid_successor(before: Topology, after: Topology) -> bool:
     if after.schema != before.schema and after.ring.slots != before.ring.slots:
         rings, n_max = _list_regrouped(before, after), after.ring.widest
     elif after.schema != before.schema:
-        if after.schema.version != after.epoch or before.is_changing_ring:
+        if after.schema.version != after.epoch:
             return False
+        if before.target is not None and before.is_changing_ring:
+            kept = [
+                each.at(after.epoch, after.ring.widest) for each in (before.ring, before.target)
+            ]
+            return only_drops(before.schema, after.schema) and [after.ring, after.target] == kept
         if after.is_changing_ring and not before.is_resizing:
             return False
         rings, n_max = [before.ring], after.ring.widest

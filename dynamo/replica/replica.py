@@ -132,6 +132,8 @@ class Replica:
         """Corrupt keys. The kernel drains this list and repairs them."""
         self.on_refused: Callable[[ItemKey], None] = lambda key: None
         self.on_patch_refused: Callable[[ItemKey], None] = lambda key: None
+        self.is_paused: Callable[[ItemKey], bool] = lambda key: False
+        """Returns whether the copying of an item's tree is paused for lack of space."""
         self.awaited: dict[ItemKey, float] = {}
         """Items with a refused patch (`dynamo.repair.copies`), until a whole record arrives."""
 
@@ -188,6 +190,8 @@ class Replica:
         """Merge a batch. Once it is durable, one response lists the merged and refused items."""
         _, id, items = message
         try:
+            if not id:  # sent by background work, which ignores the response
+                items = tuple([each for each in items if self._may_copy(each[0], each[1])])
             whole, merged, refused = self.store_many(items)
         except CorruptData as error:
             return [Disconnect(source, str(error))]
@@ -230,6 +234,9 @@ class Replica:
                 if not identical:
                     merged.append(index)
         return whole, merged, refused
+
+    def _may_copy(self, key: ItemKey, record: bytes) -> bool:
+        return not self.is_paused(key) or self._admits(DISK_FULL, key, record)
 
     def _admits(self, cause: str, key: ItemKey, record: bytes) -> bool:
         """Return whether a record may use the reserve of a store that refuses writes.

@@ -56,8 +56,8 @@ async def lose(world: Simulation, lost: list[str]) -> None:
 
 async def check(world: Simulation, db: Database, surviving: dict[str, list[bool]]) -> None:
     def is_settled(name: str) -> bool:
-        core = world.cluster.machines[name].process.core
-        is_voter = core.reconfiguration.is_voter
+        core = getattr(world.cluster.accepting(name), "core", None)
+        is_voter = core is not None and core.reconfiguration.is_voter
         return is_voter and not core.topology.is_joint and not core.kernel.missing()
 
     members = (db.target() or db.ring()).names

@@ -97,7 +97,7 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     waiting = {} if change is None else change["waiting"]
     losses = [f"{count} partitions: {reason}" for reason, count in waiting.items()]
     losses += [f"{node} loses its vote; data that only it stored is lost" for node in lost]
-    losses += describe_table_losses(db.ring(), db.view().tables.values(), lost)
+    losses += describe_table_losses(db.view().ring, db.view().tables.values(), lost)
     lines = ["members may use different rings until all have the forced epoch", *losses]
     stores = await _fetch_quarantined(db, nodes, lost)
     report = {"change": change, "losses": losses, "quarantined": stores}

@@ -127,6 +127,9 @@ class ReconfigurationManager(Component):
         """Returns whether anti-entropy has matched all co-owners since the given time."""
         self.draw_id_gap: Callable[[], int] = int
         """Returns how many table ids a new or restored cluster skips. The runtime sets it."""
+        self.admit: Callable[[Source, AdminRequest, Topology], bool] = lambda *_: True
+        """The runtime's check of a planned command, which raises as planning does. After False, the
+        runtime delivers the command again later."""
         self.awaited_witnesses: Collection[NodeId] = ()
         """Peers that may yet report this disk as rolled back. NodeCore updates it in place."""
         self._hints_ended_ms: float | None = None
@@ -450,6 +453,8 @@ class ReconfigurationManager(Component):
                 done = AdminResponse(ADMIN_RESPONSE, message.id, "won", self.topology.epoch, text)
                 return self.upgrades.finalize(Send(source, done))
             plan = plan_command(message, self._build_context())
+            if isinstance(plan, Topology) and not self.admit(source, message, plan):
+                return []
         except (InvalidRequest, Unavailable) as error:
             verdict = "busy" if isinstance(error, Unavailable) else "refused"
             refused = AdminResponse(

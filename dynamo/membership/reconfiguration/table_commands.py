@@ -3,7 +3,8 @@
     create table NAME {options}  ·  alter table NAME {options}  ·  drop table NAME [id]
 
 These commands name no epoch. One that loses to a concurrent command has no effect and can be sent
-again. They also work during a resize, which they can retarget or end.
+again. They also work during a resize, which they can retarget or end. During a ring change only a
+drop is accepted, because the change may be waiting for its space.
 """
 
 from typing import Any
@@ -29,7 +30,7 @@ from dynamo.model.placements import count_in, count_owners
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_12, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_12, PROTOCOL_13, PROTOCOL_MAX
 from dynamo.ring.ring import Ring
 
 
@@ -44,7 +45,7 @@ def plan_table_command(
 
     A new table that names no regions is kept in that of `receiver`.
     """
-    if topology.is_changing_ring:
+    if topology.is_changing_ring and (command.action != "drop table" or protocol < PROTOCOL_13):
         reason = (
             f"a membership change is under way ({topology.change}); retry when it has finished, "
             "or end it with `dynamo member cancel`"

@@ -22,6 +22,7 @@ from dynamo.messages.anti_entropy import (
 )
 from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage
 from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.state import RepairState
 
 SERVING_MS = 2000.0
@@ -68,7 +69,7 @@ class AntiEntropyResponder:
         for partition, n, node, hash in request.nodes:
             name = partition, n
             tree = self._trees.tree(name) if partition in self._ready else None
-            if tree is None:
+            if tree is None or (node == ROOT and self._is_paused(name, hash)):
                 if node == ROOT:
                     unequal.append((partition, n, ROOT, b""))
             elif tree.hash(node) != hash:
@@ -115,6 +116,11 @@ class AntiEntropyResponder:
                 size += len(record)
                 items.append((key, record))
         return ReplicaPage(REPLICA_PAGE, request.id, tuple(items), True, True)
+
+    def _is_paused(self, name: TreeName, root: int) -> bool:
+        """Return whether the peer has records for a tree that must not grow now."""
+        tree = self._trees.tree(name) if name in self._trees.list_paused() else None
+        return tree is not None and tree.hash(ROOT) != root
 
     def _reserve(self, peer: NodeId, now_ms: float) -> None:
         self._peer, self._until_ms = peer, now_ms + SERVING_MS

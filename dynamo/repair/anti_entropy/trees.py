@@ -185,6 +185,10 @@ class MerkleTrees:
     def refusal(self) -> str | None:
         return self._store.refusal()
 
+    def list_paused(self) -> Collection[TreeName]:
+        """Return the trees that repair must not fill now."""
+        return ()
+
     def hash_item(self, key: ItemKey, record: bytes | None) -> int:
         """Return an item's share of its leaf; 0 without a record."""
         return fingerprint(key, record)
@@ -481,6 +485,13 @@ class MerkleStore(MerkleTrees):
     ) -> None:
         super().__init__(store, ring, me, tables, target)
         self._engine = store
+        self._gaining: set[TreeName] = set()
+        for before, n in {
+            (table.sides[0], table.placement) for table in tables if not table.is_strong
+        }:
+            if before != n:
+                gained = set(ring.primaries_of(me, n)).difference(ring.primaries_of(me, before))
+                self._gaining.update([(partition, n) for partition in gained])
         self.register_forest: Forest = store.register_forest
         self.due_index: DueIndex = store.due_index
         self.feed: LogFeed = store.feed
@@ -540,6 +551,13 @@ class MerkleStore(MerkleTrees):
 
     def disk_status(self) -> dict[str, Any]:
         return self._engine.disk_status()
+
+    def list_paused(self) -> Collection[TreeName]:
+        """Return the trees that gain an altered table, while only the headroom is left."""
+        return self._gaining if self._gaining and not self.copy_room_bytes() else ()
+
+    def copy_room_bytes(self) -> int:
+        return self._engine.copy_room_bytes()
 
     def has_reserve(self) -> bool:
         return self._engine.has_reserve()

@@ -5,6 +5,8 @@ old-ring writes that a scan could miss. Writes of the joint epoch reach the new 
 Progress is logged after the records, so a restart resumes the transfer.
 
 In a resize, only the resized tables are copied, and by the remaining owners too.
+
+Copying pauses before it takes the headroom for clients' writes, unless the change frees space here.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -22,10 +24,14 @@ from dynamo.ports import MEMORY_FULL, RecordStore
 from dynamo.repair.recovery.rebuild import SCANS_MAX, Rebuild, decode_partitions, encode_partitions
 from dynamo.ring.joint import must_copy
 from dynamo.ring.ring import Ring
+from dynamo.ring.space import count_moves, is_relieved
 
 COPIED = "copied partitions"
 """Metadata name of the epoch followed by the partitions copied in it."""
+PAUSED = "copying is paused to leave disk space for writes; free some, or undo the change"
 EPOCH_BYTES = 8
+PAGE_ROOM_BYTES = 2 << 20
+"""The disk space that is set aside for each page in flight."""
 
 
 class Transfers(Rebuild):
@@ -67,10 +73,15 @@ class Transfers(Rebuild):
         missing = self.gained - copied
         # A full disk admits these small tables: no node frees space while their resize lasts.
         is_small = bool(resizes) and all(each.name in SHARED_REGISTERS for each in resizes)
+        moves = [count_moves(old, n, new, n_after) for n, n_after, _ in self._moves]
+        self._keeps_headroom = not (is_small or is_relieved(me, moves))
+        # So does a lower N: the remaining owners copy only the writes that they have missed.
+        is_lowering = bool(resizes) and all(move.gives and not move.takes for move in moves)
 
         def has_room() -> bool:
-            refusal = store.refusal()
-            return refusal is None or (is_small and refusal != MEMORY_FULL)
+            if (refusal := store.refusal()) is None:
+                return not self._lacks_headroom(len(self._scans) * PAGE_ROOM_BYTES)
+            return refusal != MEMORY_FULL and (is_small or (is_lowering and store.has_reserve()))
 
         super().__init__(me, old, (), missing, next_id, has_room, holds=holds, lost=lost)
         self.total = len(self.gained)
@@ -88,7 +99,11 @@ class Transfers(Rebuild):
         return {partition: self._reason(partition) for partition in self._copied} | syncing
 
     def status(self, now_ms: float) -> dict[str, Any]:
-        return {"transfers": {"copied": len(self.done), "of": self.total}}
+        paused = {"paused": True} if self._copied and self._lacks_headroom() else {}
+        return {"transfers": {"copied": len(self.done), "of": self.total, **paused}}
+
+    def _lacks_headroom(self, in_flight_bytes: int = 0) -> bool:
+        return self._keeps_headroom and self._store.copy_room_bytes() <= in_flight_bytes
 
     def _on_complete(self, partition: PartitionId) -> list[Decision]:
         """Log the completion after the partition's records."""
@@ -119,10 +134,12 @@ class Transfers(Rebuild):
 
     def _reason(self, partition: PartitionId) -> str:
         """Return why a partition is not copied yet."""
+        if self._lacks_headroom():
+            return PAUSED
         for scan in self._active_scans():
             if scan.partition == partition:
                 return f"copies from {scan.node}"
-        if not self._has_room():
+        if self._store.refusal() is not None and not self._has_room():
             return "the store is full"
         for sources, needed in self._required_sources(partition):
             copied = [node for node in sources if node in self._copied[partition]]

@@ -280,7 +280,7 @@ class Puller:
             if leaves and is_locatable(self._trees.tree(name), count_leaves(leaves)):
                 leaves = yield from self._pull_located(name, leaves)
             after, until = partition_bounds(name[0])
-            while leaves and after < until:
+            while leaves and after < until and self._may_copy(name):
                 fetched = self.fetched
                 after = yield from self._pull_page(name, leaves, after, until)
                 if has_few_misses and self.fetched > fetched and after < until:
@@ -388,9 +388,15 @@ class Puller:
             yield self._in_flight
             headers = {key: each for key, each in headers.items() if self._needs(name, key, each)}
         keys = sorted(headers)
-        while keys:
+        while keys and self._may_copy(name):
             merged = yield from self._fetch_page(name, keys[:KEYS_AT_ONCE_MAX])
             keys = [key for key in keys if key not in merged]
+
+    def _may_copy(self, name: TreeName) -> bool:
+        """A tree that is paused for lack of space is left to a later pass."""
+        if is_paused := name in self._trees.list_paused():
+            self.failed.add(name)
+        return not is_paused
 
     def _needs(self, name: TreeName, key: ItemKey, theirs: Record) -> bool:
         """Return whether to merge the peer's record. A full disk has room only for deletes."""

@@ -6,8 +6,8 @@ writes but serves no reads.
 
 A source that is itself rebuilding at any page does not count, because it may later receive keys
 behind the cursor; it is rescanned after a pause. If too many disks were lost to leave enough
-sources, `dynamo member force NODE …` accepts the loss. The copy then ends when every source has been
-read, except those of the named nodes that have not returned.
+sources, `dynamo member force NODE …` accepts the loss. The copy then ends when every source has
+been read, except those of the named nodes that have not returned.
 
 A source that omitted a corrupt record does not count either. If too few intact sources exist, the
 copy ends when every source has been read (decision 069).

@@ -3,6 +3,7 @@
 Its node loses all data at every stop and announces the durability `memory` in handshakes.
 """
 
+import sys
 from collections.abc import Callable, Collection, Hashable
 from itertools import islice
 from typing import Any
@@ -157,6 +158,10 @@ class MemoryEngine:
 
     def refusal(self) -> str | None:
         return MEMORY_FULL if self._bytes >= self._bytes_max > 0 else None
+
+    def copy_room_bytes(self) -> int:
+        """Return no limit: there is no disk to fill."""
+        return sys.maxsize
 
     def has_reserve(self) -> bool:
         """Return True: there is no disk to fill."""

@@ -137,6 +137,11 @@ class Compactor:
         """Return the disk space in free pages that the next checkpoints can overwrite."""
         return 0 if self._table.is_pinned() else self._table.usage().unused_bytes
 
+    def live_bytes(self) -> int:
+        """Return the size of the table without its garbage."""
+        usage = self._table.usage()
+        return usage.used_bytes - usage.garbage_bytes
+
     def table_room_bytes(self) -> int:
         """Return how large a memtable still fits within the table's size limit.
 

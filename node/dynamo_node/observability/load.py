@@ -43,7 +43,9 @@ class _Reader:
         self._sees_callers = node.guard.may_see_callers(session)
         asked = [each for each in state.tables.values() if request.table_name in ("", each.name)]
         self._prefixes = {t.id: node.guard.find_shown_prefixes(session, t.name) for t in asked}
-        self.tables = {table.id: table for table in asked if self._prefixes[table.id]}
+        principal = node.guard.find_principal(session) if node.guard.is_enforcing else None
+        is_node = principal is not None and principal.is_node  # it checks that a change fits
+        self.tables = {table.id: table for table in asked if is_node or self._prefixes[table.id]}
 
     def may_see_key(self, table: TableConfig, key: bytes) -> bool:
         is_resident = self._regions.issubset(name for name, _ in table.regions)

@@ -73,6 +73,7 @@ from dynamo_node.runtime.directory import CannotStart, identify_host_boot, ident
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.peering import keep_linked
+from dynamo_node.runtime.space_check import SpaceCheck
 from dynamo_node.runtime.status import LocalStatus, budget_of
 from dynamo_node.runtime.storage_driver import StorageDriver
 from dynamo_node.transactions.client_load import ClientLoad
@@ -178,6 +179,8 @@ async def running_node(
         load = LoadSource(node, await stack.enter_async_context(Census(node)))
         core.diagnostics.describe_load = load.describe
         core.diagnostics.configure_log = load.configure_log
+        if embed is None:
+            await stack.enter_async_context(SpaceCheck(node))
         limits = _build_link_limits(config, me, budget)
         relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
         callbacks = _announce_roster(_build_callbacks(node, me.shaping), roster)

@@ -10,6 +10,7 @@ from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminRespons
 from dynamo.model.workers import node_of
 from dynamo.process.ports import probe_port
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
+from dynamo.ring.space import compute_headroom_bytes
 from dynamo.ring.workers import count_workers
 from dynamo.util.quantities import format_bytes
 from dynamo_node.runtime.node import Node
@@ -98,7 +99,9 @@ class Scaling:
         moving_bytes = used_bytes - used_bytes * min(count, self.wanted) // max(count, self.wanted)
         added_bytes = max(self.wanted - count, 0) * EMPTY_WORKER_BYTES
         needed_bytes = moving_bytes + added_bytes + me.limits.disk_reserve_bytes
-        if (free_bytes := shutil.disk_usage(me.data).free) < needed_bytes:
+        free_bytes = shutil.disk_usage(me.data).free
+        needed_bytes += compute_headroom_bytes(used_bytes + free_bytes)
+        if free_bytes < needed_bytes:
             return (
                 f"moving the data between workers needs {format_bytes(needed_bytes)} of disk "
                 f"space, but {format_bytes(free_bytes)} is free"

@@ -299,6 +299,13 @@ OPERATIONS: tuple[Bound, ...] = (
         f"{_KERNEL_TEST}::test_scans_of_a_rebuild",
     ),
     Bound(
+        "commands whose disk space a node is checking",
+        ("dynamo_node.runtime.space_check:CHECKS_MAX",),
+        "further ones are answered with `busy`",
+        "",
+        "integration/test_changes_that_fit.py::test_concurrent_checks_are_bounded",
+    ),
+    Bound(
         "page of a partition transfer",
         ("dynamo.replica.replica:PAGE_ITEMS_MAX", "dynamo.replica.replica:PAGE_BYTES_MAX"),
         "the page ends with the item that reaches the limit",

@@ -17,6 +17,9 @@ class FakeDatabase:
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
         self._capsys, self.printed_before_forcing = capsys, None
 
+    def view(self):
+        return SimpleNamespace(ring=None, tables={})
+
     async def status(self):
         common = {"ring_epoch": 1, "address": "127.0.0.1:1", "reason": "refused"}
         return {"nodes": {name: {"state": state, **common} for name, state in STATES.items()}}

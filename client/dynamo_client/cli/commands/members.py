@@ -27,6 +27,7 @@ from dynamo_client._cluster.view import View
 from dynamo_client.cli import member_change
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE
+from dynamo_client.cli.plan_space import describe_space
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
 from dynamo_client.cli.usage import MemberGroup
@@ -38,7 +39,7 @@ member = typer.Typer(
     no_args_is_help=True,
 )
 plan = typer.Typer(
-    help="Show what a membership change would move, without applying it.",
+    help="Show what a membership change would move and whether it fits, without applying it.",
     no_args_is_help=True,
 )
 commit = typer.Typer(
@@ -299,7 +300,9 @@ def _show_plan(context: typer.Context, change: MemberChange, address: str = "") 
             ring = ring.at(ring.epoch, n)
             notes.append(f"the system tables first drop to N={n}")
         change_plan = plan_change(placed, ring, db.target())
-        return CommandResult(DONE, _as_json(change_plan), change_plan.show(), tuple(notes))
+        space, lines = await describe_space(db, change_plan)
+        report = {**_as_json(change_plan), **space}
+        return CommandResult(DONE, report, [*change_plan.show(), *lines], tuple(notes))
 
     run(context, action)
 

@@ -255,10 +255,10 @@ def test_forcing_a_change_removes_the_lost_voters() -> None:
     cluster.stop(N2)
     answer = cluster.admin(N1, "force", N2, N3)
     assert answer is not None
-    assert answer.epoch == 3 + FORCED_STEP
-    cluster.pass_ms(100)
-    # n4 had not reported before the forced epoch, so it became a voter in the next one.
-    assert cluster.epochs() == {N1: 4 + FORCED_STEP, N4: 4 + FORCED_STEP}
+    assert answer.epoch == 2 + FORCED_STEP
+    cluster.pass_ms(1000)
+    assert cluster.epochs() == {N1: 3 + FORCED_STEP, N4: 3 + FORCED_STEP}
+    assert not cluster.cores[N4].kernel.missing(), "n4 has copied from n1"
     assert [voter.node for voter in cluster.cores[N1].topology.voters] == [N1, N4]
 
 
