@@ -127,3 +127,18 @@ def test_the_losses_are_listed_by_table() -> None:
         f"single: {emptied} of 16 partitions lose every item",
     ]
     assert describe_table_losses(ring, TABLES[:2], ["n2"]) == []
+
+
+@pytest.mark.parametrize("name", ["plain", "ledger"])
+def test_the_majority_is_lost_while_a_table_changes_its_n(name: str) -> None:
+    async def scenario(world: Simulation, db: Database) -> None:
+        surviving = await fill(world, db, ["n2", "n3"])
+        await lose(world, ["n3"])
+        await db.alter_table(name, n=2)
+        await lose(world, ["n2"])
+        await command(world, db, "force", "n2", "n3")
+        await command(world, db, "replace", "n2", "n4")
+        await command(world, db, "replace", "n3", "n5")
+        await check(world, db, surviving)
+
+    Simulation(1, SHAPE).run(scenario)
