@@ -284,6 +284,7 @@ class TrackedEngine:
         self.due_index.pages.store = self
         self.compact, self.disk_status = real.compact, real.disk_status
         self.is_durable, self.pinned = real.is_durable, real.pinned
+        self.watch, self.unwatch = real.watch, real.unwatch
         self.changed, self.written, self.feed = real.changed, real.written, real.feed
         self.forest, self.prefetcher = real.forest, SimulatedPageCache(disk)
         self._disk = disk
