@@ -66,6 +66,9 @@ def imitate_suspension(duration_ms: int) -> None:
 
 def choose_clock(loop_time: Callable[[], float]) -> Callable[[], float]:
     """Return an event loop's `time` method, or `monotonic` if that method could be frozen."""
+    if loop_time is monotonic:  # freezegun replaces only the attributes of modules
+        unwrapped: Callable[[], float] = _bypass_freezegun(system.monotonic, "monotonic")
+        return unwrapped
     is_standard = getattr(loop_time, "__func__", None) is asyncio.BaseEventLoop.time
     return monotonic if is_standard else loop_time
 

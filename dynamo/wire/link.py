@@ -108,6 +108,7 @@ class Link(Sender):
         "_transit_times",
         "age_ms",
         "bytes_in",
+        "collected",
         "identity",
         "is_encrypted",
         "journeys",
@@ -153,6 +154,8 @@ class Link(Sender):
         """The protocol version agreed on."""
         self.violation: ProtocolViolation | None = None
         """The peer's protocol violation, if that closed the link."""
+        self.collected: list[Message] | None = None
+        """While it is set, application messages are added to it instead of being delivered."""
         self.tag: object = None
         """For the owner's use."""
 
@@ -273,6 +276,9 @@ class Link(Sender):
         if not messages:
             return
         self.messages_in += len(messages)
+        if self.collected is not None and not self._decoder.has_control:
+            self.collected += messages
+            return
         now_ms, is_backlog = time.monotonic() * 1000, len(data) >= BACKLOG_READ_BYTES
         self.age_ms = self._transit_times.age_ms(self._decoder.stamp, now_ms, is_backlog)
         if self.journeys is not None and not self._decoder.frames % MEASURED_ONE_IN:
@@ -454,7 +460,9 @@ class Link(Sender):
                 ending = message
                 break
         self._controls_in += len(messages) - len(application)
-        if application:
+        if self.collected is not None:
+            self.collected += application
+        elif application:
             self._callbacks.on_messages(self, application)
         if ending is not None and self._state == OPEN:
             self._close_on_control(ending)

@@ -77,6 +77,23 @@ class Sender(asyncio.Protocol):
         elif len(outbox) >= OUTBOX_MAX or self._plain_bytes > self._limits.frame_bytes_target:
             self._write()
 
+    def send_now(self, message: Message, stamp: int) -> None:
+        """Send a message without a turn of the loop. `stamp` is `stamp_of` the current time."""
+        transport = self._transport
+        if self._state != OPEN or self._outbox or self.rewrite or transport.get_write_buffer_size():
+            self._outbox.append(message)
+            self._write()
+            return
+        try:
+            frame = b"".join(self._encoder.frames((message,), False, stamp))
+        except PACK_ERRORS:
+            self._pack_valid([message])  # reports it
+            return
+        transport.write(frame)
+        self.bytes_out += len(frame)
+        self.frames_out += 1
+        self.messages_out += 1
+
     def send_packed(self, data: bytes) -> None:
         """Queue the result of `pack_message`. Raises ValueTooLarge if it exceeds a frame."""
         if len(data) > self._encoder.message_bytes_max:

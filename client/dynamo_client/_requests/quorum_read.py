@@ -23,7 +23,7 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.registry import parse
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import ItemKey, PartitionId
+from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
 from dynamo_client._cluster.router import Router, describe_unreachable
@@ -34,6 +34,25 @@ SILENT_MS: Final = 400.0
 Raising it: reads over dead connections time out; lowering it: pauses of nodes repeat more reads."""
 
 _score = attrgetter("score")
+
+
+def rank_owners(
+    router: Router, partition: PartitionId, n: int, asked: list[NodeId], now_ms: float
+) -> list[Peer]:
+    """Return the available, untried owners by distance and score, suspects last."""
+    best = [
+        peer
+        for peer in router.owners(partition, n)
+        if peer.link is not None and peer.in_flight < IN_FLIGHT_MAX and peer.node not in asked
+    ]
+    best.sort(key=_score)
+    if router.regions.nodes is not None:
+        best.sort(key=get_round_trip_ms)
+    for peer in best:
+        if peer.is_ejected or (peer.waiting_since_ms and peer.is_silent(now_ms)):
+            best.sort(key=lambda peer: peer.is_suspect(now_ms))
+            break
+    return best
 
 
 class ReplicaRead:
@@ -80,6 +99,14 @@ class ReplicaRead:
         self._hedged = False
         self.is_counted = False
         """Whether a node has counted this read in its load report."""
+
+    def continue_sent(self, sent_ms: dict[Peer, float], hedge_ms: float) -> None:
+        """In place of `advance`: take over a `FirstRound`, whose first peer returns the record."""
+        for peer in sent_ms:
+            self._read.ask(peer.node)
+        self._sent_ms, self._digest_peers = sent_ms, list(sent_ms)[1:]
+        self._hedge_ms, self.is_counted = hedge_ms, True
+        self._calls.wake(self, min(hedge_ms, self.deadline_ms))
 
     def advance(self, now_ms: float) -> None:
         """Send to as many more owners as the quorum needs, best first."""
@@ -166,21 +193,7 @@ class ReplicaRead:
             self._sent_ms.clear()
 
     def _rank_owners(self, now_ms: float) -> list[Peer]:
-        """Return the available, untried owners by distance and score, suspects last."""
-        asked = self._read.asked
-        best = [
-            peer
-            for peer in self._router.owners(self._partition, self._n)
-            if peer.link is not None and peer.in_flight < IN_FLIGHT_MAX and peer.node not in asked
-        ]
-        best.sort(key=_score)
-        if self._router.regions.nodes is not None:
-            best.sort(key=get_round_trip_ms)
-        for peer in best:
-            if peer.is_ejected or (peer.waiting_since_ms and peer.is_silent(now_ms)):
-                best.sort(key=lambda peer: peer.is_suspect(now_ms))
-                break
-        return best
+        return rank_owners(self._router, self._partition, self._n, self._read.asked, now_ms)
 
     def _ask(self, peer: Peer, now_ms: float, known: bytes | None = None) -> None:
         self._read.ask(peer.node)

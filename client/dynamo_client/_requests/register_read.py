@@ -92,18 +92,7 @@ class RegisterRead(ReplicaRead):
             self._values = response
         if self._read.answer(peer.node, None):
             self._calls.hedging.record_response(took_ms - peer.rtt_ms)
-            self._calls.finish(self, self._compare_ballots())
-
-    def _compare_ballots(self) -> list[Outcome]:
-        ballots, changes, payloads, expiries = self._values[2:]
-        found: list[Outcome] = list(zip(payloads, changes, expiries, ballots, strict=True))
-        for other in self._ballots:
-            if other != ballots or None in other:
-                del found[len(other) :]
-                for at in range(len(found)):
-                    if other[at] is None or other[at] != ballots[at]:
-                        found[at] = None
-        return found
+            self._calls.finish(self, compare_ballots(self._values, self._ballots))
 
     def _rank_owners(self, now_ms: float) -> list[Peer]:
         """Leave out the owners of earlier releases, and those that are out of reach."""
@@ -139,6 +128,19 @@ class RegisterRead(ReplicaRead):
 
     def _park_or_fail(self) -> None:
         self._fail(Code.QUORUM_NOT_REACHED, "", ())
+
+
+def compare_ballots(values: Any, votes: list[tuple[Any, ...]]) -> list[Outcome]:
+    """Return the outcomes of the response that has the `values`, given a majority's ballots."""
+    ballots, changes, payloads, expiries = values[2:]
+    found: list[Outcome] = list(zip(payloads, changes, expiries, ballots, strict=True))
+    for other in votes:
+        if other != ballots or None in other:
+            del found[len(other) :]
+            for at in range(len(found)):
+                if other[at] is None or other[at] != ballots[at]:
+                    found[at] = None
+    return found
 
 
 def list_outcomes(result: Any, count: int) -> list[Outcome]:

@@ -4,7 +4,7 @@ import asyncio
 from _thread import allocate_lock
 from collections.abc import Coroutine
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import Context
 from typing import Any
 
 from dynamo.errors import DynamoError
@@ -27,9 +27,14 @@ class BlockingRequest:
         "is_done",
     )
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Any]) -> None:
-        self._coroutine, self._context = coroutine, copy_context()
-        self._awaited: asyncio.Future[Any] | None = None
+    def __init__(
+        self, coroutine: Coroutine[Any, Any, Any], context: Context, awaited: Any = None
+    ) -> None:
+        """`awaited` is the future that the coroutine has yielded, if it has begun."""
+        self._coroutine, self._context = coroutine, context
+        self._awaited: asyncio.Future[Any] | None = awaited
+        if awaited is not None:
+            awaited._asyncio_future_blocking = False
         self._value: Any = None
         self._error: BaseException | None = None
         self._wakeup = allocate_lock()

@@ -104,9 +104,11 @@ class PerConnection(Generic[T]):
 
     def resolve(self) -> tuple[LoopThread, T]:
         """Return the caller's connection and its object."""
-        connection, cached = self._connector.connection(), self._cached
+        cached = self._cached
+        connection = cached[0] if cached and cached[0].is_ready() else self._connector.connection()
+        router = connection.database._router
         # A module-level table must outlive being dropped and created again.
-        epoch = connection.database.ring().epoch if self._connector.is_lazy else 0
+        epoch = router.view.ring.epoch if router and self._connector.is_lazy else 0
         if cached is None or cached[0] is not connection or cached[1] != epoch:
             cached = self._cached = connection, epoch, self._create(connection)
         return connection, cached[2]

@@ -6,7 +6,7 @@ loop's thread holds it except while it sleeps with no request in flight.
     idle connection   the caller borrows the loop: it sends, polls and handles the responses
     anything else     the loop's thread steps the request, in one batch with other threads'
 
-A borrower runs only its own request, and hands it over when a timer is due, a link fails or another
+A borrower runs only its own request, and hands it over when it is slow, a link fails or another
 thread needs the loop. A signal handler can raise anywhere in a borrower, so an unexpected exception
 resets the request state and the links. No other request is in flight at that point.
 """
@@ -18,9 +18,11 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from contextvars import copy_context
 from typing import Any, Final, cast
 
-from dynamo.process.real_time import monotonic
+from dynamo.errors import DynamoError
+from dynamo.process.real_time import choose_clock
 from dynamo_client._cluster.router import Router
 from dynamo_client._runtime.blocking_request import BlockingRequest
 from dynamo_client._runtime.event_loop import Events
@@ -33,6 +35,9 @@ lowering it hands more requests over, at two thread switches each."""
 WAKE_CHAIN_S_MAX: Final = 0.002
 """After this long, all callers left in a chain of wake-ups are woken at once. Raising it adds delay
 while another thread holds the GIL; lowering it causes more thread switches and smaller frames."""
+
+READ_BYTES_MAX: Final = 64 << 10
+"""Replaces asyncio's 256 KiB read buffer, which glibc may map and unmap for each read."""
 
 EVENTS_MAX: Final = 16
 """Sockets that a borrower reads per poll; the others are reported again."""
@@ -48,6 +53,7 @@ class Dispatcher:
     def __init__(self, loop: Any, sockets: Any) -> None:
         """`loop` is a SharedLoop and `sockets` its epoll selector."""
         self._loop, self._sockets, self._sockets_fd = loop, sockets, sockets.fileno()
+        self._read_time_s = choose_clock(loop.time)
         self._lock = threading.RLock()
         self._lock.acquire()
         self.is_held_by_caller: Callable[[], bool] = cast(Any, self._lock)._is_owned
@@ -61,11 +67,12 @@ class Dispatcher:
         """The idle thread sleeps here, so that a borrower can hide the sockets from it."""
         self._readable: int = vars(select)["EPOLLIN"]
         self._idle_poll.register(self._sockets_fd, self._readable)
-        self._readers: dict[int, Callable[[], object]] = {}
-        """The transports' read callbacks by descriptor, cached until the thread runs again."""
+        self._links: dict[int, tuple[asyncio.Transport, asyncio.Protocol]] = {}
+        """By descriptor. A closed link stays until its descriptor is used for another."""
+        self._borrowed_until_s = 0.0
 
-        self._callers: set[BlockingRequest] = set()
-        """One request for each thread inside `run`, which also bounds the next three."""
+        self._callers: set[object] = set()
+        """One coroutine for each thread inside `run`, which also bounds the next three."""
         self._inbox: deque[BlockingRequest] = deque()
         self._active: list[BlockingRequest] = []
         self._waking: dict[BlockingRequest, None] = {}
@@ -85,7 +92,11 @@ class Dispatcher:
     def allow_borrowing(self, router: Router) -> None:
         """Name the connection whose requests `run` gets."""
         if not self._loop.get_debug():  # debug mode rejects calls from other threads
-            self._router = router
+            self._router, router.calls.receive = router, self._receive
+
+    def add_link(self, transport: asyncio.Transport, protocol: asyncio.Protocol) -> None:
+        """Let borrowers read a socket."""
+        self._links[transport.get_extra_info("socket").fileno()] = transport, protocol
 
     def note_caller(self) -> None:
         """Record that the calling thread uses this loop. Once a worker has, the main thread stops
@@ -99,15 +110,32 @@ class Dispatcher:
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         """Return the result of a coroutine that needs no task. An interrupt cancels it."""
-        request, outer_loop = BlockingRequest(coroutine), _get_running_loop()
+        context, outer_loop = copy_context(), _get_running_loop()
+        request: BlockingRequest | None = None
         try:
-            self._callers.add(request)
-            is_borrowed = len(self._callers) == 1 and self._try_borrow()
-            if not (is_borrowed and self._run_borrowed(request, outer_loop)):
+            self._callers.add(coroutine)
+            if len(self._callers) == 1 and self._try_borrow():
+                try:
+                    awaited = context.run(coroutine.send, None)
+                except StopIteration as returned:  # usual, because a `FirstRound` awaits nothing
+                    self._give_back(outer_loop)
+                    self._callers.discard(coroutine)
+                    return returned.value
+                except DynamoError as error:
+                    request = BlockingRequest(coroutine, context)
+                    request.fail(error)
+                else:
+                    request = BlockingRequest(coroutine, context, awaited)
+                    self._run_borrowed(request)
+                self._give_back(outer_loop)
+            else:
+                request = BlockingRequest(coroutine, context)
+            if not request.is_done:
                 self._hand_over(request)
-            self._callers.discard(request)
+            self._callers.discard(coroutine)
         except BaseException:
-            self._abandon(request, outer_loop)
+            self._callers.discard(coroutine)
+            self._abandon(request or BlockingRequest(coroutine, context), outer_loop)
             raise
         return request.result()
 
@@ -127,53 +155,62 @@ class Dispatcher:
             self._has_worker_threads = True
         elif self._has_worker_threads:
             return False
-        return not (self._is_wanted or self.has_new_work) and self._lock.acquire(False)
-
-    def _run_borrowed(self, request: BlockingRequest, outer_loop: Any) -> bool:
-        """Advance the request while it needs only responses; return whether it is done."""
+        if self._is_wanted or self.has_new_work or not self._lock.acquire(False):
+            return False
         assert self._router is not None, "only an open connection is lent"
-        calls = self._router.calls
-        self.is_stepping = True
+        self.is_stepping, self._borrowed_until_s = True, self._read_time_s() + BORROW_S_MAX
         self._idle_poll.modify(self._sockets_fd, 0)
         _set_running_loop(self._loop)
-        calls.suspend_timers()
-        until_s = monotonic() + BORROW_S_MAX
-        while True:
-            is_done = request.advance()
-            if self.flushes:
-                self._flush_links()
-            if is_done or self.has_new_work:
-                break
-            if not self._receive(min(calls.next_timer_ms() / 1000, until_s) - monotonic()):
-                break
-        if self.interrupt is not None:
-            raise self.interrupt
-        calls.resume_timers()
-        self._give_back(outer_loop)
-        return is_done
+        self._router.calls.suspend_timers()
+        return True
 
-    def _receive(self, timeout_s: float) -> bool:
-        """Wait for data on the links and handle it; return False if anything else happens."""
-        if timeout_s <= 0:
-            return False
+    def _run_borrowed(self, request: BlockingRequest) -> None:
+        """Advance the request while it needs only responses and its own timers."""
+        assert self._router is not None, "only an open connection is lent"
+        calls = self._router.calls
+        while not (request.advance() or self.has_new_work):
+            due_ms = calls.next_timer_ms()
+            if not self._receive(due_ms):
+                if not due_ms <= calls.now_ms() < self._borrowed_until_s * 1000:
+                    break
+                calls.fire_due_timers()
+
+    def _receive(self, until_ms: float) -> float:
+        """Wait for data on the links and handle it. Return the time, or 0 on any other event."""
+        if self.flushes:
+            self._flush_links()
+        now_s = self._read_time_s()
+        if self.has_new_work or now_s >= self._borrowed_until_s:
+            return 0.0
+        until_s = until_ms / 1000
+        if until_s > self._borrowed_until_s:
+            until_s = self._borrowed_until_s
+        timeout_s = until_s - now_s if until_s > now_s else 0.0
         self._is_polling = True
         events: list[tuple[int, int]] = self._borrower_poll.poll(timeout_s, EVENTS_MAX)
         self._is_polling = False
         for descriptor, mask in events:
-            read = self._readers.get(descriptor) or self._find_reader(descriptor)
-            if read is None or mask != self._readable or self.has_new_work:
-                return False
-            read()
-        return bool(events)
-
-    def _find_reader(self, descriptor: int) -> Callable[[], object] | None:
-        key = self._sockets.get_map().get(descriptor)
-        read: Any = getattr(key and key.data[0], "_callback", None)
-        if isinstance(getattr(read, "__self__", None), asyncio.Transport):
-            self._readers[descriptor] = read
-        return self._readers.get(descriptor)
+            link = self._links.get(descriptor)
+            if link is None or mask != self._readable or link[0].is_closing():
+                return 0.0
+            try:
+                data = os.read(descriptor, READ_BYTES_MAX)
+            except OSError as error:
+                if error.errno is None:  # from a signal handler
+                    raise
+                return 0.0
+            if not data:  # as after an error, the loop's thread then finds the stream at its end
+                return 0.0
+            link[1].data_received(data)
+        return self._read_time_s() * 1000 if events else 0.0
 
     def _give_back(self, outer_loop: Any) -> None:
+        if self.flushes:
+            self._flush_links()
+        if self.interrupt is not None:
+            raise self.interrupt
+        assert self._router is not None, "only an open connection is lent"
+        self._router.calls.resume_timers()
         _set_running_loop(outer_loop)
         self._idle_poll.modify(self._sockets_fd, self._readable)
         if self.has_new_work:
@@ -208,7 +245,6 @@ class Dispatcher:
 
     def _abandon(self, request: BlockingRequest, outer_loop: Any) -> None:
         """Clean up after an exception at any point of `run`."""
-        self._callers.discard(request)
         if not self.is_held_by_caller():
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(request.cancel)
@@ -220,15 +256,13 @@ class Dispatcher:
             self._router.links.reset()
         self._is_polling, self.interrupt = False, None
         request.cancel()
-        self._flush_links()
-        self._router.calls.resume_timers()
         self._give_back(outer_loop)
 
     # The side of the loop's thread
 
     def select(self, timeout_s: float | None) -> Events:
         """Step the requests, then wait for the sockets; an idle loop can be borrowed meanwhile."""
-        if self._waking and monotonic() >= self._waking_until_s:
+        if self._waking and self._read_time_s() >= self._waking_until_s:
             self._wake_all()
         if self._inbox or self._active:
             self._step_requests()
@@ -236,7 +270,7 @@ class Dispatcher:
         if self.has_new_work or (self._inbox and not self._waking):
             timeout_s = 0.0
         elif self._waking:
-            left_s = max(0.0, self._waking_until_s - monotonic())
+            left_s = max(0.0, self._waking_until_s - self._read_time_s())
             timeout_s = left_s if timeout_s is None else min(timeout_s, left_s)
         if timeout_s != 0.0 and self._is_idle():
             self._lend(timeout_s)
@@ -252,7 +286,6 @@ class Dispatcher:
         return self._router.calls.failure is None and not self._router.calls.in_flight
 
     def _lend(self, timeout_s: float | None) -> None:
-        self._readers.clear()
         self._lock.release()
         self._idle_poll.poll(timeout_s, 1)
         self._is_wanted = True
@@ -284,7 +317,7 @@ class Dispatcher:
             if len(finished) == 1:
                 finished[0].wake()
                 return
-            self._waking_until_s = monotonic() + WAKE_CHAIN_S_MAX
+            self._waking_until_s = self._read_time_s() + WAKE_CHAIN_S_MAX
         self._waking.update(dict.fromkeys(finished))
         self._continue_chain()
 

@@ -71,6 +71,20 @@ class LoopThread:
         dispatcher = self._background.dispatcher
         return dispatcher is not None and dispatcher.is_borrowed_by_caller()
 
+    def is_ready(self) -> bool:
+        """Return whether the caller can use this connection, in one call because requests ask."""
+        background = self._background
+        dispatcher = background.dispatcher
+        return not (
+            dispatcher is None
+            or background.is_closed
+            or self.is_spare
+            or dispatcher.is_held_by_caller()
+            or self._owner[0] != os.getpid()
+            or sys.is_finalizing()
+            or find_green_selector_module()
+        )
+
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `wait` for a coroutine that needs no task, in the calling thread if possible."""
         dispatcher = self._background.dispatcher

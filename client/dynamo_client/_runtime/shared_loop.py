@@ -7,17 +7,15 @@ from ssl import SSLError
 from typing import Any
 
 from dynamo.wire import Link
+from dynamo.wire.tls.transport import TlsProtocol
 from dynamo_client._requests.grouped_read import ReadCoalescer
-from dynamo_client._runtime.dispatcher import Dispatcher
+from dynamo_client._runtime.dispatcher import READ_BYTES_MAX, Dispatcher
 from dynamo_client._runtime.event_loop import (
     BackgroundLoop,
     Events,
     SelectorProxy,
     find_green_selector_module,
 )
-
-READ_BYTES_MAX = 64 << 10
-"""Replaces asyncio's 256 KiB read buffer, which glibc may map and unmap for each read."""
 
 _FLUSHERS = (Link, ReadCoalescer)
 
@@ -66,6 +64,8 @@ class SharedLoop(BackgroundLoop):
         """Connect, with a smaller read buffer."""
         transport, protocol = await super().create_connection(*args, **options)
         transport.max_size = READ_BYTES_MAX  # type: ignore[attr-defined]
+        if isinstance(protocol, Link | TlsProtocol):
+            self.dispatcher.add_link(transport, protocol)
         return transport, protocol
 
     def close(self) -> None:

@@ -21,6 +21,11 @@ from dynamo.records.record import (
 )
 
 
+def compute_digest(record: bytes | None) -> bytes | None:
+    """Return the digest with which another replica confirms a record, or its absence."""
+    return None if record is None else record[:DIGEST_BYTES]
+
+
 def find_unconfirmed(
     records: Sequence[bytes | None],
     found: tuple[bytes | None, ...],
@@ -102,7 +107,7 @@ class QuorumRead:
             return []
         assert self.answers, "the quorum has only digests"
         first = self.answers[0][1]
-        known = None if first is None else first[:DIGEST_BYTES]
+        known = compute_digest(first)
         self.digests = []
         self.answers += [(node, first) for node, digest in digests if digest == known]
         others = [node for node, digest in digests if digest != known]

@@ -832,7 +832,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.process.offload:LOOP_BYTES_MAX": "work on the event loop; more moves to a thread",
     "dynamo_client._requests.grouped_read:GROUP_ITEMS_MAX": "gets per message; the next begins",
     "dynamo_client._runtime.dispatcher:EVENTS_MAX": "sockets read per poll",
-    "dynamo_client._runtime.shared_loop:READ_BYTES_MAX": "size of one read",
+    "dynamo_client._runtime.dispatcher:READ_BYTES_MAX": "size of one read",
     "dynamo_client._cluster.router:EAGER_MAX": "cluster size for connecting eagerly",
     "dynamo_node.api.grpc.errors:MESSAGE_CHARS_MAX": "error length; truncated",
     "dynamo_node.api.grpc.errors:OPERATION_BYTES_MAX": "operation id length; omitted if longer",

@@ -16,7 +16,7 @@ from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.machine import machine_facts
 
-SECONDS, RATE = 12.0, 150.0
+SECONDS, RATE = 12.0, 200.0
 SECONDS_MIN = ADAPT_S + 2
 RATE_MIN = 30.0
 """With less, a period may have no request of some interface."""

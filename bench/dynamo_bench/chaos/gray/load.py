@@ -7,6 +7,7 @@ import asyncio
 import json
 import sys
 from collections import defaultdict
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ import uvloop
 
 from dynamo_bench.chaos.gray import requests
 from dynamo_bench.chaos.gray.recorder import Recorder
+from dynamo_bench.chaos.gray.workers import open_blocking_requests
 from dynamo_bench.harness.clients import serve
 from dynamo_bench.harness.dynamodb import ConnectionPool
 from dynamo_client import AccessKey, Tls, connect
@@ -36,9 +38,11 @@ async def run(spec: dict[str, Any]) -> None:
         connect(*spec["seeds"]) as db,
         connect(*spec["seeds"]) as writer,
         _open_channel(spec["grpc"], tls) as channel,
+        AsyncExitStack() as stack,
     ):
         by_interface = {
             requests.PYTHON: requests.build_python_requests(db, writer, keys),
+            requests.BLOCKING: stack.enter_context(open_blocking_requests(spec["seeds"], keys)),
             requests.GRPC: requests.build_grpc_requests(channel, keys),
             requests.GATEWAY: requests.build_gateway_requests(gateway, keys[requests.DYNAMODB]),
         }

@@ -24,7 +24,7 @@ from dynamo_protos import (
     transactions_pb2_grpc,
 )
 
-INTERFACES = PYTHON, GRPC, GATEWAY = "Python", "gRPC", "gateway"
+INTERFACES = PYTHON, BLOCKING, GRPC, GATEWAY = "Python", "blocking", "gRPC", "gateway"
 SIBLINGS, LWW, CRDT, STRONG = "carts", "sessions", "counters", "ledger"
 TRANSACTIONAL, DYNAMODB = "orders", "items"
 TABLES = {

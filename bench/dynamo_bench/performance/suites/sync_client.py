@@ -29,6 +29,7 @@ from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
 from dynamo_bench.performance.other_stores.embedded import compare_embedded
+from dynamo_bench.performance.other_stores.web_workers import WebPlan, compare_web_workers
 from dynamo_client import RAW, connect, sync
 
 KEYS, VALUE_BYTES, TIMEOUT_MS = 4096, 1024, 10_000
@@ -39,6 +40,17 @@ Embedded = Annotated[
     typer.Option(
         "--embedded", help="Compare the embedded store with sqlite3 and diskcache instead."
     ),
+]
+WebWorkers = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=256,
+        help="Compare this many processes, each with one blocking call, with Redis instead.",
+    ),
+]
+Secure = Annotated[
+    bool, typer.Option("--secure", help="With --web-workers, use TLS and authorization.")
 ]
 
 
@@ -62,8 +74,17 @@ def sync_client(
     directory: Directory = None,
     as_json: Json = False,
     embedded: Embedded = False,
+    web_workers: WebWorkers = None,
+    secure: Secure = False,
 ) -> None:
     """Compare the blocking client's gets with the asyncio client's, at 1 and 16 threads."""
+    if embedded and web_workers:
+        raise typer.BadParameter("pass --embedded or --web-workers, not both")
+    if secure and not web_workers:
+        raise typer.BadParameter("--secure needs --web-workers")
+    if web_workers:
+        compare_web_workers(WebPlan(web_workers, rounds, seconds, secure), directory, as_json)
+        return
     if embedded:
         compare_embedded(rounds, seconds, directory, as_json)
         return

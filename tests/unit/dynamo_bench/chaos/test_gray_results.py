@@ -66,8 +66,8 @@ def test_markdown_has_a_row_per_fault_and_explains_each_gap() -> None:
     wrong_clock = MET._replace(fault=GrayFault("clock-ahead"), whole=FAILED)
     lines = report.render_markdown([MET._replace(etcd=etcd), wrong_clock], {}).splitlines()
     assert lines[2:4] == [
-        "| freeze | 0 of 300 | 10 | 10 / 10 | 2 / 2,100 | 0 / 10 | met |",
-        "| clock-ahead | 1 of 301 | 10 | 10 / 10 | n/a | n/a | MISSED |",
+        "| freeze | 0 of 400 | 10 | 10 / 10 | 2 / 2,100 | 0 / 10 | met |",
+        "| clock-ahead | 1 of 401 | 10 | 10 / 10 | n/a | n/a | MISSED |",
     ]
     assert any("n/a for clock-ahead" in line for line in lines)
 

@@ -77,6 +77,18 @@ async def test_sync_compares_embedded_stores(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == []
 
 
+@pytest.mark.long
+async def test_sync_measures_web_workers(tmp_path: Path) -> None:
+    options = ("--web-workers", "2", "--secure", "--rounds", "1", "--seconds", "0.1")
+    status, document, errors = await bench("sync", *options, "--dir", str(tmp_path))
+    assert status == 0, errors
+    assert document["cases"].keys() >= {"get lww", "get lww, R=1", "get strong", "put lww"}
+    for case in document["cases"].values():
+        assert min(case["ops_per_s"], case["client_cpu_us"]) > 0
+        assert (case["ratio"] is None) == bool(document["absent"])
+    assert os.listdir(tmp_path) == []
+
+
 async def test_run_prints_and_saves_json(cluster: Cluster, tmp_path: Path) -> None:
     always = ["--seeds", cluster.seeds, "--duration", "0.2", "--warm-up", "0", "--keys", "100"]
     trace, saved = tmp_path / "trace.csv", tmp_path / "cell.json"

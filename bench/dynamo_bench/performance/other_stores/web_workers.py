@@ -1,0 +1,83 @@
+"""`dynamo-bench sync --web-workers`: processes with one blocking call each, beside Redis."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+from rich.table import Table
+from rich.text import Text
+
+from dynamo_bench.harness import output
+from dynamo_bench.harness.clients import ClientProcesses
+from dynamo_bench.harness.cluster import Cluster, issue_client
+from dynamo_bench.harness.cpu import read_cpu_s
+from dynamo_bench.harness.progress import create_step_logger
+from dynamo_bench.harness.rounds import run_rounds
+from dynamo_bench.harness.security import client_environment
+from dynamo_bench.performance.other_stores import web_worker
+from dynamo_bench.performance.other_stores.adapter import StoreUnavailable, import_client
+from dynamo_bench.performance.other_stores.servers.redis import start_redis
+from dynamo_bench.performance.other_stores.web_worker import REDIS
+
+
+class WebPlan(NamedTuple):
+    processes: int
+    rounds: int
+    seconds: float
+    is_secure: bool
+    """Whether the nodes require TLS and authorization. Redis never does."""
+
+
+class Sample(NamedTuple):
+    ops_per_s: float
+    client_cpu_us: float
+    servers_cpu_us: float
+
+
+def compare_web_workers(plan: WebPlan, directory: Path | None, as_json: bool) -> None:
+    """Show each case's medians, and the median of its rounds' ratios to Redis's rate."""
+    absent: dict[str, str] = {}
+    samples, cases = asyncio.run(_measure(plan, directory, absent)), {}
+    headers = "per second", "client CPU µs", "servers' CPU µs", f"ratio to {REDIS}"
+    table = Table("case", *output.numeric_columns(*headers), box=None)
+    for case, rounds in samples.items():
+        medians = Sample(*map(median, zip(*rounds, strict=True)))
+        pairs = zip(rounds, samples.get(f"{case.split()[0]} {REDIS}", ()), strict=False)
+        ratio = None if absent else median(ours.ops_per_s / at.ops_per_s for ours, at in pairs)
+        cases[case] = medians._asdict() | {"ratio": ratio}
+        table.add_row(case, *(f"{each:,.0f}" for each in medians), f"{ratio:.2f}" if ratio else "")
+    document = plan._asdict() | {"cases": cases, "absent": absent}
+    output.show_result(as_json, document, table, *map(Text, absent.values()))
+
+
+async def _measure(
+    plan: WebPlan, directory: Path | None, absent: dict[str, str]
+) -> dict[str, list[Sample]]:
+    async with AsyncExitStack() as stack:
+        scratch = Path(stack.enter_context(TemporaryDirectory(None, "dynamo-bench-", directory)))
+        cluster = await stack.enter_async_context(Cluster(scratch, authorizes=plan.is_secure))
+        tls = issue_client(cluster.certificates, "root") if plan.is_secure else None
+        stack.enter_context(client_environment(tls.environment() if tls else {}))
+        try:
+            import_client("redis")
+            redis = await start_redis(stack, scratch)
+        except StoreUnavailable as error:
+            redis, absent[REDIS] = None, str(error)
+        spec = {"seeds": cluster.seeds, "redis": redis and redis.addresses[0]}
+        workers = ClientProcesses(web_worker.__name__, spec, plan.processes, scratch)
+        await stack.enter_async_context(workers)
+
+        async def measure(case: str) -> Sample:
+            pids = redis.pids if redis and case.endswith(REDIS) else cluster.pids
+            before_s = read_cpu_s(pids)
+            replies = await workers.all(do=case, seconds=plan.seconds)
+            count, per_s, cpu_s = (
+                sum(each[name] for each in replies) for name in ("count", "per_s", "cpu_s")
+            )
+            return Sample(per_s, cpu_s * 1e6 / count, (read_cpu_s(pids) - before_s) * 1e6 / count)
+
+        cases: list[str] = (await workers.all(do="fill"))[0]["cases"]
+        return await run_rounds(plan.rounds, cases, measure, log=create_step_logger())
