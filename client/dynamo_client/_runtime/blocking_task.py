@@ -7,7 +7,7 @@ with its lock held, and the loop would block on it for ever. Here the loop only 
 import asyncio
 import threading
 from collections.abc import Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from dynamo_client.errors import Closed
 
@@ -22,6 +22,8 @@ class BlockingTask(Generic[T]):
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
         self._coroutine = coroutine
         self._task: asyncio.Task[T] | None = None
+        self._value: Any = None
+        self._error: BaseException | None = None
         self._done = threading.Lock()
         self._done.acquire()
 
@@ -40,15 +42,16 @@ class BlockingTask(Generic[T]):
 
     def result(self) -> T:
         """Return the coroutine's value or raise its error; Closed if the loop has ended it."""
-        assert self._task is not None, "the task is done"
+        if self._error is None:
+            return cast(T, self._value)
         try:
-            return self._task.result()
-        except asyncio.CancelledError:
-            raise Closed(WAS_CLOSED) from None
+            raise self._error
         finally:
-            self._task = None  # the traceback refers to this object
+            self._error = None  # the traceback refers to this object
 
     def _finish(self, task: "asyncio.Task[T]") -> None:
-        if not task.cancelled():
-            task.exception()  # or asyncio logs it if the caller has left
+        self._task = None  # freed in the caller, it would run a finalizer that discards Ctrl-C
+        self._error = Closed(WAS_CLOSED) if task.cancelled() else task.exception()
+        if self._error is None:
+            self._value = task.result()
         self._done.release()

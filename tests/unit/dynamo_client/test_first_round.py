@@ -1,0 +1,193 @@
+"""A blocking caller's first round trip, which the simulator does not run, against a model."""
+
+import asyncio
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from random import Random
+from typing import Any
+
+import pytest
+from cluster_thread import ClusterThread, cluster_thread
+from fake_cluster import FakeCluster, FakeNode, hang_up, lost_answer, refuse, reply, silent
+
+from dynamo.errors import Code, Failure
+from dynamo.messages.events import Received
+from dynamo.messages.kv import (
+    DIGEST_ONLY,
+    PUT,
+    REPLICA_DIGEST,
+    REPLICA_GET,
+    REPLICA_RECORD,
+    REPLICA_REFUSED,
+)
+from dynamo.messages.membership import NEW_EPOCH
+from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTES
+from dynamo.messages.strong import STRONG_PUT
+from dynamo.wire import Link
+from dynamo.wire.link import KIND_PING
+from dynamo_client._cluster.calls import Calls
+from dynamo_client.sync import RAW, Database, PermissionDenied, connect
+from dynamo_node import ThreadedCluster
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="borrowing needs epoll")
+
+
+@pytest.fixture
+def cluster() -> Iterator[ClusterThread]:
+    with cluster_thread() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+    """Count the first rounds, those that were continued, and the calls that began by themselves."""
+    counts: Counter[str] = Counter()
+
+    def count(name: str, method: Any) -> Any:
+        return lambda *args, **options: counts.update([name]) or method(*args, **options)
+
+    for name in ("reserve_id", "adopt", "begin"):
+        monkeypatch.setattr(Calls, name, count(name, getattr(Calls, name)))
+    return counts
+
+
+def delay(node: FakeNode, link: Link, message: Any) -> None:
+    asyncio.get_running_loop().call_later(0.008, node.feed, Received(node.number(link), (message,)))
+
+
+def send_first(extra: Any, node: FakeNode, link: Link, message: Any) -> None:
+    link.send(extra)
+    node.feed(Received(node.number(link), (message,)))
+
+
+def answer_stale(node: FakeNode, link: Link, message: Any) -> None:
+    if message[0] == REPLICA_GET:
+        link.send(
+            (REPLICA_DIGEST if message[3] == DIGEST_ONLY else REPLICA_RECORD, message[1], None)
+        )
+    else:
+        count = len(message[3])
+        fields = [() if message[2] == BALLOTS else (each,) * count for each in (1, b"stale", 0)]
+        link.send((REGISTER_VOTES, message[1], ((0, "n1", 0),) * count, *fields))
+
+
+EXTRAS = (KIND_PING,), (NEW_EPOCH, 0, 1), (REPLICA_RECORD, 1, None)
+COMMON = [delay, hang_up, reply(REPLICA_RECORD, 7), *[partial(send_first, each) for each in EXTRAS]]
+READ_FAULTS = [*COMMON, silent, reply(REPLICA_REFUSED, "rebuilding"), *[answer_stale] * 4]
+WRITE_FAULTS = [*COMMON, lost_answer, refuse(Failure(Code.NOT_SERVING, "stopping"))]
+
+
+def arm_one_node(rng: Random, name: str, cluster: FakeCluster) -> None:
+    for node in cluster.nodes.values():
+        node.clear()
+    for kind in (REPLICA_GET, REGISTER_GETS):
+        cluster[name].rule(kind, rng.choice(READ_FAULTS), times=1)
+    for kind in (PUT, STRONG_PUT):
+        cluster[name].rule(kind, rng.choice(WRITE_FAULTS), times=1)
+
+
+def check_steps(
+    db: Database, rng: Random, steps: int, prefix: str, arm: Callable[[], None]
+) -> None:
+    """A write that was applied twice would leave a sibling, or skip a version."""
+    plain, strong = db.table("cart", RAW), db.strong("ledger", RAW)
+    histories: dict[str, list[bytes]] = {f"{prefix}{number}": [] for number in range(4)}
+    for _ in range(steps):
+        arm()
+        key, history = rng.choice(list(histories.items()))
+        if rng.random() < 0.4:
+            history.append(value := rng.randbytes(rng.choice([1, 1, 1000, 100_000])))
+            plain.update(key, lambda _, value=value: value, w=3)
+            strong.update(key, lambda _, value=value: value)
+        found = strong.get(key)
+        assert plain.get(key).values == found.values == history[-1:]
+        assert found.version == len(history)
+
+
+async def assert_no_slot_is_held(router: Any) -> None:
+    async with asyncio.timeout(20):
+        while router.calls.in_flight:
+            await asyncio.sleep(0.001)
+    assert [peer.in_flight for peer in router.links.peers.values()] == [0, 0, 0]
+    assert router.calls.large_write_bytes == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed", [0, *[pytest.param(at, marks=pytest.mark.long) for at in range(1, 12)]]
+)
+def test_requests_match_a_model_while_a_node_misbehaves(
+    cluster: ClusterThread, counts: Counter[str], seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dynamo_client._cluster.connections.SHORT_LIVED_S", 0.0)
+    rng, threads = Random(seed), 3 if seed % 4 == 3 else 1
+
+    def arm() -> None:
+        name = rng.choice(["n1", "n2", "n3"]) if threads == 1 else "n1"
+        cluster.do(partial(arm_one_node, rng, name))
+
+    with connect(cluster.seeds) as db, ThreadPoolExecutor(threads) as pool:
+        list(
+            pool.map(
+                lambda at: check_steps(db, Random(seed + at), 120 // threads, str(at), arm),
+                range(threads),
+            )
+        )
+        db.wait(partial(assert_no_slot_is_held, db._database._router))
+    assert threads > 1 or 0 < counts["adopt"] < counts["reserve_id"]
+
+
+def run_until_short(counts: Counter[str], request: Callable[[], object]) -> None:
+    """Repeat a request until it needs no call. On a loaded machine it may be hedged."""
+    for _ in range(1000):
+        counts.clear()
+        request()
+        if counts.keys() == {"reserve_id"}:
+            return
+    pytest.fail(f"no request ended in its first round: {counts}")
+
+
+@pytest.mark.parametrize("kind", [REPLICA_GET, REGISTER_GETS, PUT, STRONG_PUT])
+def test_a_first_round_sends_what_the_state_machine_sends(
+    cluster: ClusterThread, counts: Counter[str], kind: int
+) -> None:
+    is_write, sent = kind in (PUT, STRONG_PUT), set()
+
+    def take_messages(nodes: FakeCluster) -> None:
+        """Leave out the ids and the timeout."""
+        sent.clear()
+        sent.update((*at[3:9], *at[10:]) if is_write else at[2:-1] for at in nodes.requests(kind))
+        for node in nodes.nodes.values():
+            node.asked.clear()
+
+    def request(table: Any) -> Any:
+        return table.put("k", 1, ttl="1h", sort_key="s") if is_write else table.get("k")
+
+    with connect(cluster.seeds) as db:
+        table = db.table("session") if kind in (PUT, REPLICA_GET) else db.strong("ledger")
+        table.put("k", 1)
+        db.wait(lambda: request(table._table))
+        cluster.do(take_messages)
+        expected = set(sent)
+        run_until_short(counts, lambda: [cluster.do(take_messages), request(table)])
+        cluster.do(take_messages)
+    assert len(sent & expected) >= (1 if is_write else 2)
+
+
+@pytest.mark.slow
+def test_first_rounds_use_tls_and_obey_grants(counts: Counter[str]) -> None:
+    with ThreadedCluster(1, secure=True) as nodes, connect(nodes.seeds, tls=nodes.tls) as root:
+        root.security.create_role("app")
+        root.security.grant("app", "write", "session")
+        root.security.create_user("app", roles=["app"])
+        with connect(nodes.seeds, tls=nodes._cluster.client_tls("app")) as db:
+            table, value = db.table("session"), bytes(50_000)
+            run_until_short(counts, lambda: table.update("k", lambda _: value))
+            assert table.get("k").value == value
+            for denied in (db.table("cart"), db.strong("ledger")):
+                for request in (denied.get, partial(denied.put, value=1)):
+                    with pytest.raises(PermissionDenied):
+                        request("k")
