@@ -94,6 +94,7 @@ HOT_MODULES = [
     "client/dynamo_client/_cluster/peer.py",
     "client/dynamo_client/_requests/quorum_read.py",
     "client/dynamo_client/_requests/grouped_read.py",
+    "client/dynamo_client/_requests/first_round.py",
     "client/dynamo_client/_cluster/calls.py",
     "client/dynamo_client/_cluster/router.py",
     "client/dynamo_client/_requests/operations.py",
