@@ -176,6 +176,15 @@ groups:
         annotations:
           summary: "The process of {{ $labels.instance }} keeps being paused"
           runbook: docs/operate/runbook.md#dynamonodestuttering
+      - alert: DynamoStaleReads
+        expr: |
+          sum by (namespace, job, table) (rate(dynamo_stale_reads_total{age_ms="1000"}[5m]))
+          / sum by (namespace, job, table) (rate(dynamo_estimated_reads_total[5m])) > 0.001
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Over 0.1% of the gets of {{ $labels.table }} miss a write that is a second old"
+          runbook: docs/operate/runbook.md#dynamostalereads
       - alert: DynamoLinkLossy
         expr: dynamo_link_loss_ratio >= 0.02
         labels: {severity: warning}

@@ -6,7 +6,7 @@ release asks each owner of a strong item for that, so its request counts as a pa
 
 Requests are counted exactly. Keys and value sizes are sampled, at a distance that keeps the samples
 near SAMPLES_PER_PERIOD and shares them evenly among the busy tables. Periods end at the next
-request or report, so there is no timer.
+request or report, so there is no timer. A few of the sampled reads are also checked for staleness.
 """
 
 from collections import deque
@@ -60,11 +60,16 @@ from dynamo.model.load import (
     sum_traffic,
 )
 from dynamo.model.placements import count_majority
+from dynamo.model.stale_reads import StaleCounts
 from dynamo.model.types import ItemKey, TableId
 
 PERIOD_MS: Final = 2000.0
 SAMPLES_PER_PERIOD: Final = 2000
 """Raising it: keys with a smaller share are measured to within 10 %; lowering it: less CPU."""
+CHECKS_PER_PERIOD: Final = 40
+READS_PER_CHECK_MIN: Final = 10
+"""Reads that are checked for staleness, in all tables together. More checks narrow the interval of
+the estimate; each costs about as much as a coordinated get."""
 SAMPLED_BYTES_MAX: Final = 512 << 10
 """Memory for the keys of the current period. Beyond it, only those already seen are counted."""
 KEPT_BYTES_MAX: Final = 48 << 10
@@ -90,6 +95,7 @@ _OPERATIONS: Final[dict[int, str]] = {
     ),
 }
 _LAYOUTS: Final[dict[int, int]] = {kind: LAYOUTS[kind] for kind in _OPERATIONS}
+_PLAIN_READS: Final = (GET, BATCH_GET, REPLICA_GET, REPLICA_GETS)
 _END: Final = b"\x00\x01"
 """Ends the partition key within an item key."""
 _unpack: Final = msgspec.msgpack.Decoder(Period).decode
@@ -108,12 +114,23 @@ class SlowEntry(NamedTuple):
     caller: Caller
 
 
+class SampledRead(NamedTuple):
+    table: TableId
+    key: bytes
+    sort_key: bytes
+    weight: float
+    """The number of reads that it stands for."""
+    source: Source
+    is_direct: bool
+    """Whether the client reads the replicas itself."""
+
+
 class _TableMeter:
     """One table in the current period."""
 
-    def __init__(self, seen_before: int) -> None:
+    def __init__(self, id: int, seen_before: int) -> None:
         """`seen_before`: the items in the previous period."""
-        self.seen_before, self.stride = seen_before, 1
+        self.id, self.seen_before, self.stride = id, seen_before, 1
         """The mean distance between samples."""
         self.planned = self.ahead = 0
         """The items before the next sample, from the period's start and from now."""
@@ -122,6 +139,7 @@ class _TableMeter:
         self.counts: dict[int, float] = dict.fromkeys(_OPERATIONS, 0.0)
         self.latency_ms: dict[str, Distribution] = {}
         self.value_bytes: Distribution = {}
+        self.staleness: StaleCounts | None = None
         self.keys: dict[bytes, tuple[float, float]] = {}
         """Count and variance, by item key without partition and table."""
 
@@ -132,7 +150,7 @@ class _TableMeter:
         latency[bucket] = latency.get(bucket, 0.0) + weight
 
     def summarize(self) -> TableTraffic:
-        traffic = TableTraffic({}, self.latency_ms, self.value_bytes)
+        traffic = TableTraffic({}, self.latency_ms, self.value_bytes, staleness=self.staleness)
         for kind, count in self.counts.items():
             if count:
                 operation = READ if _OPERATIONS[kind] == REPLICA_READ else _OPERATIONS[kind]
@@ -156,6 +174,13 @@ class LoadMeter:
         self.find_caller: Callable[[Source, int], Caller] = lambda source, id: Caller()
         """Takes a request's source and id."""
         self.on_slow: Callable[[SlowEntry], None] = lambda entry: None
+        self.on_read: Callable[[SampledRead], None] = lambda read: None
+        self.staleness: dict[int, StaleCounts] = {}
+        """By table, since the node started."""
+        self._reads: dict[int, float] = {}
+        self._reads_before: dict[int, float] = {}
+        """Estimates of the plain reads by table, in this period and in the previous one."""
+        self._check_sequence = 16807
         self.read_clock_ms: Callable[[], float] | None = None
         """Times the requests that end within the event that began them."""
         self._tables: dict[int, _TableMeter] = {}
@@ -178,6 +203,7 @@ class LoadMeter:
         tables: dict[TableId, TableConfig],
         took_ms: float,
         now_ms: float,
+        source: Source = 0,
     ) -> None:
         """Count a client's frame, which was handled `took_ms` after it could have arrived."""
         if now_ms >= self._until_ms:
@@ -213,7 +239,7 @@ class LoadMeter:
                 meter.counts[kind] += items * weight
                 meter.ahead -= items
                 if meter.ahead < 0:
-                    self._sample(meter, raw, weight, took_ms)
+                    self._sample(meter, raw, weight, took_ms, source)
             if took_ms >= self.slow_ms:
                 self._log_arrival(caller, messages, tables, took_ms, now_ms)
         except MALFORMED:
@@ -237,6 +263,17 @@ class LoadMeter:
             return False  # `count` logs a slow frame
         meter.add_latency(operation, took_ms, float(items))
         return took_ms >= self.slow_ms
+
+    def count_staleness(self, id: int, sample: StaleCounts, now_ms: float) -> None:
+        """Record the result for a read that `on_read` was given."""
+        if now_ms >= self._until_ms:
+            self._begin_period(now_ms)
+        meter = self._tables.get(id) or self._add_table(id)
+        meter.staleness = meter.staleness or StaleCounts()
+        meter.staleness.add(sample)
+        if id not in self.staleness:
+            self.staleness[id] = StaleCounts()
+        self.staleness[id].add(sample)
 
     def log_slow(
         self,
@@ -296,7 +333,7 @@ class LoadMeter:
         return meter
 
     def _add_table(self, id: int) -> _TableMeter:
-        meter = self._tables[id] = _TableMeter(self._seen_before.get(id, 0))
+        meter = self._tables[id] = _TableMeter(id, self._seen_before.get(id, 0))
         meter.stride = self._choose_stride(meter)
         meter.ahead = meter.planned = self._next_below(meter.stride)
         return meter
@@ -310,7 +347,9 @@ class LoadMeter:
         self._sequence = self._sequence * 48271 % 2147483647
         return self._sequence % bound
 
-    def _sample(self, meter: _TableMeter, raw: Any, weight: float, took_ms: float) -> None:
+    def _sample(
+        self, meter: _TableMeter, raw: Any, weight: float, took_ms: float, source: Source
+    ) -> None:
         """Take the samples that fall in this message; `meter.ahead` counts from its end."""
         kind, stride, total = raw[0], self._choose_stride(meter), 0.0
         while meter.ahead < 0:
@@ -320,6 +359,8 @@ class LoadMeter:
             meter.ahead += distance
             meter.planned += distance
             total += count
+            if kind in _PLAIN_READS:
+                self._choose_check(meter.id, raw, index, count, source)
             if kind in (REPLICA_GETS, REGISTER_GETS):
                 self._add_key(meter, raw[3][index][6:], count, weight)
             elif kind in (REPLICA_GET, ACCEPTOR_STATE_REQUEST):
@@ -331,6 +372,19 @@ class LoadMeter:
                     meter.value_bytes[bucket] = meter.value_bytes.get(bucket, 0.0) + count
         if _OPERATIONS[kind] == REPLICA_READ:
             meter.add_latency(REPLICA_READ, took_ms, total)
+
+    def _choose_check(self, id: int, raw: Any, index: int, count: float, source: Source) -> None:
+        """Pass on a sample of `count` reads at random, so that each table gets its share."""
+        reads = self._reads[id] = self._reads.get(id, 0.0) + count
+        tables = max(len(self._reads), len(self._reads_before))
+        expected = max(reads, self._reads_before.get(id, 0.0)) * tables
+        weight = max(expected / CHECKS_PER_PERIOD, float(READS_PER_CHECK_MIN), count)
+        self._check_sequence = self._check_sequence * 48271 % 2147483647
+        if self._check_sequence / 2147483647 * weight >= count:
+            return
+        if (item := find_item(raw, index)) is not None:
+            is_direct = _OPERATIONS[raw[0]] == REPLICA_READ
+            self.on_read(SampledRead(item[0], item[1], item[2], weight, source, is_direct))
 
     def _add_key(self, meter: _TableMeter, name: bytes, count: float, weight: float) -> None:
         if (known := meter.keys.get(name)) is not None:
@@ -345,7 +399,7 @@ class LoadMeter:
             _limit_keys(tables.values())
             packed = msgspec.msgpack.encode((tables, _limit_callers(self._callers)))
             self._finished.append((self._until_ms, memoryview(packed).tobytes()))
-        self._seen_before = {}
+        self._seen_before, self._reads_before, self._reads = {}, self._reads, {}
         if now_ms < self._until_ms + PERIOD_MS:
             seen = {id: each.planned - each.ahead for id, each in self._tables.items()}
             self._seen_before = {id: count for id, count in seen.items() if count}

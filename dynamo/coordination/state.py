@@ -9,6 +9,7 @@ from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.load_meter import LoadMeter
 from dynamo.coordination.peers import Peers
+from dynamo.coordination.reads.freshness import Freshness
 from dynamo.coordination.request_ids import SHARED, RequestIds
 from dynamo.coordination.tables import Tables
 from dynamo.coordination.writes.counters import CounterConfirmations
@@ -81,6 +82,7 @@ class CoordinatorState:
         "confirmations",
         "epoch",
         "fenced",
+        "freshness",
         "held_hints",
         "identity",
         "is_paused",
@@ -138,6 +140,9 @@ class CoordinatorState:
             else previous.admission
         )
         self.load: LoadMeter = LoadMeter(self.me) if previous is None else previous.load
+        self.freshness: Freshness = (
+            previous.freshness if previous else Freshness(self.me, self.peers)
+        )
         self.fenced: FencedKeys = FencedKeys() if previous is None else previous.fenced
         self.watermarks: Watermarks = Watermarks() if previous is None else previous.watermarks
         self.held_hints: dict[NodeId, HeldHints] = {}

@@ -107,6 +107,7 @@ class Kernel:
         self._readable = components.readable
         self._scheduler = components.scheduler
         self._fence = components.fence
+        self._freshness = components.state.freshness
         self._paxos_outbox = components.strong.outbox
         self._pacer = components.shipping.pacer if components.shipping else None
         self._change_reader = components.change_reader
@@ -296,6 +297,8 @@ class Kernel:
             accepted, refusals = self._fence.filter(source, event.messages)
             event = Received(source, accepted)
             self._effects.extend(refusals)
+        if self._freshness.watchers and now.monotonic_ms >= self._freshness.check_ms:
+            self._effects.extend(self._freshness.refresh(now.monotonic_ms))
         may_coalesce = isinstance(source, int) and len(event.messages) >= COALESCED_MIN
         puts: list[Put] = []
         try:

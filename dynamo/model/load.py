@@ -9,6 +9,8 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from msgspec import Struct
 
+from dynamo.model.stale_reads import StaleCounts
+
 T = TypeVar("T")
 
 READ: Final = "read"
@@ -63,6 +65,8 @@ class TableTraffic(Struct, omit_defaults=True):
     keys: list[KeyCount] = []
     forgotten: float = 0.0
     """The most that a key's count lacks, because only the hottest keys are kept."""
+    staleness: StaleCounts | None = None
+    """Always as counts."""
 
     def keep_keys(self, count: int) -> None:
         """Forget all but the first keys, which must be sorted."""
@@ -127,6 +131,8 @@ class MemberLoad(Struct, frozen=True):
     slow: list[SlowRequest] = []
     slow_ms: float = 0.0
     log_level: str = ""
+    catching_up: list[str] = []
+    """The tables in which the member may lack writes."""
 
 
 def find_bucket(value: float) -> int:
@@ -149,6 +155,9 @@ def sum_traffic(parts: Iterable[TableTraffic], scale: float = 1.0) -> TableTraff
     keys: dict[tuple[bytes, bytes], tuple[float, float]] = {}
     for part in parts:
         total.forgotten += part.forgotten * scale
+        if part.staleness is not None:
+            total.staleness = total.staleness or StaleCounts()
+            total.staleness.add(part.staleness)
         add_weights(total.counts, part.counts, scale)
         add_weights(total.value_bytes, part.value_bytes, scale)
         for operation, latency in part.latency_ms.items():

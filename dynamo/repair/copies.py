@@ -49,6 +49,8 @@ class CopyLedger:
         self.awaited: dict[ItemKey, float] = {}
         """When writes were rejected, oldest first. The writer of a replacement removes its key."""
         self._missed_ms: dict[PartitionId, float] = {}
+        self.last_missed_ms = 0.0
+        """When this node last refused a write in this epoch."""
         owned = {partition for partition, _ in self._trees.names()}
         swept = previous._swept_ms if previous else {}
         self._swept_ms: dict[PartitionId, float] = {at: swept[at] for at in owned & swept.keys()}
@@ -57,7 +59,13 @@ class CopyLedger:
 
     def record_refusal(self, key: ItemKey) -> None:
         """Record that this node did not store a write that its co-owners may have."""
-        self._missed_ms[partition_of_key(key)] = self._now().monotonic_ms
+        self._missed_ms[partition_of_key(key)] = self.last_missed_ms = self._now().monotonic_ms
+
+    def has_merged_all(self, peer: NodeId, since_ms: float) -> bool:
+        """Return whether every shared tree with a table was merged after `since_ms`."""
+        used = set(self._trees.copies.values())
+        names = (name for name in self._in_sync.names(peer) if name[1] in used)
+        return all(self._in_sync.merged_ms(peer, name) > since_ms for name in names)
 
     def await_replacement(self, key: ItemKey) -> None:
         """Record a rejection that a later write of the item normally follows at once."""

@@ -300,6 +300,13 @@
     dynamo_quarantined_stores: 0 0 1
   firing: [DynamoDiskHung, DynamoDiskSlow, DynamoNodeStuttering, DynamoLinkLossy, DynamoStoreQuarantined]
 
+- name: reads are a second out of date
+  minutes: 7
+  series:
+    dynamo_estimated_reads_total{table="cart"}: 0+10000x7
+    dynamo_stale_reads_total{table="cart",age_ms="1000"}: 0+20x7
+  firing: [DynamoStaleReads]
+
 - name: a disk fails
   minutes: 7
   series:

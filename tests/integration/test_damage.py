@@ -21,7 +21,7 @@ from frames_client import FramesClient, get, packed, put
 from scraping import until_metrics
 from verified_load import wait_until_all_serve
 
-from dynamo.messages.kv import STATUS_REQUEST, GetResponse, PutResponse, StatusRequest
+from dynamo.messages.kv import STATUS_REQUEST, PutResponse, StatusRequest
 from dynamo.storage.table.checkpoint import read_position
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.wal.segment import encode_group, read_valid_groups
@@ -58,12 +58,9 @@ class DamagedCluster:
         await self.assert_local_copy_complete(name)
 
     async def assert_local_copy_complete(self, name: str) -> None:
-        """Read at R=1 through this node, whose own copy answers first."""
         async with FramesClient(self.port(name)) as client:
             for number in range(self.written):
-                answer = await client.ask(get(b"key %d" % number, r=1))
-                assert isinstance(answer, GetResponse), answer
-                assert answer.payloads == (packed([number, BODY]),)
+                assert await client.read_own(b"key %d" % number) == (packed([number, BODY]),)
 
     def port(self, name: str) -> int:
         return self.cluster.port + int(name[1:]) - 1
@@ -170,8 +167,7 @@ async def test_corrupt_value_is_served_by_peers_and_repaired(nodes: DamagedClust
     assert metrics["dynamo_damaged_keys"] == 0
     assert metrics["dynamo_corrupt_records_total"] >= 1
     async with FramesClient(nodes.port("n2")) as client:
-        alone = await client.ask(get(b"precious", r=1))
-        assert alone.payloads == answer.payloads
+        assert await client.read_own(b"precious") == answer.payloads
 
 
 def flip_bits(file: Path, near: bytes) -> int:

@@ -14,7 +14,7 @@ from frames_client import FramesClient, get, packed, put
 from verified_load import wait_until_all_serve
 
 from dynamo.errors import Code
-from dynamo.messages.kv import Failed, GetResponse, PutResponse
+from dynamo.messages.kv import Failed, PutResponse
 from dynamo_client import Database, QuorumNotReached, Unavailable, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -53,12 +53,10 @@ class FaultyDiskCluster:
             await asyncio.gather(*(cart.put(f"key {n}", n, w=3) for n in numbers))
 
     async def n3_has(self, numbers: range) -> None:
-        """Check n3's own copy with R=1."""
+        """Check n3's own copy."""
         async with FramesClient(self.port) as client:
             for number in numbers:
-                answer = await client.ask(get(b"key %d" % number, r=1))
-                assert isinstance(answer, GetResponse), answer
-                assert answer.payloads == (packed(number),)
+                assert await client.read_own(b"key %d" % number) == (packed(number),)
 
     async def takes_puts(self, takes: bool) -> None:
         """Wait until n3 accepts or refuses puts."""

@@ -18,7 +18,7 @@ from single_node import CART, SESSION, WALL_MS, SingleNode, sent
 from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.events import Send
 from dynamo.messages.gossip import CLOCK_RESPONSE
-from dynamo.messages.kv import GetResponse, PutResponse
+from dynamo.messages.kv import PutResponse
 from dynamo.messages.registry import SPECS, Message
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.keys import item_key
@@ -238,9 +238,7 @@ def test_valid_requests_are_served_after_arbitrary_input(
     for peer in world.peers[1:]:  # n2 may have reported any time; the others outvote it
         world.report_clock(peer)
     fresh = b"a key that nobody has touched"
-    assert sent(
-        world.feed_message(CLIENT, world.get(next(_untouched(world)), r=1)), GetResponse, CLIENT
-    )
+    assert world.read_alone(next(_untouched(world)), CLIENT).payloads == ()
     world.feed_message(CLIENT, world.put(next(_untouched(world)), fresh, w=1))
     assert sent(world.persist(), PutResponse, CLIENT)
 

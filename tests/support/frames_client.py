@@ -8,13 +8,27 @@ from typing import Any
 
 import msgpack
 
-from dynamo.messages.kv import GET, PUT, Get, Put
+from dynamo.messages.kv import (
+    CLUSTER_REQUEST,
+    GET,
+    PUT,
+    REPLICA_GET,
+    ClusterRequest,
+    Get,
+    Put,
+    ReplicaGet,
+    ReplicaRecord,
+)
 from dynamo.messages.registry import Message, parse
+from dynamo.model.keys import item_key
 from dynamo.model.types import TableId
+from dynamo.records.codec import decode_record, live_payloads
 from dynamo.records.record import operation_id
+from dynamo.ring import partition_of, token_of
 from dynamo.wire import FrameDecoder, FrameEncoder, Hello, HelloDecoder, Refusal, encode_hello
 from dynamo.wire.frames import FRAME_FORMAT
 from dynamo.wire.link import KIND_GOODBYE, KIND_PING, KIND_PONG
+from dynamo_client._cluster.view import parse_view
 
 ANSWER_S = 30.0
 CART, SESSION, CATALOG = TableId(1), TableId(2), TableId(3)
@@ -34,7 +48,7 @@ class FramesClient:
         self._port, self._hello = port, hello
         self._decoder, self._encoder = FrameDecoder(), FrameEncoder()
         self._waiting: list[tuple[Any, ...]] = []
-        self._ids = count(1)
+        self._ids, self._partitions = count(1), 0
         self.theirs: Hello | Refusal | None = None
 
     async def __aenter__(self) -> "FramesClient":
@@ -80,6 +94,16 @@ class FramesClient:
                 assert answer is not None, "the node closed the connection"
                 if answer.id == id:  # type: ignore[union-attr]
                     return answer
+
+    async def read_own(self, key: bytes) -> tuple[bytes, ...]:
+        """Return the node's own values of a cart. At R=1 it asks others while it catches up."""
+        if not self._partitions:
+            cluster = await self.ask(ClusterRequest(CLUSTER_REQUEST, 0))
+            self._partitions = parse_view(cluster).ring.partitions
+        item = item_key(partition_of(token_of(CART, key), self._partitions), CART, key, b"")
+        answer = await self.ask(ReplicaGet(REPLICA_GET, 0, item, None))
+        assert isinstance(answer, ReplicaRecord), answer
+        return live_payloads(decode_record(answer.record), "siblings") if answer.record else ()
 
     async def next(self) -> Message | None:
         """Return the next message other than a ping or pong, or None once closed."""

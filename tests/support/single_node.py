@@ -20,7 +20,7 @@ from dynamo.messages.events import (
     Tick,
 )
 from dynamo.messages.gossip import CLOCK_RESPONSE
-from dynamo.messages.kv import GET, PUT, Get, Put
+from dynamo.messages.kv import GET, PUT, REPLICA_REFUSED, Get, GetResponse, Put, ReplicaGet
 from dynamo.messages.membership import EpochMessage, ProtocolState
 from dynamo.messages.registry import Message
 from dynamo.metrics import Metrics
@@ -125,6 +125,17 @@ class SingleNode:
         operation = operation_id((WALL_MS + int(self.now_ms)) << 16, 1, number)
         sort_key, id = b"", number if id is None else id
         return Put(PUT, id, deadline_ms, 0, table, key, sort_key, context, value, operation, w)
+
+    def read_alone(self, key: bytes, client: int = 7) -> GetResponse:
+        """Get at R=1. If n1 asks its peers because it may be behind, they refuse."""
+        effects = self.feed_message(client, self.get(key, r=1))
+        for effect in effects:
+            if isinstance(effect, Send) and isinstance(effect.message, ReplicaGet):
+                effects += self.feed_message(
+                    effect.to, (REPLICA_REFUSED, effect.message.id, "busy")
+                )
+        (response,) = sent(effects, GetResponse, client)
+        return response
 
     def get(self, key: bytes, *, table: TableId = CART, r: int = 0, deadline_ms: int = 0) -> Get:
         return Get(GET, self._cluster.next_id(), deadline_ms, 0, table, key, b"", r)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from dynamo.model.stale_reads import OWN_WRITES_WARNING
 from dynamo_bench.harness import output
 from dynamo_bench.harness.options import (
     REPLICA_COUNTS,
@@ -161,6 +162,8 @@ def tune(
         refuse_options(context, ("rtt",), "--seeds measures the round trips")
         counts = parse_choices(n, REPLICA_COUNTS, "--n") if is_given(context, "n") else None
         question = Question(table, requirements, demand, counts, users, strong)
+        if not is_given(context, "seconds"):
+            seconds = demand.options.get("duration", seconds)
         asking = _ask_cluster(seeds, question, bool(trace), seconds if trial else None, rate)
         advice = run_interruptibly(asking)
         show(advice, table, report, as_json=as_json)
@@ -185,6 +188,8 @@ def tune(
     best = format_table_config(ranking[0].choice, table) if not ranking[0].lacks else None
     first, *others = (each.choice for each in ranking[:1] + [a for a in ranking[1:] if not a.lacks])
     rivals = [each for each in others if is_too_close(first, each, traffic.read_share)]
+    if best and first.r + first.w <= first.n:
+        typer.echo(f"{OWN_WRITES_WARNING}.", err=True)
     if as_json:
         close = [dict(zip("nrw", each, strict=False)) for each in rivals]
         rows = [each.as_json() for each in ranking]
@@ -202,7 +207,7 @@ def tune(
 async def _ask_cluster(
     seeds: str, question: "Question", has_trace: bool, trial_s: float | None, rate: float | None
 ) -> "Recommendation":
-    from dynamo_bench.tuning.live.demand import learn_demand
+    from dynamo_bench.tuning.live.demand import fetch_staleness, learn_demand
     from dynamo_bench.tuning.live.recommendation import recommend
     from dynamo_bench.tuning.live.trial import TrialPlan
 
@@ -210,7 +215,8 @@ async def _ask_cluster(
         demand = question.demand if has_trace else await learn_demand(db, question.table)
         rate = rate or demand.choose_trial_rate()
         plan = TrialPlan(demand.profile, rate, trial_s) if trial_s else None
-        return await recommend(db, question._replace(demand=demand, trial=plan))
+        measured = await fetch_staleness(db, question.table)
+        return await recommend(db, question._replace(demand=demand, trial=plan, measured=measured))
 
 
 def _parse_option(text: str | None, parse: Callable[[str], T], option: str) -> T | None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from math import ceil, isnan
 from typing import NamedTuple
 
+from dynamo.model.stale_reads import compute_interval
 from dynamo_bench.harness.names import ZONES
 from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.traffic import TrafficSummary
@@ -53,6 +54,15 @@ class Requirements(NamedTuple):
     tolerance: FaultTolerance | None = None
     rpo_ms: float | None = None
     """The most recent writes that the loss of a region may take."""
+
+    def describe(self) -> list[str]:
+        limits = {"read p99": self.read_p99_ms, "write p99": self.write_p99_ms, "RPO": self.rpo_ms}
+        parts = [f"{name} at most {ms:g} ms" for name, ms in limits.items() if ms is not None]
+        if self.stale:
+            share, after_ms = self.stale
+            when = "" if after_ms is None else f" {after_ms:g} ms after a write"
+            parts.append(f"at most {100 * share:g}% of reads stale{when}")
+        return parts + ([f"survive {self.tolerance.describe()}"] if self.tolerance else [])
 
 
 def parse_duration_ms(text: str) -> float:
@@ -113,6 +123,9 @@ def find_unmet(
         share = traffic.stale(choice) if after_ms is None else choice.stale_after(after_ms)
         if share > limit:
             yield f"{share:.2%} stale" + ("" if after_ms is None else f" after {after_ms:g} ms")
+        stale, probes = choice.probed or (0, 0)
+        if after_ms == 0 and stale and compute_interval(stale / probes, probes)[0] > limit:
+            yield f"{stale / probes:.2%} stale in the trial"
     if requirements.tolerance:
         yield from (check or check_assumed_zones)(choice, requirements.tolerance)
 

@@ -17,6 +17,8 @@ class TrafficSummary(NamedTuple):
     read_share: float = 0.5
     ages: tuple[tuple[float, float], ...] = ()
     """(ms since the item's last write, fraction of all reads), for items written in the trace."""
+    rate: float | None = None
+    """Requests per second; None without times."""
 
     def stale(self, choice: QuorumChoice) -> float:
         """Return the expected stale fraction of all reads."""
@@ -27,6 +29,7 @@ def summarize_traffic(operations: Iterable[TimedAction]) -> TrafficSummary:
     """A `modify` counts as both a read and a write."""
     written_s = OrderedDict[int, float]()
     reads_by_age, reads, writes = [0] * len(AGES_MS), 0, 0
+    at_s = 0.0
     for at_s, (kind, key, _, _) in operations:
         if kind in READING or kind == "modify":
             reads += 1
@@ -43,4 +46,6 @@ def summarize_traffic(operations: Iterable[TimedAction]) -> TrafficSummary:
         for age_ms, count in zip(AGES_MS, reads_by_age, strict=True)
         if count
     ]
-    return TrafficSummary(reads / (reads + writes or 1), tuple(ages))
+    return TrafficSummary(
+        reads / (reads + writes or 1), tuple(ages), (reads + writes) / at_s if at_s else None
+    )

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
-from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_12
+from dynamo.messages.catch_up import CATCH_UP_WATCH
+from dynamo.model.types import NodeId, TableId
+from dynamo.protocol import PROTOCOL_12, PROTOCOL_13
 from dynamo.util.outliers import SLOW_MS_MIN
 from dynamo.wire import Link
 
@@ -42,6 +43,7 @@ class Peer:
 
     __slots__ = (
         "address",
+        "behind",
         "fit_until_ms",
         "has_new_sample",
         "in_flight",
@@ -60,6 +62,7 @@ class Peer:
         "score",
         "suspect_after_ms",
         "waiting_since_ms",
+        "watched_link",
     )
 
     def __init__(self, node: NodeId) -> None:
@@ -83,6 +86,9 @@ class Peer:
         """The round trip to its region; 0 for a nearby one, and without regions."""
         self.suspect_after_ms = SUSPECT_AFTER_MS
         self.is_ejected = False
+        self.behind: frozenset[TableId] = frozenset()
+        """The tables in which the node has said, on `watched_link`, that it is catching up."""
+        self.watched_link: Link | None = None
         self.fit_until_ms = -inf
         """Until when it may get a write that cannot be repeated, without a probe."""
         self.on_slow: Callable[[Peer, float], None] = lambda peer, took_ms: None
@@ -93,6 +99,18 @@ class Peer:
         self.rtt_ms, self.suspect_after_ms = rtt_ms, SUSPECT_AFTER_MS + rtt_ms
         self.latency_ms = max(self.latency_ms, rtt_ms)
         self.score = (self.in_flight + 1) * self.latency_ms
+
+    def check_current(self, table: TableId) -> bool:
+        """Return whether a read with R + W <= N may rely on the node, and subscribe to changes.
+
+        Check again when the response arrives: a notice may have preceded it.
+        """
+        link = self.link
+        if link is not self.watched_link:
+            self.watched_link, self.behind = link, frozenset()
+            if link is not None and link.version >= PROTOCOL_13:
+                link.send((CATCH_UP_WATCH, 0))
+        return table not in self.behind
 
     def send_read(self, request: tuple[Any, ...], deadline_ms: float, now_ms: float) -> None:
         """Send a direct read, with its timeout if the node takes one."""
@@ -168,6 +186,22 @@ class Peer:
     def is_undecided(self) -> bool:
         """Whether the peer has no link yet, but may connect at any moment."""
         return self.link is None and (self.is_awaited or not self.reason)
+
+
+def select_current(owners: list[Peer], table: TableId, now_ms: float) -> list[Peer]:
+    """Return the owners that a read with R + W <= N may ask directly (decision 366).
+
+    If they are too few, it needs a coordinator, which can also use those that are catching up.
+    """
+    current = [peer for peer in owners if peer.check_current(table)]
+    if len(current) == len(owners):
+        return current
+    return [peer for peer in current if not peer.is_silent(now_ms)]
+
+
+def put_current_first(owners: list[Peer], table: TableId) -> list[Peer]:
+    """Order the coordinators of such a read. One that is catching up may reach no other owner."""
+    return sorted(owners, key=lambda peer: not peer.check_current(table))
 
 
 def get_round_trip_ms(peer: Peer) -> float:

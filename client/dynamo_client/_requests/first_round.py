@@ -137,7 +137,8 @@ class FirstRound:
         if rings.target is not None or table.extra or now_ms >= deadline_ms:
             return 0
         needed = r
-        best = rank_owners(router, partition, n, [], now_ms)
+        partial_table = table.id if r + table.w <= table.n else None
+        best = rank_owners(router, partition, n, [], now_ms, partial_table)
         if len(best) < needed:
             return 0
         peers, rtt_ms = best[:needed], 0.0

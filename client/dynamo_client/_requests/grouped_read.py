@@ -91,7 +91,7 @@ class GroupedRead(ReplicaRead):
             return
         if len(response.found) > len(self._keys):
             raise ProtocolViolation("more records than keys")
-        if peer not in self._sent_ms:
+        if peer not in self._sent_ms or self._replace_if_behind(peer, now_ms):
             return
         took_ms = now_ms - self._sent_ms.pop(peer)
         peer.record_response(took_ms)

@@ -2,7 +2,8 @@
 
 The best owner returns its record and R - 1 others return digests. An owner whose digest differs is
 then asked for its record. A slow response triggers a hedge, within the hedge budget; an owner that
-rejects the read, disconnects or is suspect is replaced regardless of the budget.
+rejects the read, disconnects or is suspect is replaced regardless of the budget. With R + W <= N,
+so is one that is catching up.
 
 Clients never write records, so read repair is delegated to an owner.
 """
@@ -23,9 +24,9 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.registry import parse
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.wire import Message
-from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms, select_current
 from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
 
@@ -37,14 +38,24 @@ _score = attrgetter("score")
 
 
 def rank_owners(
-    router: Router, partition: PartitionId, n: int, asked: list[NodeId], now_ms: float
+    router: Router,
+    partition: PartitionId,
+    n: int,
+    asked: list[NodeId],
+    now_ms: float,
+    partial_table: TableId | None,
 ) -> list[Peer]:
-    """Return the available, untried owners by distance and score, suspects last."""
+    """Return the available, untried owners by distance and score, suspects last.
+
+    `partial_table` is the table if R + W <= N; owners that are catching up in it are left out.
+    """
     best = [
         peer
         for peer in router.owners(partition, n)
         if peer.link is not None and peer.in_flight < IN_FLIGHT_MAX and peer.node not in asked
     ]
+    if partial_table is not None:
+        best = select_current(best, partial_table, now_ms)
     best.sort(key=_score)
     if router.regions.nodes is not None:
         best.sort(key=get_round_trip_ms)
@@ -65,6 +76,7 @@ class ReplicaRead:
         "_hedge_ms",
         "_hedged",
         "_n",
+        "_partial_table",
         "_partition",
         "_read",
         "_router",
@@ -93,6 +105,8 @@ class ReplicaRead:
         self.key, self._partition, self._n, self.deadline_ms = key, partition, n, deadline_ms
         self._read = QuorumRead(router.view.rings.needed(partition, table, n, r))
         self._generation = router.generation
+        self._partial_table: TableId | None = table.id if r + table.w <= table.n else None
+        """The table, if R + W <= N."""
         self._sent_ms: dict[Peer, float] = {}
         self._digest_peers: list[Peer] = []
         self._hedge_ms = inf
@@ -117,7 +131,10 @@ class ReplicaRead:
         best = self._rank_owners(now_ms)
         missing = max(0, read.short_by)
         if missing > len(best):
-            self._park_or_fail()
+            if self._avoids_an_owner():
+                self._fail(Code.QUORUM_NOT_REACHED, "", ())
+            else:
+                self._park_or_fail()
             return
         known = None
         is_first_round, rtt_ms = not read.asked, 0.0
@@ -144,7 +161,7 @@ class ReplicaRead:
         data = message[2]
         if data is not None and type(data) is not bytes:
             raise ProtocolViolation("a record is not bytes")
-        if peer not in self._sent_ms:
+        if peer not in self._sent_ms or self._replace_if_behind(peer, now_ms):
             return
         if kind == REPLICA_DIGEST and peer not in self._digest_peers:
             raise ProtocolViolation("expected a record, got a digest")
@@ -178,7 +195,7 @@ class ReplicaRead:
             return
         if now_ms >= self._hedge_ms:
             self._hedge(now_ms)
-        if self._is_cut_off(now_ms):
+        if self._is_cut_off(now_ms) or self._lacks_current_owners(now_ms):
             silent = tuple((node, "no answer") for node in self._read.pending)
             self._fail(Code.QUORUM_NOT_REACHED, "", silent)
             return
@@ -193,7 +210,33 @@ class ReplicaRead:
             self._sent_ms.clear()
 
     def _rank_owners(self, now_ms: float) -> list[Peer]:
-        return rank_owners(self._router, self._partition, self._n, self._read.asked, now_ms)
+        return rank_owners(
+            self._router, self._partition, self._n, self._read.asked, now_ms, self._partial_table
+        )
+
+    def _replace_if_behind(self, peer: Peer, now_ms: float) -> bool:
+        """Discard the response of an owner that turns out to be catching up."""
+        if self._partial_table is None or self._partial_table not in peer.behind:
+            return False
+        peer.record_response(now_ms - self._sent_ms.pop(peer))
+        self._read.refuse(peer.node, "catching up")
+        self.advance(now_ms)
+        return True
+
+    def _avoids_an_owner(self) -> bool:
+        table = self._partial_table
+        if table is None:
+            return False
+        owners = self._router.owners(self._partition, self._n)
+        return not all(peer.check_current(table) for peer in owners)
+
+    def _lacks_current_owners(self, now_ms: float) -> bool:
+        """Return whether only an owner that is catching up could replace the silent ones."""
+        return (
+            self._avoids_an_owner()
+            and all(peer.is_silent(now_ms) for peer in self._sent_ms)
+            and not self._rank_owners(now_ms)
+        )
 
     def _ask(self, peer: Peer, now_ms: float, known: bytes | None = None) -> None:
         self._read.ask(peer.node)

@@ -75,7 +75,7 @@ class RegisterRead(ReplicaRead):
         if message[0] != REGISTER_VOTES:
             self._handle_rejection(peer, response, now_ms)
             return
-        if peer not in self._sent_ms:
+        if peer not in self._sent_ms or self._replace_if_behind(peer, now_ms):
             return
         ballots: tuple[Any, ...] = response.ballots
         has_values = peer not in self._digest_peers

@@ -120,6 +120,9 @@ class EmptyPartitionSkipper(Component):
             chosen = [node for node in peers if node in owners][:needed]
             if len(chosen) < needed or len({*page.asked, *chosen}) > PEERS_MAX:
                 return
+            readers = [state.me, *chosen] if state.me in owners else chosen
+            if not state.freshness.suffice(readers, table, r):
+                return
             for node in chosen:
                 page.asked.setdefault(node, []).append(partition)
             page.end = partition + 1

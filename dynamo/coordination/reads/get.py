@@ -6,7 +6,7 @@
 
 A replica that is rebuilding the partition never counts towards R. The read fails as soon as the
 quorum is unreachable. On a sloppy table fallbacks replace missing owners, but count only if they
-hold a hint for the item.
+hold a hint for the item. With R + W <= N, the read may ask further owners (`freshness`).
 
 With blocking repair (Attiya, Bar-Noy and Dolev, "Sharing memory robustly", 1995; decision 024):
 
@@ -23,6 +23,8 @@ from dynamo.coordination.failures import (
     quorum_error_code,
     read_failure,
 )
+from dynamo.coordination.peers import SUSPECT_AFTER_MS
+from dynamo.coordination.reads.freshness import WAIT_SHARE
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.reads.shared_records import SHARED_BYTES_MIN, SharedRecords
 from dynamo.coordination.request_ids import DURABLE_GETS, GETS, RequestIds
@@ -68,6 +70,8 @@ class _PendingGet:
         "hedged",
         "key",
         "local",
+        "partial_r",
+        "patience_ms",
         "read",
         "repair",
         "request_id",
@@ -99,6 +103,8 @@ class _PendingGet:
         self.candidates: list[NodeId] = []
         self.hedged = self.damaged = self.fallbacks_added = self.shares_record = False
         self.sloppy = sloppy
+        self.partial_r, self.patience_ms = 0, 0.0
+        """R if R + W <= N, and until when such a read waits for a current owner."""
         self.repair: _BlockingRepair | None = None
         """None for an ordinary read, and once the write-back has started."""
 
@@ -138,6 +144,8 @@ class GetCoordinator(Component):
         )
         id = ids.next()
         self._open[id] = get
+        if get.partial_r:
+            return self._begin_partial(id, get, state.timeout_ms(request.deadline_ms), now_ms)
         if get.read.reached:
             return self._respond(id, get, now_ms)
         decisions = self._ask_more(id, get, now_ms)
@@ -162,7 +170,7 @@ class GetCoordinator(Component):
             return []
         requested_ms = get.sent_ms.get(node, get.started_ms)
         self._state.peers.answered(node, now_ms - requested_ms)
-        if get.read.answer(node, record):
+        if get.read.answer(node, record) or (get.partial_r and get.read.reached):
             return self._respond(id, get, now_ms)
         return []
 
@@ -203,7 +211,9 @@ class GetCoordinator(Component):
             if (get := self._open.get(id)) is not None:
                 decisions += self._hedge(id, get, now_ms)
         for id in self._deadlines.due(now_ms):
-            if (get := self._open.get(id)) is not None:
+            if (get := self._open.get(id)) is not None and get.read.reached:
+                decisions += self._respond(id, get, now_ms)
+            elif get is not None:
                 decisions += self._fail(id, get, Code.DEADLINE_EXCEEDED, now_ms)
         return decisions
 
@@ -216,7 +226,7 @@ class GetCoordinator(Component):
 
     def validate(self) -> None:
         for get in self._open.values():
-            assert not get.read.reached, "a read with R answers was not answered"
+            assert get.partial_r or not get.read.reached, "a read with R answers was not answered"
             assert get.read.pending, "a read has no pending replica"
 
     def _prepare(self, source: Source, request: Get, now: Instant, ready: bool) -> _PendingGet:
@@ -231,6 +241,8 @@ class GetCoordinator(Component):
             owners = state.all_owners(partition, table)
             needed, sloppy = len(owners), False
         get = _PendingGet(source, request, QuorumRead(needed), key, now, sloppy)
+        if (request.r or table.r) + table.w <= table.n and not request.blocking_repair:
+            get.partial_r = request.r or table.r
         others = [node for node in owners if node != state.me]
         get.candidates = state.peers.by_preference(others, now.monotonic_ms)
         get.read.causes = [(node, UNREACHABLE) for node in others if node not in state.peers.up]
@@ -238,6 +250,30 @@ class GetCoordinator(Component):
             get.read.ask(state.me)
             self._read_local(get, ready)
         return get
+
+    def _begin_partial(
+        self, id: int, get: _PendingGet, timeout_ms: int, now_ms: float
+    ) -> list[Decision]:
+        state, freshness = self._state, self._state.freshness
+        decisions: list[Decision] = [*freshness.refresh(now_ms)]
+        get.patience_ms = now_ms + WAIT_SHARE * timeout_ms
+        if not get.read.reached or freshness.is_behind(state.me, get.table):
+            decisions += freshness.watch(get.candidates, state.versions)
+            freshness.prefer_current(get.candidates, get.table, now_ms)
+            self._deadlines.add(now_ms + timeout_ms, id)
+            self._hedges.add(now_ms + state.peers.hedge_delay_ms(), id)
+        return decisions + self._ask_more(id, get, now_ms)
+
+    def _extend(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision] | None:
+        """Continue a read whose R answers may be stale. Return None if it should end."""
+        state, table = self._state, self._state.tables[get.table]
+        more = state.freshness.plan_extension(
+            get.read, get.candidates, table, get.partial_r, now_ms
+        )
+        if more is None or now_ms >= get.patience_ms:
+            return None
+        self._hedges.add(min(now_ms + SUSPECT_AFTER_MS + 1, get.patience_ms), id)
+        return [self._ask(id, get, get.candidates.pop(0), now_ms) for _ in range(more)]
 
     def _enable_blocking_repair(self, get: _PendingGet, request: Get, now_ms: float) -> RequestIds:
         """Require at least W owners and no fallbacks; return ids that request durable reads."""
@@ -266,6 +302,8 @@ class GetCoordinator(Component):
 
     def _ask_more(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision]:
         """Read from as many candidates as the quorum lacks, or fail if there are too few."""
+        if get.partial_r and get.read.reached:
+            return self._respond(id, get, now_ms)
         if get.read.short_by > len(get.candidates):
             self._add_fallbacks(get, now_ms)
             if get.read.reached:
@@ -311,6 +349,8 @@ class GetCoordinator(Component):
 
         An overdue candidate would be no faster, so it is used only to replace a suspect.
         """
+        if get.partial_r and get.read.reached:
+            return self._respond(id, get, now_ms)
         peers = self._state.peers
         if peers.remote and (due_ms := self._find_remote_due_ms(get)) > now_ms:
             self._hedges.add(due_ms, id)
@@ -348,6 +388,9 @@ class GetCoordinator(Component):
     def _respond(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision]:
         """Merge the R records, respond, and request read repair if they differ."""
         state, table = self._state, self._state.tables[get.table]
+        may_be_stale = get.partial_r > 0 and bool(state.freshness.behind)
+        if may_be_stale and (requests := self._extend(id, get, now_ms)) is not None:
+            return requests
         try:
             record, behind = get.read.merged(table.conflict_rule, state.window)
         except CorruptData as error:

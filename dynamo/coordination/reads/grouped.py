@@ -2,7 +2,7 @@
 
     read each item locally -> one ReplicaGets for digests to each of the R-1 best other owners
       -> answer the items on which all agree
-    a digest differs, or an owner refuses, is lost or is slow -> continue as single gets
+    a digest differs, or an owner refuses, is lost, slow or catching up -> continue as single gets
 
 Invariant: an item is answered here only if R owners reported the same record after the request
 arrived. Merging, hedging, fallbacks and read repair are left to `GetCoordinator`.
@@ -43,13 +43,13 @@ ReadSingle: TypeAlias = Callable[[PendingBatch, int, BatchGet], Send]
 class _Group:
     """Items that the same peers confirm."""
 
-    __slots__ = ("batch", "differs", "items", "pending", "request", "started")
+    __slots__ = ("batch", "differs", "items", "peers", "pending", "request", "started")
 
     def __init__(
         self, batch: PendingBatch, request: BatchGet, peers: tuple[NodeId, ...], now: Instant
     ) -> None:
         self.batch, self.request, self.started = batch, request, now
-        self.pending = list(peers)
+        self.peers, self.pending = peers, list(peers)
         self.items: list[tuple[int, ItemKey, bytes | None]] = []
         """Index in the batch, storage key and local record."""
         self.differs: set[int] = set()
@@ -85,6 +85,9 @@ class GroupedGets(Component):
         """Start a batch for which `can_group` holds. All local partitions must count for reads."""
         state, table = self._state, self._state.tables[request.table]
         decisions: list[Decision] = []
+        is_partial = (request.r or table.r) + table.w <= table.n
+        if is_partial:
+            decisions += state.freshness.refresh(now.monotonic_ms)
         chosen: dict[tuple[NodeId, ...], tuple[NodeId, ...] | None] = {}
         groups: dict[tuple[NodeId, ...], _Group] = {}
         for index, (key, sort_key) in enumerate(request.items):
@@ -101,6 +104,8 @@ class GroupedGets(Component):
                         continue
             decisions.append(self._single(batch, index, request))
         for group in groups.values():
+            if is_partial:
+                decisions += state.freshness.watch(group.pending, state.versions)
             if group.items:
                 decisions += self._ask(group, now.monotonic_ms)
         return decisions
@@ -211,6 +216,9 @@ class GroupedGets(Component):
         """Answer the confirmed items, and give the others the remaining time as single gets."""
         state, decisions = self._state, list[Decision]()
         state.admission.leave(state.me, len(group.items))
+        table = state.tables[group.request.table]
+        if not state.freshness.suffice((state.me, *group.peers), table, len(group.peers) + 1):
+            group.differs.update(range(len(group.items)))
         took_ms, answered = now_ms - group.started.monotonic_ms, 0
         for position, (index, key, record) in enumerate(group.items):
             response = None if position in group.differs else self._render(group, key, record)

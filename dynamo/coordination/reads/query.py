@@ -22,6 +22,7 @@ from dynamo.coordination.failures import (
 )
 from dynamo.coordination.peers import SUSPECT_AFTER_MS
 from dynamo.coordination.reads.empty_partitions import EmptyPartitionSkipper
+from dynamo.coordination.reads.freshness import WAIT_SHARE
 from dynamo.coordination.reads.pages import (
     NO_KEY,
     RangeResponse,
@@ -82,6 +83,7 @@ class _PendingQuery:
         "deadline_ms",
         "key_range",
         "owners",
+        "partial_r",
         "read",
         "replica_limit",
         "request",
@@ -101,6 +103,8 @@ class _PendingQuery:
         """Owners that can still be asked."""
         self.started_ms, self.wall_ms = now
         self.deadline_ms = self.started_ms
+        self.partial_r = 0
+        """R if R + W <= N."""
         self.tiebreak_until_ms: float | None = None
         """Set once a strong page has a majority of answers and waits for more."""
 
@@ -142,8 +146,15 @@ class QueryCoordinator(Component):
         id = self._ids.next()
         self._open[id] = query
         self._timers.add(query.deadline_ms, id)
+        state, decisions = self._state, list[Decision]()
+        table = state.tables[table_of_key(query.request.after)]
+        if (r := query.request.r or table.r) + table.w <= table.n and not table.is_strong:
+            query.partial_r = r
+            decisions += state.freshness.refresh(now_ms)
+            decisions += state.freshness.watch(sorted(state.peers.up), state.versions)
+            state.freshness.prefer_current(query.candidates, table.id, now_ms)
         self._schedule_hedge(id, query.candidates[: query.read.needed], now_ms)
-        return self._ask_more(id, query, now_ms)
+        return decisions + self._ask_more(id, query, now_ms)
 
     def same(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
         """Count a replica whose page equals the first response."""
@@ -198,7 +209,8 @@ class QueryCoordinator(Component):
     def validate(self) -> None:
         for query in self._open.values():
             is_tiebreak = query.tiebreak_until_ms is not None
-            assert query.read.reached == is_tiebreak, "a page with R answers was not answered"
+            is_valid = query.partial_r or query.read.reached == is_tiebreak
+            assert is_valid, "a page with R answers was not answered"
             assert query.read.pending, "a page has no pending replica"
 
     def _schedule_hedge(self, id: int, asked: list[NodeId], now_ms: float) -> None:
@@ -282,10 +294,27 @@ class QueryCoordinator(Component):
             return self._finish(id, query, now_ms)
         return self._ask_more(id, query, now_ms)
 
+    def _extend_read(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision] | None:
+        """Continue a page whose R answers may be stale. Return None if it should end."""
+        freshness, table = (
+            self._state.freshness,
+            self._state.tables[table_of_key(query.request.after)],
+        )
+        until_ms = query.started_ms + WAIT_SHARE * (query.deadline_ms - query.started_ms)
+        more = freshness.plan_extension(
+            query.read, query.candidates, table, query.partial_r, now_ms
+        )
+        if more is None or now_ms >= until_ms:
+            return None
+        self._timers.add(min(now_ms + SUSPECT_AFTER_MS + 1, until_ms), id)
+        return [self._ask(id, query, now_ms) for _ in range(more)]
+
     def _finish(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Merge the R responses, respond, and request read repair for items that differ."""
         state, request = self._state, query.request
         rule = state.tables[table_of_key(request.after)].conflict_rule
+        if query.partial_r and (requests := self._extend_read(id, query, now_ms)) is not None:
+            return requests
         if _is_empty_end_of_partition(query):
             return self._finish_empty(id, query, now_ms)
         if rule == "strong":

@@ -88,7 +88,7 @@ class FailureDetector:
         self._linked: set[NodeId] = set()
         self._relayed: dict[int, tuple[NodeId, int]] = {}
         self._last_id = first_id
-        self._due_ms = -inf
+        self._due_ms = self._resumed_ms = -inf
         self._local_budget = self._remote_budget = PROBES_BURST
         self._leaving = False
 
@@ -198,7 +198,8 @@ class FailureDetector:
             return []
         self._sync_members(now_ms)
         late_ms = now_ms - self._due_ms
-        if self._due_ms > 0 and late_ms > PAUSE_CHECKS * self._check_ms:
+        self._resumed_ms = self.find_resumed_ms(now_ms)
+        if self._resumed_ms == now_ms:
             for peer in self._peers.values():
                 peer.discount_pause(late_ms)
         self._due_ms = now_ms + self._check_ms
@@ -219,6 +220,11 @@ class FailureDetector:
 
     def deadline(self) -> float | None:
         return self._due_ms if len(self._states) > 1 else None
+
+    def find_resumed_ms(self, now_ms: float) -> float:
+        """Return when this node's last pause ended, even if no check has run since."""
+        is_late = self._due_ms > 0 and now_ms - self._due_ms > PAUSE_CHECKS * self._check_ms
+        return now_ms if is_late and self._peers else self._resumed_ms
 
     def views(self) -> dict[NodeId, PeerView]:
         return {node: peer.view() for node, peer in self._peers.items()}

@@ -142,6 +142,9 @@ class SwimService(Component):
     def views(self) -> dict[NodeId, PeerView]:
         return self._detector.views()
 
+    def find_resumed_ms(self, now_ms: float) -> float:
+        return self._detector.find_resumed_ms(now_ms)
+
     def newest_ring(self) -> tuple[int, NodeId]:
         """Return the highest gossiped ring epoch and a node that has it."""
         return self._gossip.newest

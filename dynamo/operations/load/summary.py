@@ -22,6 +22,7 @@ from dynamo.model.load import (
     compute_midpoint,
     sum_traffic,
 )
+from dynamo.model.stale_reads import StaleCounts, StaleShare
 from dynamo.model.system_tables import map_visible_names
 
 T = TypeVar("T")
@@ -70,6 +71,17 @@ class ConflictedItem(Struct, frozen=True):
     siblings: int
 
 
+class Staleness(Struct, frozen=True):
+    """How many of a table's gets were stale, from `samples` that were compared with all owners."""
+
+    samples: int
+    unverified_share: float
+    """The reads for which too few owners answered. The intervals allow for all being stale."""
+    by_age: tuple[StaleShare, ...]
+    by_age_at_r1: tuple[StaleShare, ...]
+    """What the same reads would have returned at R=1."""
+
+
 class TableLoad(Struct, frozen=True):
     """One table. Each item of a batch is a read or a write, and each page a query."""
 
@@ -95,6 +107,10 @@ class TableLoad(Struct, frozen=True):
     largest: tuple[LargeItem, ...]
     most_siblings: tuple[ConflictedItem, ...]
     is_internal: bool
+    staleness: Staleness | None = None
+    """None without a sample, as for a strong table."""
+    catching_up: tuple[str, ...] = ()
+    """The members that may lack writes. Reads with R + W <= N ask them last."""
 
 
 class ClientRate(Struct, frozen=True):
@@ -148,7 +164,10 @@ def summarize_load(
         traffic = sum_traffic(each.traffic[table] for each in holders)
         contents = [each.contents[table] for each in holders]
         load = _summarize_table(traffic, contents, seconds, partitions)
-        tables[names.get(table, table)] = replace(load, is_internal=table not in names)
+        behind = tuple(sorted(at for at, each in members.items() if table in each.catching_up))
+        tables[names.get(table, table)] = replace(
+            load, is_internal=table not in names, catching_up=behind
+        )
     callers: dict[Caller, float] = {}
     users: dict[str, float] = {}
     for report in members.values():
@@ -216,7 +235,15 @@ def _summarize_table(
         largest=tuple(LargeItem(each.key, each.sort_key, each.amount) for each in largest),
         most_siblings=tuple(ConflictedItem(at.key, at.sort_key, at.amount) for at in conflicted),
         is_internal=False,
+        staleness=summarize_staleness(traffic.staleness),
     )
+
+
+def summarize_staleness(counts: StaleCounts | None) -> Staleness | None:
+    if counts is None or not counts.samples:
+        return None
+    shares = counts.estimate(counts.stale), counts.estimate(counts.stale_at_r1)
+    return Staleness(counts.samples, _round(counts.unverified / counts.reads), *shares)
 
 
 def _merge_ranked(lists: Iterable[list[RankedItem]]) -> list[RankedItem]:

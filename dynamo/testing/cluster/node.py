@@ -45,6 +45,7 @@ from dynamo.messages.kv import (
 from dynamo.metrics import Metrics
 from dynamo.model.cluster_time import ClockReading
 from dynamo.model.keys import is_register_key
+from dynamo.model.load import Caller
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import decode_record
 from dynamo.records.record import supersedes
@@ -331,6 +332,9 @@ class Process:
             return
         if effects:
             self._perform(effects)
+        if self.world.counts_load and isinstance(event, Received) and type(event.source) is int:
+            state, now_ms = core.kernel.state, self.clock.instant().monotonic_ms
+            state.load.count(Caller(), event.messages, state.tables, 0.0, now_ms, event.source)
         if core.epoch != self._epoch:
             self._adopt_epoch()
             self.world.at(FORMER_MEMBER_GRACE_MS, self.post, self.links.close_former_members)

@@ -28,6 +28,8 @@ class World:
         self.trace = trace
         self.has_cold_disks = False
         """Whether reads miss the page cache. Set it before any node starts."""
+        self.counts_load = False
+        """Whether nodes count their requests, and so check a sample of reads for staleness."""
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._sequence = 0
 

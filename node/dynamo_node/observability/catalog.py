@@ -52,6 +52,36 @@ CATALOG: dict[str, list[MetricSpec]] = {
         MetricSpec(
             "counter", "hedges", "Reads sent to an extra replica because the first were slow."
         ),
+        MetricSpec(
+            "counter",
+            "read_samples",
+            "Gets that were compared with the other owners.",
+            labels=("table",),
+        ),
+        MetricSpec(
+            "counter",
+            "estimated_reads",
+            "Gets that those samples stand for: the denominator of the next three.",
+            labels=("table",),
+        ),
+        MetricSpec(
+            "counter",
+            "stale_reads",
+            "Estimated gets that missed a write at least `age_ms` old: 10, 100, 1000 or 10000.",
+            labels=("table", "age_ms"),
+        ),
+        MetricSpec(
+            "counter",
+            "stale_reads_at_r1",
+            "Estimated gets that would have missed such a write at R=1.",
+            labels=("table", "age_ms"),
+        ),
+        MetricSpec(
+            "counter",
+            "unverified_reads",
+            "Estimated gets that could not be checked, because too few owners answered.",
+            labels=("table",),
+        ),
         MetricSpec("counter", "forwards", "Requests forwarded to an owner by a non-owner."),
         MetricSpec(
             "counter",

@@ -11,6 +11,7 @@ from dynamo.config import NodeConfig
 from dynamo.health.jobs import EXPIRY_JOBS, find_job
 from dynamo.health.reports import CopyGroup, NodeStatus
 from dynamo.model.cluster_time import TimeSource
+from dynamo.model.stale_reads import StaleCounts
 from dynamo.process import real_time as time
 from dynamo.wire.version import installed_version
 from dynamo_node.observability.backlogs import read_lags_s
@@ -67,6 +68,7 @@ class NodeGauges:
             longest_expiry_lag_seconds=max(lags_s.get(name, 0.0) for name in EXPIRY_JOBS),
             background_lag_seconds=tuple(lags_s.items()),
             background_lag_limit_seconds=tuple((name, find_job(name).limit_s) for name in lags_s),
+            staleness=self._read_staleness(),
             clock_error_seconds=typed.clock.ahead_ms / 1000,
             clock_source=tuple((each, each == typed.clock.source) for each in get_args(TimeSource)),
             ring_change_running=status["change"] is not None,
@@ -84,6 +86,12 @@ class NodeGauges:
                 bool(each.failure) or each.is_overdue for each in typed.trials.values()
             ),
         )
+
+    def _read_staleness(self) -> tuple[tuple[str, StaleCounts], ...]:
+        """A table without samples has zeros, so that `rate` sees its first stale reads."""
+        totals = self._node.kernel.state.load.staleness
+        plain = [table for table in self._node.tables() if not table.is_strong]
+        return tuple((table.name, totals.get(table.id, StaleCounts())) for table in plain)
 
     def engine(self) -> EngineState:
         """Return the storage gauges."""

@@ -75,10 +75,12 @@ class LoadSource:
         seconds, rates, callers = self._meter.measure_rates(
             request.seconds, self._started_ms, now_ms
         )
+        behind = self._node.kernel.components.catch_up.find_tables(now_ms)
         report = MemberLoad(
             seconds,
             is_counting=any(map(self._census.is_counting, reader.tables)),
             callers=[each for each in callers.items() if reader.may_see_caller(each[0])],
+            catching_up=[table.name for id, table in reader.tables.items() if id in behind],
             slow=[
                 self._describe_slow(entry, reader, now_ms)
                 for entry in self._meter.slow

@@ -20,6 +20,7 @@ from prometheus_client.registry import Collector
 from dynamo.health.reports import Vitals
 from dynamo.membership.swim.member_state import STATUS_NAMES
 from dynamo.metrics import Histogram, Metrics
+from dynamo.model.stale_reads import AGES_MS, StaleCounts
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node, node_of
 from dynamo.transactions.upkeep.node_upkeep import UpkeepLag
@@ -62,6 +63,7 @@ class NodeState(NamedTuple):
     longest_expiry_lag_seconds: float = 0.0
     background_lag_seconds: tuple[tuple[str, float], ...] = ()
     background_lag_limit_seconds: tuple[tuple[str, float], ...] = ()
+    staleness: tuple[tuple[str, StaleCounts], ...] = ()
 
 
 class EngineState(NamedTuple):
@@ -144,10 +146,11 @@ class NodeCollector(Collector):
 
         The value of a labelled metric is a list of rows: the label values, then the sample.
         """
-        engine = self._sources.engine()
+        node, engine = self._sources.node(), self._sources.engine()
         repair_ratio, repair_alarm = self._repair_rate.measure()
         return {
-            **self._sources.node()._asdict(),
+            **node._asdict(),
+            **_read_staleness(dict(node.staleness)),
             **engine._asdict(),
             **self._sources.tls()._asdict(),
             **self._sources.upkeep()._asdict(),
@@ -187,6 +190,17 @@ def _build_family(spec: MetricSpec, value: Any) -> Metric:
     for *labels, number in rows:
         family.add_metric(labels, float(number))
     return family
+
+
+def _read_staleness(tables: Mapping[str, StaleCounts]) -> dict[str, Any]:
+    ages = [(name, at, str(age_ms)) for name in tables for at, age_ms in enumerate(AGES_MS)]
+    return {
+        "read_samples": [(name, each.samples) for name, each in tables.items()],
+        "estimated_reads": [(name, each.reads) for name, each in tables.items()],
+        "unverified_reads": [(name, each.unverified) for name, each in tables.items()],
+        "stale_reads": [(name, age, tables[name].stale[at]) for name, at, age in ages],
+        "stale_reads_at_r1": [(name, age, tables[name].stale_at_r1[at]) for name, at, age in ages],
+    }
 
 
 def _read_vitals(vitals: Vitals) -> dict[str, Any]:

@@ -209,6 +209,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/coordination/test_load_meter.py::test_memory_is_bounded",
     ),
     Bound(
+        "sampled reads that wait to be compared with the other owners",
+        ("dynamo.coordination.reads.sampler:OPEN_MAX",),
+        "the oldest ends with the answers that it has",
+        "",
+        "simulation/test_measured_staleness.py::test_open_samples_are_bounded",
+    ),
+    Bound(
         "clients in those periods",
         (
             "dynamo.coordination.load_meter:CALLERS_MAX",

@@ -91,6 +91,8 @@ def login(cluster: SecureCluster, user: str) -> ssl.SSLContext:
 @pytest.mark.parametrize("reads", ["client", "server"])
 async def test_a_read_counts_once_at_any_quorum(cluster: SecureCluster, reads: str) -> None:
     await cluster.root.create_table(reads, conflict_rule="lww")
+    while (await fetch(cluster.root, reads)).tables[reads].catching_up:
+        await pause()
     async with cluster.connect("root", reads=reads) as db:
         table, keys = db.table(reads), [f"k{number}" for number in range(20)]
         await asyncio.gather(*(table.put(key, 1, w=3) for key in keys))
@@ -227,6 +229,22 @@ async def test_readers_see_only_their_keys(cluster: SecureCluster, console: Cons
     for words in ("load", "notes"), ("log", "--limit", "400"):
         text = (await run_cli(cluster, *words)).stdout
         assert "bob<img src=x>\\x1b[2J\\nforged" in text
+
+
+async def test_staleness_is_shown_by_the_cli_and_the_console(
+    cluster: SecureCluster, console: ConsoleClient
+) -> None:
+    await cluster.root.create_table("prices", conflict_rule="lww")
+    while (found := (await fetch(cluster.root, "prices")).tables["prices"].staleness) is None:
+        await cluster.root.table("prices").batch_get([f"k{number}" for number in range(100)])
+    assert [(each.share, each.high > 0) for each in found.by_age_at_r1] == [(0, True)] * 4
+    assert "if R=1" in (await run_cli(cluster, "load", "prices", "--seconds", "60")).stdout
+    path, is_listed = "/console/quorums", lambda page: "prices" in page.text("staleness")
+    page = await console.get(path, is_listed, ssl=login(cluster, "root"))
+    assert "if R=1" in page.text("staleness")
+    for setting, warns in ("r=1", True), ("w=3", False):
+        result = await run_cli(cluster, "table", "alter", "prices", setting, "--wait")
+        assert (result.exit_code, "session guarantees" in result.output) == (0, warns)
 
 
 async def test_the_log_level_changes_without_a_restart(

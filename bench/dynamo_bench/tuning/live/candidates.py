@@ -36,9 +36,14 @@ class Candidate(NamedTuple):
     modelled: QuorumChoice | None = None
     """After a trial: what `choice` was before."""
 
+    @property
+    def ranked(self) -> QuorumChoice:
+        """The latencies by which it is compared with others."""
+        return self.overall or self.choice
+
 
 class Ranking(NamedTuple):
-    rows: Sequence[Advice] | Sequence[RegionalAdvice]
+    rows: Sequence[Advice | RegionalAdvice]
     candidates: Sequence[Candidate]
     """One for each row."""
     present: Candidate

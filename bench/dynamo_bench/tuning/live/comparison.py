@@ -1,7 +1,6 @@
 """The present and the proposed settings side by side, and the command that applies the change."""
 
 from collections.abc import Sequence
-from html import escape
 from typing import Any, NamedTuple
 
 from rich.table import Table
@@ -96,25 +95,12 @@ def format_definition(table: TableConfig) -> str:
 
 def build_table(sides: Sequence[Side]) -> Table:
     table = Table("", *(side.title for side in sides))
-    for row in _list_rows(sides):
+    for row in list_rows(sides):
         table.add_row(*map(Text, row))
     return table
 
 
-def render_report(name: str, sides: Sequence[Side], notes: Sequence[str], verdict: str) -> str:
-    """Return a self-contained HTML page."""
-    from dynamo_bench.tuning.reports.page import render_page, render_paragraph, render_table
-
-    headers = ["", *(side.title for side in sides)]
-    parts = [
-        render_table(headers, _list_rows(sides), text_columns=range(len(headers))),
-        f"<pre>{escape(verdict)}</pre>",
-        *(render_paragraph(note, muted=True) for note in notes),
-    ]
-    return render_page(f"Settings for {name}", parts)
-
-
-def _list_rows(sides: Sequence[Side]) -> list[list[str]]:
+def list_rows(sides: Sequence[Side]) -> list[list[str]]:
     columns = [side.describe() for side in sides]
     rows = [[label, *(each[label] for each in columns)] for label in next(iter(columns), ())]
     return [row for row in rows if any(row[1:])]

@@ -1,12 +1,13 @@
 """What a table's users ask of it: learned from the nodes or from a file, or else assumed."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from dynamo.operations.load.summary import TableLoad
+from dynamo.operations.load.summary import Staleness, TableLoad
 from dynamo_bench.harness.result import READING, WRITING
 from dynamo_bench.harness.workloads.actions import Profile
 from dynamo_bench.harness.workloads.mixes import TRACE, YCSB_BYTES, build_mix_profile
@@ -35,6 +36,8 @@ class Demand(NamedTuple):
     """The table's requests per second; None if unknown."""
     source: str = "Assumed"
     """The start of `describe`."""
+    options: Mapping[str, int] = MappingProxyType({})
+    """A YCSB file's properties that stand for options."""
 
     @property
     def value_bytes(self) -> int:
@@ -46,6 +49,8 @@ class Demand(NamedTuple):
         return max(self.profile.weights) / sum(self.profile.weights)
 
     def choose_trial_rate(self) -> float:
+        if "rate" in self.options:
+            return self.options["rate"]
         rate = RATE_ASSUMED if self.rate is None else min(max(self.rate, RATE_MIN), RATE_MAX)
         return max(1, round(min(rate, BYTES_PER_S_MAX / self.value_bytes)))
 
@@ -75,8 +80,10 @@ def read_demand(file: Path, *, needs_times: bool, needs_profile: bool) -> Demand
             sum(shares.get(k, 0) for k in ks) for ks in ((*READING, "modify"), WRITING)
         )
         traffic = TrafficSummary(reads / (reads + writes))
-        return Demand(traffic, build_mix_profile(ycsb.mix, KEYS), None, source)
-    demand = Demand(summarize_traffic(read_trace(file, needs_times=needs_times)), source=source)
+        profile = build_mix_profile(ycsb.mix, min(ycsb.options.get("keys", KEYS), KEYS))
+        return Demand(traffic, profile, ycsb.options.get("rate"), source, ycsb.options)
+    traffic = summarize_traffic(read_trace(file, needs_times=needs_times))
+    demand = Demand(traffic, rate=traffic.rate, source=source)
     return (
         demand._replace(profile=build_profile(TRACE, KEYS, file=file)) if needs_profile else demand
     )
@@ -98,6 +105,15 @@ async def learn_demand(db: Database, table: str) -> Demand:
     demand = build_demand(load, report.seconds, own_limit or view.limits.value_bytes_max)
     lacking = f", without {', '.join(report.missing)}" if report.missing else ""
     return demand._replace(source=demand.source + lacking)
+
+
+async def fetch_staleness(db: Database, table: str) -> Staleness | None:
+    """Return what the nodes have measured, or None if they cannot tell."""
+    try:
+        report = await db.load_report(table, seconds=WINDOW_S, wait_s=None)
+    except (AccessDenied, Unavailable, UnknownTable):
+        return None
+    return report.tables[table].staleness
 
 
 def build_demand(load: TableLoad, seconds: float, value_bytes_max: int) -> Demand:

@@ -1,14 +1,17 @@
 """What `tune` does with a running cluster: rank, try, and compare with the present settings."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import typer
 
+from dynamo.operations.load.summary import Staleness
 from dynamo_bench.harness import output
 from dynamo_bench.tuning.advice import Advice, build_ranking_table, is_too_close
-from dynamo_bench.tuning.live import comparison
+from dynamo_bench.tuning.live import comparison, evidence
 from dynamo_bench.tuning.live.candidates import Candidate, Ranking, rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster, observe
 from dynamo_bench.tuning.live.comparison import Side, format_settings
@@ -37,6 +40,8 @@ class Question(NamedTuple):
     users: str | None = None
     strong: bool = False
     trial: TrialPlan | None = None
+    measured: Staleness | None = None
+    """The staleness of the table's real reads."""
 
     @property
     def traffic(self) -> TrafficSummary:
@@ -55,6 +60,10 @@ class Recommendation(NamedTuple):
     definition: str | None
     notes: Sequence[str]
     demand: Demand
+    conditions: Sequence[str] = ()
+    """Those of the notes that say when the promises hold."""
+    setting: Sequence[tuple[str, str]] = ()
+    """The cluster, the time and the requirements, each after its label."""
 
     @property
     def sides(self) -> list[Side]:
@@ -96,11 +105,12 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         await warm_up(db, question.trial.rate)
         live = await observe(db, question.table, strong=question.strong)
         ranking = _rank(live, question)
+    limit, measured = question.requirements.stale, question.measured if live.exists else None
+    ranking = evidence.apply_measurements(ranking, measured, limit)
     present = ranking.present if live.exists else None
     qualified = [each for each in ranking.candidates if not each.lacks]
-    if not question.requirements.tolerance:  # W=1 competes only if nothing else qualifies
-        qualified = [each for each in qualified if each.config.w > 1] or qualified
-    best, rivals = _choose(present, qualified, question.traffic)
+    qualified = _drop_risky(qualified, question.requirements)
+    best, rivals = _choose(present, qualified, question)
     if question.trial and (qualified or present):
         if best and _has_regions(live):  # this client cannot measure for other regions' users
             present, left = await _try(db, present, [best], question, question.trial)
@@ -108,7 +118,7 @@ async def recommend(db: Database, question: Question) -> Recommendation:
             best = next(iter(left), None)
         else:
             present, qualified = await _try(db, present, qualified, question, question.trial)
-            best, rivals = _choose(present, qualified, question.traffic)
+            best, rivals = _choose(present, qualified, question)
     analysis = SurvivalAnalysis(live.report)
 
     def describe(title: str, candidate: Candidate | None) -> Side | None:
@@ -121,8 +131,21 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         definition = comparison.format_definition(best.config)
     notes = [*_explain(live, question, analysis.impaired), *_explain_ties(best, rivals, question)]
     notes += _explain_medians(best)
+    notes += evidence.explain_measurements(present.config, measured, limit) if present else ()
+    notes += evidence.explain_probes(best, limit) if best else ()
+    conditions = [*evidence.list_conditions(best.config, question.requirements)] if best else []
     sides = describe("present", present), describe("proposed", best)
-    return Recommendation(ranking, *sides, rivals, command, definition, notes, question.demand)
+    return Recommendation(
+        ranking,
+        *sides,
+        rivals,
+        command,
+        definition,
+        notes + conditions,
+        question.demand,
+        conditions,
+        _describe_setting(live, question),
+    )
 
 
 def show(advice: Recommendation, table: str, report: Path | None, *, as_json: bool) -> None:
@@ -140,7 +163,15 @@ def show(advice: Recommendation, table: str, report: Path | None, *, as_json: bo
             out.print(comparison.build_table(advice.sides))
         out.print(*advice.notes, advice.verdict, sep="\n", markup=False, soft_wrap=True)
     if report:
-        page = comparison.render_report(table, advice.sides, advice.notes, advice.verdict)
+        from dynamo_bench.tuning.live import handout  # it loads matplotlib
+
+        notes = [note for note in advice.notes if note not in advice.conditions]
+        parts = [
+            *handout.render_verdict(advice.present, advice.proposed, advice.command),
+            *handout.render_context(advice.setting, advice.conditions),
+            *handout.render_evidence(advice.sides, advice.ranking, notes),
+        ]
+        page = handout.render_handout(table, parts)
         report.write_text(page, encoding="utf-8")
 
 
@@ -192,22 +223,40 @@ async def _try(
 
 
 def _choose(
-    present: Candidate | None, qualified: Sequence[Candidate], traffic: TrafficSummary
+    present: Candidate | None, qualified: Sequence[Candidate], question: Question
 ) -> tuple[Candidate | None, list[Candidate]]:
     """Return the proposal and its rivals. A change must be measurably better than the present."""
+    own = [present] if present and not present.lacks else []
+    if own:  # the same quorums with another `sloppy` are no faster
+        quorums = replace(own[0].config, sloppy=False)
+        qualified = [*(at for at in qualified if replace(at.config, sloppy=False) != quorums), *own]
+    qualified = _drop_risky(qualified, question.requirements)
     if not qualified:
         return None, []
-    first, share = qualified[0], traffic.read_share
-    close = [
-        first,
-        *(
-            each
-            for each in qualified[1:]
-            if is_too_close(first.overall or first.choice, each.overall or each.choice, share)
-        ),
+    best, share = qualified[0], question.traffic.read_share
+    if own and qualified[-1] is own[0]:
+        before, after = own[0].ranked, best.ranked
+        is_faster = after.weigh_p99_ms(share) < before.weigh_p99_ms(share)
+        best = best if is_faster and not is_too_close(before, after, share) else own[0]
+    others = [each for each in qualified if each is not best]
+    return best, [each for each in others if is_too_close(best.ranked, each.ranked, share)]
+
+
+def _drop_risky(qualified: Sequence[Candidate], requirements: Requirements) -> list[Candidate]:
+    """Unless a failure to survive is given, W=1 competes only if nothing else qualifies."""
+    return [each for each in qualified if each.config.w > 1 or requirements.tolerance] or [
+        *qualified
     ]
-    best = next((each for each in close if present and each.config == present.config), first)
-    return best, [each for each in close if each is not best]
+
+
+def _describe_setting(live: LiveCluster, question: Question) -> list[tuple[str, str]]:
+    nodes = live.report.nodes
+    name = next(filter(None, [each.status.cluster_name for each in nodes.values()]), "unnamed")
+    return [
+        ("Cluster", f"{name}, with the nodes {', '.join(nodes)}"),
+        ("Time", f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"),
+        ("Requirements", "; ".join(question.requirements.describe()) or "none given"),
+    ]
 
 
 def _explain(live: LiveCluster, question: Question, impaired: Sequence[str]) -> Iterator[str]:

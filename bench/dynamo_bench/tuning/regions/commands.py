@@ -7,6 +7,7 @@ import numpy as np
 import typer
 
 from dynamo.config import ConfigError, TableConfig, check_table_regions, parse_regions
+from dynamo.model.stale_reads import OWN_WRITES_WARNING
 from dynamo.model.types import TableId
 from dynamo.staleness.regions import (
     Kind,
@@ -46,6 +47,9 @@ def recommend_design(
         raise typer.BadParameter("the regions have too few nodes for three replicas; add nodes")
     first = ranking[0]
     best = None if first.lacks else format_design(first.design, table)
+    design = first.design
+    if best and design.kind == "local" and design.r + design.w <= design.regions[0][1]:
+        typer.echo(f"{OWN_WRITES_WARNING}.", err=True)
     if as_json:
         choices = [
             {**design_as_json(each.design, each.outlooks), "lacks": each.lacks} for each in ranking

@@ -7,16 +7,18 @@ from pathlib import Path
 from statistics import fmean
 from unicodedata import combining, normalize
 
-from dynamo.inputs.errors import InputError
+from dynamo.inputs.errors import InputError, warn
 from dynamo.inputs.numbers import parse_decimal
 from dynamo.inputs.source import read_text
+from dynamo.model.placements import REGIONS_MAX
 
 BLANKS = ("", "-", "n/a")
 
 
 def read_matrix(file: Path, regions: list[str]) -> str:
-    """Return the round trips among `regions`, or all, in the form `eu:us=80,…`.
+    """Return the round trips in the form `eu:us=80,…`.
 
+    A matrix with gaps, or with more regions than a cluster can have, is cut down to `regions`.
     `West Europe` becomes `west-europe`, and both directions are averaged. Raises InputError.
     """
     lines = read_text(file).splitlines()
@@ -49,13 +51,29 @@ def read_matrix(file: Path, regions: list[str]) -> str:
                     problem = f"name the row and the column of {cell} with Latin letters or digits"
                     raise InputError(str(file), number, problem)
                 names |= dict.fromkeys(pair)
-                taken.setdefault(frozenset(pair), []).append(round_trip_ms)
-    pairs = [*combinations(regions or names, 2)]
+                if round_trip_ms:  # exports write 0 for a pair that was not measured
+                    taken.setdefault(frozenset(pair), []).append(round_trip_ms)
+    return _format_pairs(file, taken, [*names], regions)
+
+
+def _format_pairs(
+    file: Path, taken: dict[frozenset[str], list[float]], names: list[str], regions: list[str]
+) -> str:
+    is_whole = len(names) <= REGIONS_MAX and all(
+        frozenset(at) in taken for at in combinations(names, 2)
+    )
+    kept = [name for name in names if is_whole or not regions or name in regions]
+    pairs = [*combinations(dict.fromkeys([*kept, *regions]), 2)]
     if not pairs:
         raise InputError(str(file), None, "expected round trips between at least two regions")
     if missing := next((pair for pair in pairs if frozenset(pair) not in taken), None):
         problem = f"no round trip for {':'.join(missing)}; choose --users among {', '.join(names)}"
         raise InputError(str(file), None, problem)
+    if left_out := len(names) - len(kept):
+        warn(
+            str(file),
+            f"leaving out {left_out} of its regions; to consider one, add NAME=0 to --users",
+        )
     return ",".join(f"{a}:{b}={fmean(taken[frozenset((a, b))])}" for a, b in pairs)
 
 

@@ -32,7 +32,7 @@ Users = Annotated[
 
 
 def expand_matrix(rtt: str | None, users: str | None) -> str | None:
-    """If `rtt` is a file, return its entries for the users' regions. Raises BadParameter."""
+    """If `rtt` is a file, return its entries as an option. Raises BadParameter."""
     if not (rtt and os.path.isfile(rtt)):
         return rtt
     regions = [name for name, _ in _split(users.replace("%", ""), "--users")] if users else []

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
@@ -29,6 +29,16 @@ FAULTS = {
 }
 LINEAR_RANGE_MAX = 20
 """Latency axes become logarithmic when max / min exceeds this."""
+
+
+class Mark(NamedTuple):
+    """How one configuration's point is drawn."""
+
+    label: str
+    r: int
+    has_overlap: bool
+    is_key: bool = False
+    """Whether its label is placed before all others."""
 
 
 def build_charts(results: Sequence[BenchResult]) -> dict[str, Chart]:
@@ -61,7 +71,7 @@ def plot_throughput(results: Sequence[BenchResult], palette: Palette) -> Figure:
         shown = [result for result in results if select(result).operations]
         points = [(_peak_rate(result), select(result).p99_ms) for result in shown]
         best = [(-x, y) for x, y in pareto_front([(-x, y) for x, y in points])]
-        _scatter(axes, points, shown, palette, best)
+        _scatter(axes, points, _list_marks(shown), palette, best)
         axes.set_xlabel("peak operations/s")
         axes.xaxis.set_major_locator(MaxNLocator(nbins=5))  # more labels would overlap
         axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.0f}"))
@@ -96,18 +106,27 @@ def plot_load(results: Sequence[BenchResult], palette: Palette) -> Figure:
 
 
 def plot_tradeoff(results: Sequence[BenchResult], palette: Palette) -> Figure:
+    points = [(_stale_at_once(result), result.total.p99_ms) for result in results]
+    return plot_marks(
+        points, _list_marks(results), "99th percentile of all operations, ms", palette
+    )
+
+
+def plot_marks(
+    points: Sequence[Point], marks: Sequence[Mark], y_label: str, palette: Palette
+) -> Figure:
     """Plot p99 against staleness, with the Pareto front."""
     fig, ((axes,),) = create_figure()
-    points = [(max(_stale_at_once(result), STALE_MIN), result.total.p99_ms) for result in results]
+    points = [(max(share, STALE_MIN), p99_ms) for share, p99_ms in points]
     best = pareto_front(points)
     axes.step(*zip(*best, strict=True), where="post", color=palette.muted, alpha=0.5, zorder=1)
     axes.set_xscale("log")
     axes.set_xlim(STALE_MIN / 2.5, 2)
     axes.xaxis.set_major_formatter(FuncFormatter(_format_share))
     axes.xaxis.set_minor_locator(NullLocator())
-    _scatter(axes, points, results, palette, best, stairs=best)
+    _scatter(axes, points, marks, palette, best, stairs=best)
     axes.set_xlabel("reads right after a write that miss it")
-    axes.set_ylabel("99th percentile of all operations, ms")
+    axes.set_ylabel(y_label)
     return fig
 
 
@@ -185,20 +204,30 @@ def _by_r(results: Sequence[BenchResult]) -> dict[int, list[BenchResult]]:
     return {r: [result for result in results if result.setup.r == r] for r in rs}
 
 
+def _list_marks(results: Sequence[BenchResult]) -> list[Mark]:
+    return [
+        Mark(format_quorums(at, results), at.setup.r, at.setup.r + at.setup.w > at.setup.n)
+        for at in results
+    ]
+
+
 def _scatter(
     axes: Axes,
     points: Sequence[Point],
-    results: Sequence[BenchResult],
+    marks: Sequence[Mark],
     palette: Palette,
     best: Sequence[Point],
     stairs: Sequence[Point] = (),
 ) -> None:
-    """Draw a point per result, filled if R + W > N. Labels of `best` have priority."""
-    for point, result in zip(points, results, strict=True):
-        colour = palette.series(result.setup.r)
-        overlapping = result.setup.r + result.setup.w > result.setup.n
+    """Draw a point per mark, filled if R + W > N. Labels of `best` have priority."""
+    named = list(zip(points, marks, strict=True))
+    for point, mark in named:
+        colour = palette.series(mark.r)
         axes.plot(
-            *point, "o", color=colour, markerfacecolor=colour if overlapping else palette.surface
+            *point,
+            "o",
+            color=colour,
+            markerfacecolor=colour if mark.has_overlap else palette.surface,
         )
     latencies = [ms for _, ms in points if ms]
     axes.margins(x=0.16)
@@ -212,12 +241,8 @@ def _scatter(
     _add_legend(
         axes.figure, palette, [("o", "", "R + W > N"), ("o", "", "a read may miss a write")]
     )
-    named = [
-        (point, format_quorums(result, results))
-        for point, result in zip(points, results, strict=True)
-    ]
-    named.sort(key=lambda each: each[0] not in best)
-    draw_labels(axes, [point for point, _ in named], [name for _, name in named], palette, stairs)
+    named.sort(key=lambda each: (not each[1].is_key, each[0] not in best))
+    draw_labels(axes, [point for point, _ in named], [at.label for _, at in named], palette, stairs)
 
 
 def _add_legend(fig: Any, palette: Palette, entries: Sequence[tuple[str, Any, str]]) -> None:

@@ -28,6 +28,8 @@ from dynamo_bench.tuning.workloads.trace import pace_trace
 from dynamo_bench.tuning.workloads.ycsb import read_ycsb
 from dynamo_client import Database, connect
 
+BUNDLED_SPEED_UP = 3600.0
+
 Rate = Annotated[
     float | None,
     typer.Option(
@@ -46,7 +48,13 @@ File = Annotated[
         "[default: the bundled 20,000 invoice lines]",
     ),
 ]
-SpeedUp = Annotated[float, typer.Option(min=0.001, help="Speed factor for replay.")]
+SpeedUp = Annotated[
+    float | None,
+    typer.Option(
+        min=0.001,
+        help="Speed factor for replay. [default: 1 for --file; 3600 for the bundled invoices]",
+    ),
+]
 DistributionOption = Annotated[
     Distribution | None, typer.Option(help="Override the workload's key distribution.")
 ]
@@ -69,7 +77,7 @@ def run(
     value_bytes: ValueBytes = None,
     distribution: DistributionOption = None,
     file: File = None,
-    speed_up: SpeedUp = 3600,
+    speed_up: SpeedUp = None,
     reads: Annotated[ReadMode, typer.Option(help="Who coordinates reads.")] = "client",
     save: Save = None,
     as_json: Json = False,
@@ -107,7 +115,7 @@ def run(
         processes=processes,
         concurrency=concurrency,
         rate=rate,
-        speed_up=speed_up if follows_times else None,
+        speed_up=(speed_up or (1.0 if file else BUNDLED_SPEED_UP)) if follows_times else None,
         reads=reads,
         warm_up_s=warm_up,
         seconds=duration,

@@ -38,7 +38,7 @@ from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS, keep_open, mark_retry
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types
-from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.peer import Peer, put_current_first, select_current
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client._requests.batch.fan_out import check_count, check_size
@@ -191,6 +191,9 @@ class BatchOperations(Operations):
                 if not response.unknown:  # a rejection, not a timeout
                     self._router.recheck_ring()
                 continue
+            if batch.is_partial and batch.places.table.id in sub_batch.peer.behind:
+                retries.update(sub_batch.items)
+                continue
             responses.append((sub_batch.items, sub_batch.body[0], response))
             retries.update(sub_batch.items[len(response.found) :])
             if response.refused and sub_batch.peer not in batch.refusing:
@@ -211,11 +214,14 @@ class BatchOperations(Operations):
         table = router.view.table_by_id(batch.handle.table)  # it may have been altered since
         n, quorum = table.serving, as_quorum("R", batch.r, table)
         doubtful = self._suspect_peers() | batch.refusing
+        batch.is_partial = quorum + table.w <= table.n
         # With R = 1, read the first owner: it receives single writes before the others.
         for group in self._group_by_owners(places, pending, n, quorum > 1):
             partition = places.partitions[group[0]]
             needed = router.view.rings.needed(partition, table, n, quorum)
             owners = [peer for peer in router.owners(partition, n) if peer.link is not None]
+            if batch.is_partial:
+                owners = select_current(owners, table.id, self._calls.now_ms())
             if len(owners) < needed:
                 continue
             if table.is_global and router.regions.nodes is not None:
@@ -473,6 +479,8 @@ class BatchOperations(Operations):
                         each.in_flight,
                     )
                 )
+            if not to_write and (options[0] or table.r) + table.w <= table.n:
+                owners = put_current_first(owners, table.id)
             peer = pick_available(owners, (), now_ms, to_write=to_write)
             if peer is not None:
                 by_peer.setdefault(peer, []).extend(group)

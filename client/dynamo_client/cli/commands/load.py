@@ -10,6 +10,7 @@ import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.load import WINDOW_S_MAX, WINDOW_S_MIN, SlowRequest
+from dynamo.model.stale_reads import AGES_MS, format_age, format_share
 from dynamo.model.workers import node_of
 from dynamo.operations.load.summary import LoadReport, TableLoad, rank_items
 from dynamo.util.quantities import format_bytes, format_elapsed
@@ -43,7 +44,7 @@ def load_command(
         bool, typer.Option("--internal", help="Include the tables behind transactional tables.")
     ] = False,
 ) -> None:
-    """Show each table's size, request rates and latency, its top keys, and the busiest clients.
+    """Show each table's size, rates, latency, stale reads and top keys, and the busiest clients.
 
     A figure with ~ is an estimate. Exits with 1 if a member did not report.
     """
@@ -106,8 +107,10 @@ async def _report_load(
             if (took := each.latency.get(operation))
         ],
     )
+    lines += _format_staleness(tables, db)
     lines += _format_keys(tables, names) + _format_callers(report)
     notes = [note for name, each in tables.items() for note in _qualify_count(name, each)]
+    notes += _qualify_staleness(tables)
     shown = {name: fields[name] for name in ("seconds", "tables", "clients", "users", "missing")}
     return _build_result(report.missing, shown, lines, notes)
 
@@ -166,6 +169,27 @@ def _describe_table(name: str, table: TableLoad) -> Row:
         size = f"{mark}{table.items:,}", mark + format_bytes(table.bytes)
     rates = table.reads_per_s, table.writes_per_s, table.queries_per_s
     return name, *size, *map(_format_number, rates)
+
+
+def _format_staleness(tables: dict[str, TableLoad], db: Database) -> list[str]:
+    rows: list[Row] = []
+    for name, table in tables.items():
+        if (found := table.staleness) and (config := db.view().by_name.get(name)):
+            lines = [(f"R={config.r}", found.by_age), ("if R=1", found.by_age_at_r1)]
+            for label, shares in lines[: config.r]:
+                rows.append((name, label, f"{found.samples:,}", *(at.describe() for at in shares)))
+    ages = (f"by {format_age(age_ms)} or more" for age_ms in AGES_MS)
+    return _format_section(("stale reads", "", "samples", *ages), rows)
+
+
+def _qualify_staleness(tables: dict[str, TableLoad]) -> list[str]:
+    behind = sorted({member for table in tables.values() for member in table.catching_up})
+    notes = [f"catching up, and asked last if R + W <= N: {', '.join(behind)}"] if behind else []
+    return notes + [
+        f"{name}: too few owners answered to check {format_share(share)} of the sampled reads"
+        for name, table in tables.items()
+        if table.staleness and (share := table.staleness.unverified_share)
+    ]
 
 
 def _qualify_count(name: str, table: TableLoad) -> list[str]:

@@ -11,6 +11,7 @@ from dynamo.config import TableConfig
 from dynamo.dynamodb.catalog_rules import check_spec
 from dynamo.errors import AccessDenied, DynamoError, InvalidRequest, Unavailable
 from dynamo.model.ignored_settings import IgnoredSetting, describe_ignored
+from dynamo.model.stale_reads import OWN_WRITES_WARNING
 from dynamo.model.system_tables import CATALOG, is_internal
 from dynamo.security.transactional import QUALIFIER, name_items, qualify
 from dynamo.table_model import Description
@@ -267,16 +268,18 @@ def _note_ignored(db: Database, name: str, fields: list[str] | None) -> list[str
 
 
 def _describe_quorums(name: str, changes: dict[str, Any], table: TableConfig | None) -> list[str]:
-    """Point out that a larger N alone leaves R and W too small to overlap."""
-    if table is None or table.is_strong or changes.keys() & {"n", "r", "w"} != {"n"}:
+    """Point out quorums that do not overlap. `table` may still have the stricter ones."""
+    changed = changes.keys() & {"n", "r", "w", "regions", "quorum"}
+    if table is None or table.is_global or not changed:
         return []
-    n = changes["n"]
-    if n < table.n or table.r + table.w > n:
+    n, r, w = (changes.get(field, getattr(table, field)) for field in "nrw")
+    if r + w > n:
         return []
-    return [
+    majorities = (
         f"R and W are unchanged, so reads may miss acknowledged writes; for majorities, run "
         f"`dynamo table alter {name} r={n // 2 + 1} w={n // 2 + 1}`"
-    ]
+    )
+    return [majorities, OWN_WRITES_WARNING] if changed == {"n"} else [OWN_WRITES_WARNING]
 
 
 async def _list_rules(db: Database, name: str) -> tuple[str, ...]:

@@ -15,6 +15,7 @@ from aiohttp.typedefs import Handler
 
 from dynamo.errors import AccessDenied, DynamoError, InvalidRequest, RateLimited, Unauthenticated
 from dynamo.health.loss_summary import NAMES_SHOWN
+from dynamo.model.load import WINDOW_S_MAX
 from dynamo.model.system_tables import map_visible_names
 from dynamo.operations.load.summary import rank_items
 from dynamo_node.api.console.access import SECURITY_HEADERS, PageError, Viewer, admit, check_site
@@ -221,7 +222,14 @@ class Console:
         }
 
     async def _load_quorums(self, connect: Connect, viewer: Viewer, query: Query) -> Context:
-        context = await self._load_cluster(connect, viewer, query, with_delays=True)
+        context, load = await asyncio.gather(
+            self._load_cluster(connect, viewer, query, with_delays=True),
+            fetch_cluster_load(self._node, connect, WINDOW_S_MAX, wait_s=None),
+        )
+        context |= {
+            "load": load,
+            "shown": {at: each for at, each in load.tables.items() if not each.is_internal},
+        }
         cluster = context["cluster"]
         if region := cluster.rings.region_of(self._node.status.me):
             cluster = select_region(cluster, region.name)

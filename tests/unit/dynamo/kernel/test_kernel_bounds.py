@@ -209,7 +209,7 @@ def test_siblings(few_siblings: SingleNode) -> None:
     key = world.place(b"key")[1]
     world.feed_message(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(b"another"), b""))
     world.persist()
-    (read,) = sent(world.feed_message(CLIENT, world.get(b"key", r=1)), GetResponse)
+    read = world.read_alone(b"key")
     assert len(read.payloads) == 5, "a merge is never refused"
     delete = world.put(b"key", None, context=read.context, w=1)
     world.feed_message(CLIENT, delete)

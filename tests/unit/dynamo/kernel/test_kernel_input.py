@@ -291,8 +291,7 @@ def test_any_access_repairs_a_corrupt_record(world: SingleNode, asked_by: str) -
         world.feed_message(node, ReplicaRecord(REPLICA_RECORD, repair[0].id, intact))
     assert not damage.keys, "the record was written anew"
     assert world.metrics.corrupt_records + world.metrics.read_repairs >= 1
-    got = sent(world.feed_message(CLIENT, world.get(b"key", r=1)), GetResponse, CLIENT)
-    assert got[0].payloads == (b"value",)
+    assert world.read_alone(b"key").payloads == (b"value",)
 
 
 def test_malformed_records_with_valid_digests_are_rejected() -> None:

@@ -86,6 +86,7 @@ ALLOWED: dict[str, set[str]] = {
     "ConfirmEpoch": USERS,
     "RegionProbe": USERS,
     "FitnessProbe": USERS,
+    "CatchUpWatch": USERS,
     "StatusRequest": USERS,
     "WhoAmI": USERS,
     "DiagnosticsRequest": USERS,

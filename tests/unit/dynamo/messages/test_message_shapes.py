@@ -11,6 +11,7 @@ from dynamo.errors import ProtocolViolation
 from dynamo.messages import anti_entropy as x
 from dynamo.messages import (
     archive,
+    catch_up,
     diagnostics,
     fitness,
     passes,
@@ -168,6 +169,8 @@ SAMPLES: list[Any] = [
     shipping.HandoffRequest(shipping.HANDOFF_REQUEST, 1, 2, ("n1",)),
     shipping.PullRequest(shipping.PULL_REQUEST, 1, 2, ("n1",)),
     shipping.CatchUpResponse(shipping.CATCH_UP_RESPONSE, 1),
+    catch_up.CatchUpWatch(catch_up.CATCH_UP_WATCH, 0),
+    catch_up.CatchUpNotice(catch_up.CATCH_UP_NOTICE, 0, (1, 2)),
     fitness.FitnessProbe(fitness.FITNESS_PROBE, 25),
     fitness.FitnessReport(fitness.FITNESS_REPORT, 25, 3, True),
     health.RegionProbe(health.REGION_PROBE, 25),

@@ -100,6 +100,7 @@ async def test_run_prints_and_saves_json(cluster: Cluster, tmp_path: Path) -> No
     ):
         status, measured, err = await bench("run", *always, *options, "--save", str(saved))
         assert status == 0, err
+        assert measured["speed_up"] == (1 if "replay" in options else None)
         assert measured["ops_per_s"] > 0
         assert measured["errors"] == {}
         assert {"p50_ms", "p99_ms", "p999_ms"} <= set(measured)

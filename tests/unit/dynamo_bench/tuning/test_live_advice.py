@@ -19,9 +19,11 @@ from dynamo.health.losses import predict_losses
 from dynamo.health.reports import Diagnostics, HostFacts, NodeReport, NodeStatus
 from dynamo.health.workers import merge_reports
 from dynamo.model.effective_tables import place_table
+from dynamo.model.stale_reads import StaleCounts
 from dynamo.model.system_tables import SHARED
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import node_of
+from dynamo.operations.load.summary import summarize_staleness
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.regions import plan_regions
@@ -30,15 +32,15 @@ from dynamo.ring.workers import split_node
 from dynamo_bench.harness.tables import TableTemplate
 from dynamo_bench.harness.workloads.mixes import build_mix_profile
 from dynamo_bench.tuning.advice import is_too_close
-from dynamo_bench.tuning.live import candidates, cluster, comparison, recommendation
+from dynamo_bench.tuning.live import candidates, cluster, comparison, evidence, recommendation
 from dynamo_bench.tuning.live.candidates import rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster
-from dynamo_bench.tuning.live.recommendation import Question, recommend, show
+from dynamo_bench.tuning.live.recommendation import Question, Recommendation, recommend, show
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.live.trial import TrialPlan
 from dynamo_bench.tuning.pbs.measured import pool_sparse, read_pages
 from dynamo_bench.tuning.regions import advice
-from dynamo_bench.tuning.requirements import FaultTolerance, Requirements
+from dynamo_bench.tuning.requirements import FaultTolerance, Requirements, StalenessLimit
 from dynamo_bench.tuning.traffic import TrafficSummary
 from dynamo_client import connect
 from dynamo_client.cli import app
@@ -50,6 +52,7 @@ CART = TableConfig("cart", TableId(1))
 LEDGER = TableConfig("ledger", TableId(1), conflict_rule="strong")
 ONE_MS = ((0.999, 0), (1.0, 500), (None, 500))
 EVEN = TrafficSummary()
+FRESH = Requirements(stale=StalenessLimit(0.001, 100), tolerance=FaultTolerance(1, "node"))
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -215,6 +218,57 @@ async def test_placements_are_not_ranked_on_too_few_samples(
     assert advice.proposed
     assert any("too noisy" in note for note in advice.notes) == is_noisy
     assert (advice.command is None) == is_noisy
+
+
+async def advise(live: LiveCluster, stale_at_r1: int = 0) -> Recommendation:
+    """The nodes have sampled 1,000 reads."""
+
+    async def observe(*_: object, **__: object) -> LiveCluster:
+        return live
+
+    at_r1 = [float(stale_at_r1)] * 4
+    own = at_r1 if live.table.config.r == 1 else [0.0] * 4
+    measured = summarize_staleness(StaleCounts(1000, 1000, 1000, 0, own, at_r1))
+    db: Any = None
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(recommendation, "observe", observe)
+        return await recommend(db, Question("cart", FRESH, measured=measured))
+
+
+@pytest.mark.parametrize("round_trips_ms", [[1.0] * 300, [1 + at / 10 for at in range(20)]])
+async def test_settings_stay_unless_others_are_measurably_faster(
+    round_trips_ms: list[float],
+) -> None:
+    near = dict.fromkeys(["n1", "n2", "n3"], round_trips_ms)
+    advice = await advise(build_live("abc", CART)._replace(round_trips_ms=near))
+    assert advice.verdict == "Keep the present settings."
+
+
+@pytest.mark.parametrize(("r", "stale", "proposed"), [(2, 0, 1), (2, 2, 2), (1, 2, 1), (1, 50, 2)])
+async def test_measured_staleness_overrides_the_model(r: int, stale: int, proposed: int) -> None:
+    advice = await advise(build_live("abc", replace(CART, r=r)), stale)
+    assert advice.proposed.candidate.config.r == proposed
+    assert (advice.command is None) == (r == proposed)
+    assert any("session guarantees" in note for note in advice.notes) == (proposed == 1)
+
+
+@pytest.mark.parametrize(
+    ("probed", "note"),
+    [((0, 0), "too few"), ((0, 200), "3,840"), ((0, 3840), ""), ((50, 5000), "not confirm")],
+)
+def test_a_trial_says_when_it_cannot_test_the_limit(probed: tuple[int, int], note: str) -> None:
+    best = rank_quorums(build_live("abc", CART), None, FRESH, EVEN).candidates[0]
+    best = best._replace(choice=best.choice._replace(probed=probed))
+    notes = evidence.explain_probes(best, FRESH.stale)
+    assert [note in each for each in notes] == [True] * bool(note)
+
+
+async def test_the_report_leads_with_the_recommendation(tmp_path: Path) -> None:
+    show(await advise(build_live("abc", CART)), "cart", tmp_path / "cart.html", as_json=True)
+    page = (tmp_path / "cart.html").read_text()
+    parts = ["use n=3 r=1 w=2", "Gains", "1.00 ms rather than 2.00 ms", "Gives up", "own writes"]
+    parts += ["n1, n2, n3", "UTC", "survive 1 node", "<svg"]
+    assert sorted(parts, key=page.index) == parts
 
 
 def test_a_write_pays_for_the_way_to_its_own_coordinator() -> None:

@@ -15,13 +15,15 @@ COUNT_WAIT_S = 0.1
 """How long a page waits for the count of the items. The next refresh shows a later result."""
 
 
-async def fetch_cluster_load(node: ServedNode, connect: Connect) -> LoadReport:
+async def fetch_cluster_load(
+    node: ServedNode, connect: Connect, seconds: int = WINDOW_S, wait_s: float | None = COUNT_WAIT_S
+) -> LoadReport:
     """A member that does not respond is listed as missing."""
 
     async def fetch(member: NodeId) -> MemberLoad | str:
         try:
             async with asyncio.timeout(REPORTS_TIMEOUT_MS / 1000), connect(member) as link:
-                return await fetch_load(link.ask, WINDOW_S, wait_s=COUNT_WAIT_S)
+                return await fetch_load(link.ask, seconds, wait_s=wait_s)
         except Unavailable as error:
             return error.failure.message
         except TimeoutError:

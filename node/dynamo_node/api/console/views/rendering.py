@@ -16,6 +16,7 @@ from dynamo.health.loss_summary import format_names, summarize_losses
 from dynamo.health.losses import predict_losses
 from dynamo.health.regions import format_lag, report_regions
 from dynamo.model.keys import parse_item_key
+from dynamo.model.stale_reads import format_age, format_share
 from dynamo.operations.load.summary import rank_items
 from dynamo.table_model import format_reported_keys
 from dynamo.terminal import escape_controls
@@ -117,6 +118,8 @@ _ENVIRONMENT.filters.update(
     time_left=format_time_left,
     names=format_names,
     lag=format_lag,
+    age=format_age,
+    share=format_share,
     counted=format_count,
     number=numbers.format_number,
     ms=numbers.format_ms,

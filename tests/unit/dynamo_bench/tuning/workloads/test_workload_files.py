@@ -10,6 +10,7 @@ from bench_samples import run_bench
 
 from dynamo.inputs.errors import InputError
 from dynamo_bench.harness.workloads.actions import Action, generate_actions
+from dynamo_bench.tuning.live.demand import read_demand
 from dynamo_bench.tuning.regions.matrix import read_matrix
 from dynamo_bench.tuning.workloads import trace
 from dynamo_bench.tuning.workloads.trace import BadTrace, derive_profile, pace_trace, read_trace
@@ -123,6 +124,7 @@ def test_ycsb_properties(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "text",
     [
+        ",North A,b,c\nNorth A,0,80,5\nb,0,0,0\n",
         ",Nörth A,b,c\nNorth A,,79ms,5\nb,81,,\n",
         ",North A,b,c\nNorth A,,79,5\nb,81,,\nTotal,81,79,5\n",
         "Title\n\n| Source | b |\n|---|---|\n| North A | 79 |\n| b |  |\n\n"
@@ -133,6 +135,18 @@ def test_rtt_matrices(tmp_path: Path, text: str) -> None:
     assert read_matrix(write(tmp_path, text), ["north-a", "b"]) == "north-a:b=80.0"
     with pytest.raises(InputError, match="no round trip for b:c"):
         read_matrix(write(tmp_path, text), [])
+
+
+def test_a_complete_matrix_keeps_the_regions_without_users(tmp_path: Path) -> None:
+    file = write(tmp_path, ",eu,us,ap\neu,0,80,200\nus,80,0,150\nap,200,150,0\n")
+    assert read_matrix(file, ["us", "eu"]) == "eu:us=80.0,eu:ap=200.0,us:ap=150.0"
+
+
+def test_a_file_sets_the_rate_of_a_trial(tmp_path: Path) -> None:
+    rows = "".join(f"{at / 300},read,k,9\n" for at in range(1000))
+    for text, rate in ("target=50\n", 50), (f"at_s,operation,key,bytes\n{rows}", 300):
+        demand = read_demand(write(tmp_path, text), needs_times=False, needs_profile=True)
+        assert demand.choose_trial_rate() == rate
 
 
 def test_a_region_without_a_usable_name_is_refused(tmp_path: Path) -> None:

@@ -1,0 +1,135 @@
+"""Reads with R + W <= N avoid an owner that is catching up, on every path."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from simulated_loop import CLIENT, Simulation
+from stale_reads import (
+    CATALOG,
+    KEYS,
+    Fault,
+    Truth,
+    build_simulation,
+    cut_off,
+    cut_one_link,
+    isolate,
+    list_behind,
+    list_readers,
+    pause,
+    restart,
+    restart_all,
+    wait_until_current,
+)
+
+from dynamo.config import TableConfig
+from dynamo.kernel.catch_up import CatchUpMonitor
+from dynamo_client import Database, connect
+
+pytestmark = pytest.mark.slow
+LONG = pytest.mark.long
+
+
+def read_during(
+    fault: Fault, table: TableConfig = CATALOG, nodes: int = 3, r: int | None = None
+) -> Truth:
+    async def scenario(simulation: Simulation, writer: Database) -> Truth:
+        """A client that also wrote would avoid a node because its writes fail."""
+        seed = simulation.cluster.config.nodes[0].seed
+        async with connect(seed) as db, connect(seed, reads="server") as server:
+            truth = Truth(simulation, writer.table("catalog").put)
+            await truth.run(fault, list_readers(db, r=r) | list_readers(server, "server ", r), 100)
+            return truth
+
+    return build_simulation(table, nodes=nodes).run(scenario)
+
+
+def list_stale_paths(truth: Truth) -> list[str]:
+    assert min(map(len, truth.ages_ms.values())) > 10
+    return [name for name in truth.ages_ms if truth.measure_share(name, 1000)]
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [restart_all, *(pytest.param(each, marks=LONG) for each in (isolate, pause, cut_one_link))],
+)
+def test_no_read_misses_a_write_that_is_a_second_old(fault: Fault) -> None:
+    truth = read_during(fault)
+    assert (list_stale_paths(truth), truth.failures) == ([], 0)
+
+
+@LONG
+@pytest.mark.parametrize(
+    ("table", "nodes", "r"),
+    [
+        (CATALOG, 5, None),
+        (replace(CATALOG, r=2), 3, 1),
+        (replace(CATALOG, w=1), 3, None),
+        (replace(CATALOG, n=5, r=2), 5, None),
+    ],
+)
+def test_other_quorums_and_cluster_sizes(table: TableConfig, nodes: int, r: int | None) -> None:
+    truth = read_during(restart, table, nodes, r)
+    assert (list_stale_paths(truth), truth.failures) == ([], 0)
+
+
+@LONG
+def test_every_path_is_stale_if_nodes_claim_to_be_current(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(CatchUpMonitor, "find_tables", lambda *_: frozenset())
+    truth = read_during(restart_all)
+    assert list_stale_paths(truth) == list(truth.ages_ms)
+
+
+def test_a_restart_leaves_a_current_owner_and_an_epoch_causes_no_doubt() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await wait_until_current(simulation)
+        restarting = asyncio.create_task(restart(simulation))
+        while (behind := list_behind(simulation)) or not restarting.done():
+            assert len(behind) < 3
+            await simulation.passing(25)
+        await db.alter_table("catalog", r=2)
+        assert list_behind(simulation) == []
+
+    build_simulation(CATALOG).run(scenario)
+
+
+@pytest.mark.parametrize("path", ["get", "gather", "batch", "query"])
+def test_the_node_answers_when_no_other_can(path: str) -> None:
+    async def scenario(simulation: Simulation, _: Database) -> None:
+        async with connect(simulation.cluster.config.nodes[0].seed) as db:
+            read = list_readers(db)[path]
+            await db.table("catalog").batch_put([(key, 7) for key in KEYS[:4]], w=3)
+            await wait_until_current(simulation)
+            async with cut_off(simulation, "n3", "n1", "n2"):
+                await simulation.until(lambda: list_behind(simulation) == ["n3"])
+                await read(KEYS[:4])
+                async with cut_off(simulation, CLIENT, "n1", "n2"):
+                    assert set(await read(KEYS[:4])) == {7}
+
+    build_simulation(CATALOG).run(scenario)
+
+
+def test_a_strong_read_of_one_replica_avoids_the_node() -> None:
+    """This is the path of DynamoDB's eventually consistent reads."""
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        table, network = db.strong("catalog"), simulation.cluster.network
+        await table.put("k", 1)
+        await wait_until_current(simulation)
+        for node in "n1", "n2":  # n3 is the nearest
+            network.route(node, CLIENT).wan_ms = 1.0
+
+        async def read() -> int:
+            deadline_ms = db._operations.deadline_ms(1000)
+            (found,) = await db._operations.read_registers(
+                CATALOG.id, [("k", b"")], deadline_ms, True
+            )
+            return 2 if found is None else found[1]  # None sends the caller to a coordinator
+
+        assert {await read() for _ in range(20)} == {1}
+        async with cut_off(simulation, "n3", "n1", "n2"):
+            await simulation.passing(1000)
+            await table.put("k", 2)
+            assert {await read() for _ in range(20)} == {2}
+
+    build_simulation(replace(CATALOG, conflict_rule="strong")).run(scenario)
