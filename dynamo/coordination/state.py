@@ -1,7 +1,7 @@
 """State and request validation shared by all coordinators of a node."""
 
 from dataclasses import astuple
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.admission import AdmissionControl
@@ -77,6 +77,7 @@ class CoordinatorState:
 
     __slots__ = (
         "_collected",
+        "_described",
         "admission",
         "config",
         "confirmations",
@@ -155,6 +156,10 @@ class CoordinatorState:
         self.versions = ProtocolVersions()
         self.limits, self.timing = config.limits, config.timing
         self.tables: dict[TableId, TableConfig] = Tables(config.tables)
+        self._described: (
+            tuple[int, ClusterConfig, tuple[Any, ...], tuple[dict[str, Any], ...]] | None
+        ) = None
+        """An epoch and its configuration, with the ring and the tables as clients get them."""
         self.resized: dict[int, OldMajorities] = {}
         """The earlier majorities of strong tables whose N has changed, by id."""
         self.epoch = rings.epoch
@@ -218,12 +223,16 @@ class CoordinatorState:
         self, id: int, addresses: dict[NodeId, tuple[str, int]], wall_ms: int
     ) -> ClusterResponse:
         """Build the response to a ClusterRequest."""
-        target = self.rings.target
+        target, described = self.rings.target, self._described
+        if described is None or described[0] != self.epoch or described[1] is not self.config:
+            ring = self.ring.at(self.epoch).as_value()
+            tables = tuple(map(table_as_value, self.config.tables))
+            described = self._described = self.epoch, self.config, ring, tables
         return ClusterResponse(
             CLUSTER_RESPONSE,
             id,
-            self.ring.at(self.epoch).as_value(),
-            tuple(map(table_as_value, self.config.tables)),
+            described[2],
+            tuple([table.copy() for table in described[3]]),
             astuple(self.limits),
             {str(node): address for node, address in addresses.items()},
             wall_ms,

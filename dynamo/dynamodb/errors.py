@@ -34,6 +34,14 @@ class ValidationException(DynamoDBError):
     namespace = "com.amazon.coral.validate"
 
 
+class EmptyKey(ValidationException):
+    """A key attribute is empty. That makes a transaction invalid, rather than cancelling it."""
+
+    @property
+    def code(self) -> str:
+        return ValidationException.__name__
+
+
 class SerializationException(DynamoDBError):
     """The body is not JSON, or a member has the wrong JSON type."""
 

@@ -81,7 +81,7 @@ class RestoreFence(Component):
     def flag_tables(self, response: ClusterResponse) -> ClusterResponse:
         """Tell a client which tables a restore has created, and which it has yet to finish."""
         restores = self._restores
-        for table in response.tables:
+        for table in response.tables if restores.open or restores.end_id else ():
             if restores.has_created(table["id"]):
                 table[RESTORED_FLAG] = True
             if restores.find(table["name"]) is not None:

@@ -284,10 +284,11 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     schema = schema._replace(version=epoch, slots=before.ring.slots).with_vacated(before.schema)
     _check_regions(schema, before.ring)
     copies = {table.id: table.placement for table in schema.effective_tables()}
-    fewer = not all(
-        includes(copies.get(table.id, table.placement), table.placement)
+    changes = {
+        (copies.get(table.id, table.placement), table.placement)
         for table in before.schema.effective_tables()
-    )
+    }
+    fewer = not all(includes(new, old) for new, old in changes)
     widest = unite(*copies.values()) if schema.slots else max(copies.values(), default=1)
     ring, is_resizing = before.ring.at(epoch, widest), bool(schema.resizes)
     if before.target is not None and before.is_changing_ring:

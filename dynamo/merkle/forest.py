@@ -42,7 +42,7 @@ _REGISTER_PREFIX: Final = REGISTERS[0]
 _ENTRY: Final = struct.Struct("<QQ")
 
 _SavedTree = tuple[int, bytes, tuple[bytes, ...]]
-_SavedPartition = tuple[int, list[tuple[int, int]], list[_SavedTree]]
+_SavedPartition = tuple[int, list[tuple[TableId, int]], list[_SavedTree]]
 
 
 class Forest:
@@ -74,6 +74,15 @@ class Forest:
     def layout(self, partition: PartitionId) -> Layout:
         """Return a copy of a partition's layout."""
         return dict(self._layouts.get(partition, {}))
+
+    def find_n(self, partition: PartitionId, table: TableId) -> int:
+        """Return the N under which a table is hashed, or 0."""
+        layout = self._layouts.get(partition)
+        return 0 if layout is None else layout.get(table, 0)
+
+    def list_factors(self, partition: PartitionId) -> list[int]:
+        """Return the N of each tree of a partition."""
+        return list(self._trees.get(partition, {}))
 
     def tree(self, partition: PartitionId, n: int) -> HashTree:
         """Return the tree for an N, which is empty if no hashed table has that N."""
@@ -118,13 +127,12 @@ class Forest:
         self._log(_address(partition, table) | _SET_N, n)
 
     def apply_scan(
-        self, partition: PartitionId, layout: Layout, found: dict[int, HashTree]
+        self, partition: PartitionId, changes: Layout, found: dict[int, HashTree]
     ) -> None:
-        """Change a layout. `found` has, by N, the hashes of the records that enter or leave."""
-        for table, n in self.layout(partition).items():
-            if layout.get(table) != n:
-                self._set_n(partition, table, 0)
-        for table, n in layout.items():
+        """Give some tables a new N, or 0. `found` has, by N, the hashes that enter or leave."""
+        for table in changes:
+            self._set_n(partition, table, 0)
+        for table, n in changes.items():
             self._set_n(partition, table, n)
         for n, tree in found.items():
             self._trees[partition][n].merge(tree)
@@ -207,6 +215,8 @@ class Forest:
 
     def _copy_partitions(self) -> Iterator[_SavedPartition]:
         left = SAVED_TREES_MAX
+        previous: Layout = {}
+        pairs: list[tuple[TableId, int]] = []
         for partition, layout in self._layouts.items():
             trees = self._trees[partition]
             saved = [
@@ -216,16 +226,21 @@ class Forest:
             ]
             if len(saved) <= left:
                 left -= len(saved)
-                yield partition, list(layout.items()), saved
+                if layout != previous:  # most partitions have the same
+                    previous, pairs = layout, list(layout.items())
+                yield partition, pairs, saved
 
     def _set_n(self, partition: PartitionId, table: TableId, n: int) -> None:
-        layout = self._layouts.setdefault(partition, {})
-        trees = self._trees.setdefault(partition, {})
+        if partition not in self._layouts:
+            self._layouts[partition], self._trees[partition] = {}, {}
+        layout, trees = self._layouts[partition], self._trees[partition]
         address = _address(partition, table)
         prefix = (address >> _ACTION_BITS).to_bytes(6, "big")
         if n:
             layout[table] = n
-            self.by_prefix[prefix] = trees.setdefault(n, HashTree()), address
+            if n not in trees:
+                trees[n] = HashTree()
+            self.by_prefix[prefix] = trees[n], address
         elif table in layout:
             before = layout.pop(table)
             del self.by_prefix[prefix]

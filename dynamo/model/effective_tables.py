@@ -202,12 +202,17 @@ def see_from(table: TableConfig, slot: int) -> TableConfig:
 def list_holding_slots(table: TableConfig) -> frozenset[int]:
     """Return the slots of the regions that hold or once held an effective table."""
     vacated = table.vacated_slots if isinstance(table, RegionalTable) else ()
-    return frozenset([*vacated, *(slot for slot, _ in list_counts(table.placement))])
+    return _list_slots(table.placement).union(vacated)
 
 
 def list_vacated_slots(table: TableConfig) -> frozenset[int]:
     """Return the slots of the regions that an effective table has finished leaving."""
-    return list_holding_slots(table).difference(slot for slot, _ in list_counts(table.placement))
+    return list_holding_slots(table) - _list_slots(table.placement)
+
+
+@lru_cache(maxsize=_INTERNED_MAX)
+def _list_slots(placement: Placement) -> frozenset[int]:
+    return frozenset(slot for slot, _ in list_counts(placement))
 
 
 def find_nearest_owners(table: TableConfig) -> Placement:
@@ -218,6 +223,11 @@ def find_nearest_owners(table: TableConfig) -> Placement:
 
 
 def table_as_value(table: TableConfig) -> dict[str, Any]:
+    return _describe_table(table).copy()
+
+
+@lru_cache(maxsize=_INTERNED_MAX)
+def _describe_table(table: TableConfig) -> dict[str, Any]:
     value = {name: getattr(table, name) for name in _FIELD_NAMES[type(table)]}
     for name, default in _OMITTED_DEFAULTS.items():
         if name in value and value[name] == default:
@@ -227,6 +237,20 @@ def table_as_value(table: TableConfig) -> dict[str, Any]:
 
 def table_from(value: Any) -> TableConfig:
     """Parse a table, ignoring fields added by later versions. Raises InvalidRequest."""
+    if type(value) is dict and "regions" not in value:
+        try:
+            return _parse_flat_table(tuple(value), *value.values())
+        except TypeError:  # a value cannot be hashed
+            pass
+    return _parse_table(value)
+
+
+@lru_cache(maxsize=_INTERNED_MAX, typed=True)
+def _parse_flat_table(names: tuple[Any, ...], *values: Any) -> TableConfig:
+    return _parse_table(dict(zip(names, values, strict=True)))
+
+
+def _parse_table(value: Any) -> TableConfig:
     if not isinstance(value, Mapping):
         raise InvalidRequest(f"a table must be a mapping, got {type(value).__name__}")
     kind = TargetedTable if "target" in value else TableConfig

@@ -114,6 +114,8 @@ class Schema(NamedTuple):
                 replace(t, value_bytes_max=None, siblings_max=None) if t.name in closed else t
                 for t in tables
             )
+        if not (self.before or self.slots):
+            return tables
         return _effective_tables(tables, self.before, self.slots, self.vacated, region)
 
     def with_vacated(self, previous: "Schema") -> "Schema":
@@ -216,11 +218,12 @@ class Schema(NamedTuple):
 
     def has_same_quorums(self, other: "Schema") -> bool:
         """Return whether both use the same placements, and common tables the same quorums."""
-        quorums = {table.id: _quorums(table) for table in self.tables}
+        own = {table.id: table for table in self.tables}
+        altered = [each for each in other.tables if own.get(each.id, each) is not each]
         return (
             not (self.before or other.before)
             and set(map(_owners, self.tables)) == set(map(_owners, other.tables))
-            and all(quorums.get(each.id) in (None, _quorums(each)) for each in other.tables)
+            and all(_quorums(own[each.id]) == _quorums(each) for each in altered)
         )
 
     def finish_transitions(self) -> "Schema":
@@ -345,7 +348,7 @@ def _effective_tables(
 
 def _owners(table: TableConfig) -> object:
     """Return a value that is equal for tables with the same owners."""
-    return frozenset(table.regions) or table.n
+    return frozenset(table.regions) if table.regions else table.n
 
 
 def _quorums(table: TableConfig) -> tuple[object, int, int, bool, bool]:

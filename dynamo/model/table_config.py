@@ -80,6 +80,10 @@ class TableConfig:
     """`msgpack`, `json` or `raw`: the encoding of the values, which clients, the CLI and the
     console then use. Changing it converts nothing. If unset, each client chooses."""
 
+    def __hash__(self) -> int:
+        """Each epoch hashes all tables several times, so this avoids the other fields."""
+        return self.id
+
     def __post_init__(self) -> None:
         if self.regions != ():
             self._apply_regions()

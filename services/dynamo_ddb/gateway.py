@@ -45,6 +45,8 @@ class Listener(NamedTuple):
     """Whether plain HTTP may be served beyond loopback."""
     cors_origins: tuple[str, ...] = ()
     """The web pages that may call it, such as `http://localhost:3000`."""
+    allows_unauthenticated: bool = False
+    """Whether a cluster without authorization may be served beyond loopback, also over HTTP."""
 
 
 class Gateway(NamedTuple):
@@ -122,10 +124,22 @@ def _check_exposure(listener: Listener, *, is_authenticated: bool) -> None:
         is_loopback = ipaddress.ip_address(listener.host).is_loopback
     except ValueError:
         is_loopback = listener.host == "localhost"
+    if listener.allows_unauthenticated:
+        if is_authenticated:
+            raise InvalidRequest(
+                "--allow-unauthenticated cannot be used: the cluster has authorization; omit it"
+            )
+        if not is_loopback:
+            structlog.get_logger().warning(
+                "no authentication: anyone who reaches this port can read and delete every table",
+                address=format_address(listener.host, listener.port),
+            )
+        return
     if not is_loopback and not is_authenticated:
         raise InvalidRequest(
             f"cannot listen on {listener.host!r}: the cluster has no authorization, so the gateway "
-            "would accept any key; listen on 127.0.0.1, or secure the cluster"
+            "would accept any key; listen on 127.0.0.1, secure the cluster or, for development "
+            "in a container, pass --allow-unauthenticated"
         )
     if not is_loopback and listener.https_cert is None and not listener.allows_http:
         raise InvalidRequest(

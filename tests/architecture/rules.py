@@ -213,7 +213,7 @@ def _application_may_import(package: str, imported: str) -> bool:
         "dynamo_ddb.threaded",
     ):
         return True
-    if package == "dynamo_bench" and imported == "dynamo_node":  # for the embedded store
+    if package in ("dynamo_bench", "dynamo_ddb") and imported == "dynamo_node":  # to embed a store
         return True
     if package == "dynamo_ddb" and imported == "dynamo_client.backups.single_table":
         return True

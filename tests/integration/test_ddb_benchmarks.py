@@ -30,3 +30,10 @@ def test_both_servers_are_measured(capsys: pytest.CaptureFixture[str]) -> None:
     assert result["medians"]["GetItem"].keys() == {"dynamo-kv", "dynalite"}
     assert result["ratios"].keys() == {"GetItem", "PutItem", "PutItem, new keys", *mix.TARGETS}
     assert result["transaction_cost"].keys() == {"throughput", "CPU time"}
+
+
+@pytest.mark.external
+def test_the_start_and_a_tables_life_are_measured(capsys: pytest.CaptureFixture[str]) -> None:
+    result = json.loads(run(capsys, "dynamodb", "--local", "--rounds", "1", "--json"))
+    assert result["ratios"].keys() == {"start", "create, put, scan, delete"}
+    assert all(ratio > 0 for ratio in result["ratios"].values())

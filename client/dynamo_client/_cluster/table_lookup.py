@@ -45,6 +45,8 @@ class TableLookup:
     async def wait_for_propagation(self) -> None:
         """Wait until the responsive nodes have this client's epoch, or the timeout passes."""
         epoch = self._router.view.ring.epoch
+        if len(self._router.view.rings.members) == 1 and not self._router.is_behind:
+            return  # the view came from that member
 
         async def poll(peer: Peer) -> None:
             while (view := await self._fetch(peer)) is not None and view.ring.epoch < epoch:

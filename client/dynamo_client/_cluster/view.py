@@ -100,8 +100,22 @@ def _see_table(table: TableConfig, here: int, avoided: Collection[int | None]) -
     return table if is_seen else see_from(table, slot)
 
 
+_latest: list[tuple[ClusterResponse, View]] = []
+"""The last result of `parse_view`. One table change fetches the same view several times."""
+
+
 def parse_view(message: ClusterResponse) -> View:
     """Parse a node's response. Raises ProtocolViolation."""
+    content = message._replace(id=0, wall_ms=0)
+    for known, view in _latest:
+        if known == content:
+            return view
+    view = _build_view(message)
+    _latest[:] = [(content, view)]
+    return view
+
+
+def _build_view(message: ClusterResponse) -> View:
     try:
         ring = Ring.from_value(message.ring)
         rings = Rings(ring, Ring.from_value(message.target) if message.target else None)

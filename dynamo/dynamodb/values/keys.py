@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from dynamo.dynamodb.errors import ValidationException, invalid_parameter
+from dynamo.dynamodb.errors import EmptyKey, ValidationException, invalid_parameter
 from dynamo.dynamodb.values.model import Item, Value, type_of
 from dynamo.dynamodb.values.size import value_size
 from dynamo.transactions.schema import encode_number
@@ -105,7 +105,7 @@ class KeySchema:
                     f"Actual: {type_of(value)} IndexName: {index_name}"
                 )
             if not value[attribute.type]:
-                raise ValidationException(
+                raise EmptyKey(
                     "One or more parameter values are not valid. A value specified for a "
                     f"secondary index key is not supported. {_describe_empty(attribute)} "
                     f"IndexName: {index_name}, IndexKey: {attribute.name}"
@@ -145,7 +145,7 @@ class KeySchema:
         """Raise ValidationException if a value of the attribute's type is empty or too long."""
         length = len(value[attribute.type])
         if not length:
-            raise ValidationException(
+            raise EmptyKey(
                 "One or more parameter values are not valid. "
                 f"{_describe_empty(attribute)} Key: {attribute.name}"
             )

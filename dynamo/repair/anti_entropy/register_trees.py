@@ -6,7 +6,7 @@ Registers are stored under a prefix. Their trees, and the passes that compare th
 from collections.abc import Callable, Collection, Hashable
 
 from dynamo.config import TableConfig
-from dynamo.merkle.forest import Forest
+from dynamo.merkle.forest import Forest, Layout
 from dynamo.model.keys import is_register_key, item_of_register, register_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import Prefetcher, RecordStore
@@ -36,8 +36,8 @@ class RegisterTrees(MerkleTrees):
         """Exclude the owners that a resize adds, which may still hold collected values."""
         return table.sides[0]
 
-    def set_tables(self, tables: tuple[TableConfig, ...]) -> None:
-        super().set_tables(tuple([table for table in tables if table.is_strong]))
+    def list_copies(self, tables: tuple[TableConfig, ...]) -> Layout:
+        return super().list_copies(tuple([table for table in tables if table.is_strong]))
 
 
 class RegisterView:

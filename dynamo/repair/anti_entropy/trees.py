@@ -88,10 +88,10 @@ class _Scan:
     """Collects the hashes of the tables that enter or leave one partition's trees."""
 
     def __init__(self, partition: PartitionId, before: Layout, after: Layout) -> None:
-        self.partition = partition
-        changed = sorted(before.items() ^ after.items())
-        self.leaving = [table for table, n in changed if before.get(table) == n]
-        self.entering = [table for table, n in changed if after.get(table) == n]
+        """Both layouts have only those tables, with 0 for one that is not hashed."""
+        self.partition, self.changes = partition, after
+        self.leaving = sorted([table for table, n in before.items() if n])
+        self.entering = sorted([table for table, n in after.items() if n])
         self._factors: dict[TableId, list[int]] = {table: [before[table]] for table in self.leaving}
         for table in self.entering:
             self._factors.setdefault(table, []).append(after[table])
@@ -140,11 +140,15 @@ class MerkleTrees:
         """The placement of each table."""
         factors = sorted({self.place(table) for table in tables})
         self._names = {(each, n): None for n in factors for each in ring.primaries_of(me, n)}
-        self._hashed = {
-            n: {*ring.primaries_of(me, n), *(target or ring).primaries_of(me, n)} for n in factors
-        }
-        self._layouts: dict[PartitionId, Layout] = {}
-        self._unbuilt: dict[PartitionId, None] = {}
+        self._hashed: dict[PartitionId, set[int]] = {}
+        """The placements that are hashed in each partition."""
+        for n in factors:
+            for each in {*ring.primaries_of(me, n), *(target or ring).primaries_of(me, n)}:
+                self._hashed.setdefault(each, set()).add(n)
+        self._is_alone = ring.names == (me,) and target is None
+        self._saves_scans = True
+        self._unbuilt: dict[PartitionId, set[TableId]] = {}
+        """The tables that have yet to enter or leave each partition's trees."""
         self.forest.on_clear = self._schedule_scan
         self._scan: _Scan | None = None
         self._audit_first = self._audit_cursor = _NO_KEY
@@ -154,7 +158,13 @@ class MerkleTrees:
         """Their sketches, by placement."""
         self._last_key = _NO_KEY
         self._last_record: bytes | None = None
-        self.set_tables(tables)
+        self.copies.update(self.list_copies(tables))
+        for partition in self.forest.partitions():
+            self._drop_unneeded_trees(partition)
+        for partition in sorted(self._hashed):
+            differing = self.forest.layout(partition).items() ^ self._plan_layout(partition).items()
+            if differing:
+                self._unbuilt[partition] = {table for table, _ in differing}
 
     def get(self, key: ItemKey) -> bytes | None:
         try:
@@ -197,22 +207,37 @@ class MerkleTrees:
         """Return the placement whose owners compare a table."""
         return table.placement
 
+    def list_copies(self, tables: tuple[TableConfig, ...]) -> Layout:
+        """Return the placement of each table that is hashed."""
+        return {table.id: self.place(table) for table in tables}
+
     def set_tables(self, tables: tuple[TableConfig, ...]) -> None:
-        """Schedule the scans that make the trees cover these tables, whose N must have trees."""
+        """Schedule the scans that make the trees cover these tables, whose N must have trees.
+
+        The work for each partition depends only on the tables that have changed.
+        """
+        copies = self.list_copies(tables)
+        changed = {table for table, _ in copies.items() ^ self.copies.items()}
+        old = changed.intersection(self.copies)
         self.copies.clear()
-        self.copies.update({table.id: self.place(table) for table in tables})
-        self._layouts = {}
-        for n, partitions in self._hashed.items():
-            layout = {table: n for table, placed in self.copies.items() if placed == n}
-            for partition in partitions:
-                self._layouts.setdefault(partition, {}).update(layout)
-        for partition in self.forest.partitions():
-            self._drop_unneeded_trees(partition)
-        self._unbuilt = {
-            partition: None
-            for partition in sorted(self._layouts)
-            if self.forest.layout(partition) != self._layouts[partition]
-        }
+        self.copies.update(copies)
+        # Nobody waits for the trees of a single node, so a drop is not worth a checkpoint.
+        self._saves_scans = not self._is_alone or (self._saves_scans and bool(self._unbuilt))
+        oldest = {copies[table]: table for table in sorted(copies, reverse=True)}
+        unbuilt, self._unbuilt = self._unbuilt, {}
+        for partition in sorted(self._hashed if changed else unbuilt):
+            pending = unbuilt.get(partition, set())
+            examined = changed
+            if old and self._may_lose_tree(partition, old, oldest):
+                self._drop_unneeded_trees(partition)
+                examined = changed | pending
+            for table in examined:
+                if self._needs_scan(partition, table, table not in old and table in changed):
+                    pending.add(table)
+                else:
+                    pending.discard(table)
+            if pending:
+                self._unbuilt[partition] = pending
         self._scan = None
         self._audit_first = self._audit_cursor = _NO_KEY
 
@@ -252,13 +277,14 @@ class MerkleTrees:
         while left > 0 and self._unbuilt:
             if self._scan is None:
                 partition = next(iter(self._unbuilt))
-                self._scan = _Scan(
-                    partition, self.forest.layout(partition), self._layouts[partition]
-                )
+                tables = self._unbuilt[partition]
+                before = {table: self.forest.find_n(partition, table) for table in tables}
+                after = {table: self._plan_n(partition, table) for table in tables}
+                self._scan = _Scan(partition, before, after)
             if not self.prefetcher.load_range(self._scan.cursor, self._scan.until, ROWS_MAX):
                 return
             left -= SCAN_ROWS + self._continue_scan(self._scan, left)
-        if not self._unbuilt:
+        if not self._unbuilt and self._saves_scans:
             self.forest.finish_scans()
 
     def audit(
@@ -273,7 +299,7 @@ class MerkleTrees:
         if after == first and partition not in self._unbuilt:
             self._audit_first, self._audit_cursor, self._audit_root = first, first, 0
             self.absences.begin_audit(partition)
-            self._audit_sketches = {n: KeySketch() for n in self.forest.layout(partition).values()}
+            self._audit_sketches = {n: KeySketch() for n in self.forest.list_factors(partition)}
         if last:
             self.forest.next_audit = partition + 1
             self.swept(partition)
@@ -297,9 +323,42 @@ class MerkleTrees:
         self._audit_root ^= delta
         self._audit_sketches[self.copies[table_of_key(key)]].change(key, delta)
 
+    def _plan_n(self, partition: PartitionId, table: TableId) -> int:
+        n = self.copies.get(table, 0)
+        return n if n in self._hashed[partition] else 0
+
+    def _plan_layout(self, partition: PartitionId) -> Layout:
+        hashed = self._hashed.get(partition, set())
+        return {table: n for table, n in self.copies.items() if n in hashed}
+
+    def _needs_scan(self, partition: PartitionId, table: TableId, is_new: bool) -> bool:
+        """Return whether a table must be scanned; apply its change if it has no hashes.
+
+        Only a peer could have sent records of a table before this node knew it.
+        """
+        before, after = self.forest.find_n(partition, table), self._plan_n(partition, table)
+        if before == after:
+            return False
+        if not self._is_alone:
+            return True
+        if is_new or not (after or self.forest.combined_root(partition)):
+            self.forest.set_n(partition, table, after)
+            return False
+        return True
+
+    def _may_lose_tree(
+        self, partition: PartitionId, leaving: set[TableId], staying: dict[int, TableId]
+    ) -> bool:
+        """Return False if each tree that a table leaves has the `staying` table of its N."""
+        for table in leaving:
+            n = self.forest.find_n(partition, table)
+            if n and (n not in staying or self.forest.find_n(partition, staying[n]) != n):
+                return True
+        return False
+
     def _drop_unneeded_trees(self, partition: PartitionId) -> None:
         """Remove the trees that keep none of their tables, which takes no scan."""
-        before, after = self.forest.layout(partition), self._layouts.get(partition, {})
+        before, after = self.forest.layout(partition), self._plan_layout(partition)
         if before.items() <= after.items():
             return
         kept = {n for table, n in before.items() if after.get(table) == n}
@@ -319,7 +378,7 @@ class MerkleTrees:
         return len(rows)
 
     def _finish_scan(self, scan: _Scan) -> None:
-        partition, layout = scan.partition, self._layouts[scan.partition]
+        partition, layout = scan.partition, scan.changes
         self._scan = None
         if self.report_corruption(partition) and scan.leaving:
             self.forest.clear(partition)  # the hash of a corrupt record cannot be removed
@@ -464,8 +523,8 @@ class MerkleTrees:
         """Restart all work on a partition whose trees were cleared."""
         self.absences.forget(partition)
         self.on_rescan(partition)
-        if self._layouts.get(partition):
-            self._unbuilt[partition] = None
+        if layout := self._plan_layout(partition):
+            self._unbuilt[partition], self._saves_scans = set(layout), True
         if self._scan is not None and self._scan.partition == partition:
             self._scan = None
         if self._audit_first == partition_bounds(partition)[0]:

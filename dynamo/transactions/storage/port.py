@@ -103,6 +103,11 @@ class Store(Protocol):
         """Whether the cluster has regions. It may be False until the catalog exists."""
         return False
 
+    @property
+    def has_one_member(self) -> bool:
+        """Whether the cluster is one node with one worker."""
+        return False
+
     def now_ms(self) -> float:
         """Return a monotonic time."""
 

@@ -154,6 +154,10 @@ class RetryingStore(Store):
         id = self._find_id(CATALOG)
         return id is not None and bool(self._get_table(id).regions)
 
+    @property
+    def has_one_member(self) -> bool:
+        return len(self._get_ring().members) == 1
+
     def knows_table(self, name: str) -> bool:
         return self._find_id(name) is not None
 

@@ -360,7 +360,9 @@ class TableLifecycle:
             return (*logs[:-1], replace(logs[-1], closed_generation=generation, closed_ms=now_ms))
         created_ms = max([now_ms, *(log.created_ms + 1 for log in logs)])
         id = log_id or self._draw_log_id()
-        log = LogDefinition(id, current.id, created_ms, generation, SHARDS, metadata)
+        # Many local tools read only the first shard, and one process gains nothing from more.
+        shards = 1 if self._store.has_one_member and not self._store.has_regions else SHARDS
+        log = LogDefinition(id, current.id, created_ms, generation, shards, metadata)
         return (*logs, log)[-LOGS_MAX:]
 
     def _draw_log_id(self) -> str:

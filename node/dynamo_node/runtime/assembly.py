@@ -274,8 +274,9 @@ def _select_formats(core: NodeCore) -> ValueFormats:
 
 def _erase_vacated_tables(core: NodeCore, store: Engine, me: NodeId) -> None:
     slot = dict(core.topology.schema.slots).get(core.topology.region_of(me))
-    vacated = {table.id for table in core.config.tables if slot in list_vacated_slots(table)}
-    held = {table.id for table in core.config.tables if slot in list_holding_slots(table)}
+    tables = () if slot is None else core.config.tables
+    vacated = {table.id for table in tables if slot in list_vacated_slots(table)}
+    held = {table.id for table in tables if slot in list_holding_slots(table)}
     store.erase_tables(vacated, held - vacated)
 
 

@@ -28,6 +28,8 @@ from dynamo_ddb.tables.replicas import ReplicaOptions
 from dynamo_ddb.workers.roles import FirstWorker, Worker
 
 DEFAULT_SEEDS = "127.0.0.1:7400"
+LOCAL_BACKUPS = "dynamodb-backups"
+"""Where `dynamo-node up` keeps them too, so that it can take over the directory."""
 
 Seeds = Annotated[
     str, typer.Option(envvar="DYNAMO_SEEDS", help="Nodes to connect to, as HOST:PORT[,...].")
@@ -65,9 +67,22 @@ def options() -> None:
 
 @app.command()
 def serve(
+    context: typer.Context,
     seeds: Seeds = DEFAULT_SEEDS,
+    data: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="DIR",
+            help="Instead of connecting to a cluster, run one node in this process, with its data "
+            "and backups in this directory.",
+        ),
+    ] = None,
     host: Annotated[
-        str, typer.Option(help="Address to listen on. Beyond loopback it needs a secured cluster.")
+        str,
+        typer.Option(
+            help="Address to listen on. Beyond loopback it needs a secured cluster, or "
+            "--allow-unauthenticated."
+        ),
     ] = "127.0.0.1",
     port: Annotated[
         int, typer.Option(min=0, max=65_535, help="Port to listen on; 0 picks a free one.")
@@ -81,6 +96,14 @@ def serve(
     allow_http: Annotated[
         bool,
         typer.Option("--allow-http", help="Serve plain HTTP beyond loopback, behind a TLS proxy."),
+    ] = False,
+    allow_unauthenticated: Annotated[
+        bool,
+        typer.Option(
+            "--allow-unauthenticated",
+            help="Accept any key beyond loopback, for development in a container. Anyone who "
+            "reaches the port can read and delete every table.",
+        ),
     ] = False,
     cors_origin: Annotated[
         list[str] | None,
@@ -174,6 +197,10 @@ def serve(
         raise typer.BadParameter("needs --https-cert", param_hint="--https-key")
     if backup_plaintext and backup_key_file is not None:
         raise typer.BadParameter("contradicts --backup-key-file", param_hint="--backup-plaintext")
+    if data is not None:
+        _refuse_cluster_options(context)
+        backup_location = backup_location or str(data.expanduser().absolute() / LOCAL_BACKUPS)
+        local, regions, workers = True, "", "1"
     buckets = tuple(allow_bucket or ())
     backups = BackupOptions(
         backup_location, backup_key_file, backup_plaintext, buckets, local, backup_from_regions
@@ -182,9 +209,19 @@ def serve(
     if regions is None:
         regions = "" if ignore_environment else os.getenv("DYNAMO_REGIONS", "")
     connect_to = partial(_connect, seeds, tls_ca, tls_cert, tls_key, regions, ignore_environment)
+    if data is not None:
+        connect_to = partial(_open_directory, data)
     region = regions.split(",")[0].strip() or None
     replicas = ReplicaOptions(region, eventual_as_strong, allow_stale_reads)
-    listener = Listener(host, port, https_cert, https_key, allow_http, tuple(cors_origin or ()))
+    listener = Listener(
+        host,
+        port,
+        https_cert,
+        https_key,
+        allow_http,
+        tuple(cors_origin or ()),
+        allow_unauthenticated,
+    )
     run_worker = partial(_run_worker, connect_to, listener, replicas, backups)
     protect_standard_streams()
     run_worker(FirstWorker(count, run_worker) if count > 1 else None, lifeline_fd)
@@ -250,6 +287,20 @@ def _connect(
         access_key="" if ignore_environment else None,
         regions=regions,
     )
+
+
+def _refuse_cluster_options(context: typer.Context) -> None:
+    for name in "seeds", "tls_ca", "tls_cert", "tls_key", "regions", "workers":
+        source = context.get_parameter_source(name)
+        if source is not None and source.name == "COMMANDLINE":
+            option = f"--{name.replace('_', '-')}"
+            raise typer.BadParameter("cannot be combined with --data", param_hint=option)
+
+
+def _open_directory(directory: Path) -> Database:
+    from dynamo_node import Embedded  # slow to import
+
+    return connect(Embedded(directory, shared=True), timeout_ms=TIMEOUT_MS)
 
 
 def _count_workers(text: str) -> int:

@@ -34,7 +34,7 @@ def read_object(
     if request["InputFormat"] == "CSV":
         options = request.get("InputFormatOptions", {}).get("Csv", {})
         return _read_csv(replace(source, chars_max=ROW_CHARS_MAX), options, key_types, on_mismatch)
-    return read_json_entries(source)
+    return read_json_entries(source, allows_bare=False)
 
 
 def _read_csv(

@@ -91,7 +91,9 @@ def find_files(paths: Sequence[Path]) -> list[DataFile]:
     return list(dict.fromkeys(files))
 
 
-def read_json_entries(source: Source, *, warns: bool = False) -> Iterator[ImportedItem]:
+def read_json_entries(
+    source: Source, *, warns: bool = False, allows_bare: bool = True
+) -> Iterator[ImportedItem]:
     """Yield export lines, the items of scan pages, or bare items. Raises InputError."""
     is_partial, gap = False, GapMeter(source.name)
     for line, record in read_objects(source):
@@ -99,6 +101,9 @@ def read_json_entries(source: Source, *, warns: bool = False) -> Iterator[Import
             items = extract_items(record)
         except ValueError as error:
             raise InputError(source.name, line, str(error)) from None
+        if items is None and not allows_bare:
+            problem = 'expected one member named Item, as in {"Item": {"id": {"N": "1"}}}'
+            raise InputError(source.name, line, problem)
         is_page = items is not None and "Items" in record
         is_partial = is_page and any(record.get(field) for field in CURSOR_FIELDS)
         gap.skip(0, line, lines=4)  # An empty page takes longer than a blank line.

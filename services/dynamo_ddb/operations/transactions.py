@@ -8,6 +8,7 @@ from typing import TypeVar
 
 import msgspec
 
+from dynamo.dynamodb.errors import EmptyKey
 from dynamo.dynamodb.values import Item, item_size, normalize_item
 from dynamo.dynamodb.values.size import SizeBudget
 from dynamo.process import offload
@@ -168,6 +169,8 @@ def _build_all(builders: Sequence[Callable[[], ActionT]]) -> list[ActionT]:
     for position, build in enumerate(builders):
         try:
             actions.append(build())
+        except EmptyKey:
+            raise
         except ValidationException as error:
             reasons = [error if each == position else None for each in range(len(builders))]
             raise _build_cancellation(reasons) from None

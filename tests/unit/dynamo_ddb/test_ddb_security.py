@@ -23,6 +23,7 @@ from ddb_backups import (
     wait_until_active,
 )
 from ddb_clients import Client, create_client, create_table, placeholders, poll, refused, wire
+from structlog.testing import capture_logs
 
 from dynamo.errors import Code, Failure
 from dynamo.model.types import NodeId
@@ -324,6 +325,29 @@ def test_an_unsecured_gateway_stays_on_loopback(host: str) -> None:
         exposed = ThreadedGateway(cluster.seeds, Listener(host, allows_http=True))
         with pytest.raises(InvalidRequest, match="any key"), exposed:
             pass
+
+
+def test_only_an_unsecured_gateway_may_be_opened_to_anyone(
+    secured: Secured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start, hosts = HttpServer.start, []
+
+    async def start_on_loopback(self: HttpServer, host: str, *rest: Any, **options: Any) -> int:
+        hosts.append(host)
+        return await start(self, "127.0.0.1", *rest, **options)
+
+    monkeypatch.setattr(HttpServer, "start", start_on_loopback)
+    listener = Listener("0.0.0.0", allows_unauthenticated=True)
+    with (
+        ThreadedCluster(1) as cluster,
+        capture_logs() as logs,
+        ThreadedGateway(cluster.seeds, listener),
+    ):
+        assert any("no authentication" in each["event"] for each in logs)
+    contradictory = ThreadedGateway(secured.cluster.seeds, listener, tls=secured.cluster.tls)
+    with pytest.raises(InvalidRequest, match="has authorization"), contradictory:
+        pass
+    assert hosts == ["0.0.0.0"]
 
 
 def test_a_deleted_tables_stream_and_tags_stay_with_its_owner(secured: Secured) -> None:

@@ -332,3 +332,18 @@ def test_reads_of_many_items_span_fetches_ranges_and_tables(ddb: Client) -> None
 
     found = ddb.batch_get_item(RequestItems={table: {"Keys": items[:40]} for table in tables})
     assert found["Responses"] == {tables[0]: items[:40], tables[1]: items[:10]}
+
+
+def test_an_empty_key_makes_a_transaction_invalid(ddb: Client, plain: str, orders: str) -> None:
+    keyed = {"TableName": plain, "Key": wire(pk="")}
+    for action in (
+        {"Update": keyed | {"UpdateExpression": "REMOVE a"}},
+        {"ConditionCheck": keyed | {"ConditionExpression": "attribute_exists(a)"}},
+        {"Delete": keyed},
+        {"Put": {"TableName": plain, "Item": wire(pk="")}},
+        {"Put": {"TableName": orders, "Item": wire(pk="c", sk=1, price=1, product=b"")}},
+    ):
+        with refused("ValidationException"):
+            ddb.transact_write_items(TransactItems=[action])
+    with refused("ValidationException"):
+        ddb.transact_get_items(TransactItems=[{"Get": keyed}])

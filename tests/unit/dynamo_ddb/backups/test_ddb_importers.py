@@ -126,3 +126,10 @@ def test_import_table_reports_a_header_in_another_case(ddb: Client, bucket: Fake
         ended = wait_for_import(ddb, job)[1]
         assert (ended["ImportStatus"], ended["ImportedItemCount"]) == ("COMPLETED", 1)
         assert ended["ErrorCount"] == ended.get("FailureMessage", "").count("'City'") == errors
+
+
+def test_import_table_refuses_a_line_without_item(ddb: Client, bucket: FakeS3) -> None:
+    bucket.versions["bare/a.json"] = [Version("", LINES + json.dumps(wire(pk="b")).encode())]
+    _, ended = wait_for_import(ddb, ddb.import_table(**build_import("bare/")))
+    assert (ended["ImportStatus"], ended["ErrorCount"]) == ("FAILED", 1)
+    assert "named Item" in ended["FailureMessage"]

@@ -20,6 +20,7 @@ from dynamo_bench.performance.other_stores.adapter import HOST, free_ports
 from dynamo_bench.performance.retail.dataset import SAMPLE, Invoice, group_invoices, read_rows
 from dynamo_bench.performance.suites.dynamodb.comparison import (
     DYNALITE,
+    GATEWAY,
     ITEMS_MIN,
     RELEASE,
     TARGETS,
@@ -27,6 +28,7 @@ from dynamo_bench.performance.suites.dynamodb.comparison import (
     compare,
 )
 from dynamo_bench.performance.suites.dynamodb.drill import run_drill
+from dynamo_bench.performance.suites.dynamodb.local import CPU_TARGET, compare_local
 from dynamo_bench.performance.suites.dynamodb.retail import Report, load, verify
 from dynamo_bench.performance.suites.dynamodb.sick_nodes import run_sick_nodes_drill
 
@@ -35,6 +37,7 @@ MEMORY_TARGET_MB = 200
 
 
 def dynamodb(
+    context: typer.Context,
     dynalite: Annotated[str, typer.Option(help="dynalite's command, from npm.")] = "dynalite",
     rounds: Rounds = 12,
     seconds: Seconds = 1.2,
@@ -44,20 +47,29 @@ def dynamodb(
         bool,
         typer.Option("--only-mix", help="Measure only the everyday requests on 400-byte items."),
     ] = False,
+    local: Annotated[
+        bool,
+        typer.Option(
+            "--local",
+            help="Instead, measure the CPU time of `dynamo-ddb serve --data` for its start, and to "
+            "create a table, put ten items, scan and delete it.",
+        ),
+    ] = False,
     release: Release = None,
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
     """Compare a DynamoDB gateway on three durable nodes with in-memory dynalite, or a release."""
+    if local:
+        others = ["seconds", "items", "value_bytes", "only_mix", "release"]
+        refuse_options(context, others, "cannot be combined with --local")
+        _show_local(_find_dynalite(dynalite), rounds, directory, as_json=as_json)
+        return
     with ExitStack() as stack:
         if release:
             reference, command = RELEASE, stack.enter_context(open_release(release, directory))
-        elif program := shutil.which(dynalite):
-            reference, command = DYNALITE, (os.path.abspath(program),)
         else:
-            raise CannotMeasure(
-                f"{dynalite} is missing; `npm install -g dynalite`, or pass --dynalite"
-            )
+            reference, command = DYNALITE, (_find_dynalite(dynalite),)
         plan = Plan(reference, command, rounds, seconds, items, value_bytes, directory, only_mix)
         result = uvloop.run(compare(plan))
     medians = {
@@ -152,6 +164,26 @@ def dynamodb_retail(
     if report.mismatches:
         raise CannotMeasure(f"{len(report.mismatches)} mismatches, such as {report.mismatches[0]}")
     typer.echo(f"all {report.products:,} products match")
+
+
+def _find_dynalite(name: str) -> str:
+    if program := shutil.which(name):
+        return os.path.abspath(program)
+    raise CannotMeasure(f"{name} is missing; `npm install -g dynalite`, or pass --dynalite")
+
+
+def _show_local(dynalite: str, rounds: int, parent: Path | None, *, as_json: bool) -> None:
+    cpu_ms = uvloop.run(compare_local(dynalite, rounds, parent))
+    ratios = {case: each[GATEWAY] / each[DYNALITE] for case, each in cpu_ms.items()}
+    lines = [
+        _judge(
+            f"{case}: {cpu_ms[case][GATEWAY]:.1f} ms of CPU, {ratio:.1f} × dynalite",
+            f"at most {CPU_TARGET}",
+            ratio <= CPU_TARGET,
+        )
+        for case, ratio in ratios.items()
+    ]
+    output.show_result(as_json, {"cpu_ms": cpu_ms, "ratios": ratios}, *lines)
 
 
 def _read_invoices(file: Path | None, lines: int | None) -> list[Invoice]:
