@@ -50,3 +50,9 @@ class NotFound(DynamoError):
     """An item has no value."""
 
     kind = "not found"
+
+
+class LeaseLost(DynamoError):
+    """The lease of a lock or of a group's consumer ended, so there may be another holder."""
+
+    kind = "lease lost"

@@ -38,6 +38,7 @@ from dynamo_client._cluster.system_clocks import read_suspended_s, read_wall_off
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
 from dynamo_client._runtime.exit_guard import guard_exit, watch_statement
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
+from dynamo_client.errors import LeaseLost as LeaseLost
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.table import Key
 
@@ -65,12 +66,6 @@ class LockHeld(PreconditionFailed):
     def __init__(self, key: Key, holder: Any) -> None:
         super().__init__(f"the lock {key!r} is held by {holder!r:.200}; retry, or raise wait_ms")
         self.value = holder
-
-
-class LeaseLost(DynamoError):
-    """The lease of a lock or of a group's consumer ended, so there may be another holder."""
-
-    kind = "lease lost"
 
 
 class LockTable(Protocol):

@@ -47,11 +47,11 @@ class EngineOptions(NamedTuple):
     watch_writes_max: int = NodeLimits.watch_writes_max
     watch_bytes_max: int = NodeLimits.watch_bytes_max
     """The history that is retained for change streams, as in `NodeLimits`."""
-    watched_tables_bytes_max: int = 0
-    """As in `NodeLimits`. With 0, watched tables have no history of their own."""
     is_pinned: bool = False
     """Fail once the directory is deleted, moved or replaced, rather than acknowledge writes to
     files that no later opening finds. It costs a system call for each sync."""
+    watched_tables_bytes_max: int = 0
+    """As in `NodeLimits`. With 0, watched tables have no history of their own."""
 
 
 class EngineFigures(NamedTuple):

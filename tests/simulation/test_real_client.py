@@ -82,7 +82,8 @@ async def run_consumer_group(simulation: Simulation, db: Database) -> None:
     versions, joined = defaultdict[bytes, int](int), []
 
     async def consume(hang_at: int) -> None:
-        async with ledger.group("all", db.strong("leases"), lease_ms=800, slices=3) as changes:
+        options = {"lease_ms": 800, "processing_ms": 800, "slices": 3}
+        async with ledger.group("all", db.strong("leases"), **options) as changes:
             joined.append(changes)
             async for change in changes:
                 if not (hang_at := hang_at - 1):

@@ -22,8 +22,7 @@ from dynamo.errors import CursorTooOld, DynamoError, InvalidRequest, Unavailable
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey
 from dynamo_client.codecs import MSGPACK, Codec
-from dynamo_client.errors import OutcomeUnknown
-from dynamo_client.locks import LeaseLost
+from dynamo_client.errors import LeaseLost, OutcomeUnknown
 from dynamo_client.streams.group_state import (
     GroupState,
     LeaseMonitor,

@@ -279,7 +279,7 @@ def test_a_slow_consumer_keeps_its_slices_until_it_acknowledges(slow_s: int) -> 
         async with Group("cart", "g", leases, Orders) as changes:
             while (order := await changes.poll(400_000)) is not None:
                 mailed.append(order)
-                await asyncio.sleep(slow_s if order == 11 else 0.01)
+                await passing(slow_s if order == 11 else 0.01)
             shares.append(len(changes.slices))
 
     async def run() -> None:
@@ -295,7 +295,7 @@ def test_a_consumer_that_exceeds_the_limit_is_replaced_and_told(leaves: bool) ->
         leases = Leases()
         slow = await Group("cart", "g", leases, Orders, processing_ms=30_000).__aenter__()
         assert await anext(slow) == 0
-        await asyncio.sleep(60)
+        await passing(60)
         assert await anext(slow) == 1, "nobody has taken over"
         async with Group("cart", "g", leases, Orders) as other:
             assert await other.poll(30_000) is None
