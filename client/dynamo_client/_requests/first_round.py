@@ -20,14 +20,19 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import PROTOCOL_12
+from dynamo.util.outliers import SLOW_MS_MIN
 from dynamo.wire import Link, Message
 from dynamo.wire.transit_time import stamp_of
-from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS
+from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._requests.coordinated import CoordinatedCall, record_success
 from dynamo_client._requests.quorum_read import SILENT_MS, ReplicaRead, rank_owners
 from dynamo_client._requests.register_read import RegisterRead, compare_ballots
+
+READS_PER_RANKING: Final = 8
+"""So many consecutive reads may share one choice of owners, and one sample of their latencies.
+Raising it saves CPU time; lowering it leaves an owner that is slightly slower sooner."""
 
 NOT_SENT: Final = object()
 """The result of a request that its state machine must begin."""
@@ -42,7 +47,11 @@ class FirstRound:
         self._peers: list[Peer] = []
         self._received: list[list[Message]] = []
         self._took_ms: list[float] = []
-        self._sent_ms = self._hedge_ms = 0.0
+        self._sent_ms = self._hedge_ms = self._slowest_ms = self._rtt_ms = 0.0
+        self._links: list[Link] = []
+        self._ranked_for: tuple[object, ...] = ()
+        self._reads_left = 0
+        self._has_spare_owner = False
 
     def read(
         self, key: ItemKey, partition: PartitionId, table: TableConfig, r: int, deadline_ms: float
@@ -53,7 +62,7 @@ class FirstRound:
             return NOT_SENT
         first = REPLICA_GET, self._id, key, None, timeout_ms
         others = REPLICA_GET, self._id, key, DIGEST_ONLY, timeout_ms
-        response = self._exchange(first, others, min(self._hedge_ms, deadline_ms))
+        response = self._exchange(first, others, self._hedge_ms)
         if len(response) == 3 and response[0] == REPLICA_RECORD:
             record = response[2]
             if record is None or type(record) is bytes:
@@ -70,18 +79,14 @@ class FirstRound:
         self, key: ItemKey, partition: PartitionId, table: TableConfig, r: int, deadline_ms: float
     ) -> Any:
         """Return the tuple of a majority's `Outcome`, a running `RegisterRead` or NOT_SENT."""
-        router, n = self._router, table.serving
-        if len(router.owners(partition, n)) != count_owners(n):
-            return NOT_SENT
-        timeout_ms, epoch = (
-            self._begin_read(partition, table, r, deadline_ms),
-            router.view.rings.epoch,
-        )
+        router = self._router
+        timeout_ms = self._begin_read(partition, table, r, deadline_ms)
+        epoch = router.view.rings.epoch
         if not timeout_ms:
             return NOT_SENT
         first = REGISTER_GETS, self._id, VALUES, (key,), epoch, timeout_ms
         others = REGISTER_GETS, self._id, BALLOTS, (key,), epoch, timeout_ms
-        votes = _parse(self._exchange(first, others, min(self._hedge_ms, deadline_ms)))
+        votes = _parse(self._exchange(first, others, self._hedge_ms))
         if votes is not None and votes[0] == REGISTER_VOTES and len(votes.payloads) == 1:
             confirmation = [(REGISTER_VOTES, self._id, votes.ballots, (), (), ())]
             if self._received.count(confirmation) == len(self._peers) - 1:
@@ -107,23 +112,23 @@ class FirstRound:
         if router.regions.nodes is not None or left_ms < MARGIN_MS + 1:
             return NOT_SENT
         peer = pick_available(router.owners(partition, table.serving), (), now_ms, to_write=True)
-        if peer is None:
+        if peer is None or peer.link is None:
             return NOT_SENT
-        self._id, self._peers, self._sent_ms = calls.reserve_id(), [peer], now_ms
+        self._id, self._sent_ms, self._reads_left = calls.reserve_id(), now_ms, 0
+        self._peers, self._links = [peer], [peer.link]
         peer.record_write_attempt(now_ms)
         head = kind, self._id, int(left_ms - MARGIN_MS), router.view.ring.epoch
         until_ms = now_ms + min(calls.limit_failover_ms(left_ms), left_ms)
         response = _parse(self._exchange((*head, *body, False, *trailer), (), until_ms))
         if response is not None and response[0] != FAILED:
             peer.waiting_since_ms = 0.0
-            peer.release_slot()
             peer.record_write_success()
-            record_success(calls, peer, self._took_ms[0])
+            record_success(calls, peer, self._slowest_ms)
             return response
         call = CoordinatedCall(
             router, kind, body, partition, table, deadline_ms, w, is_write=True, trailer=trailer
         )
-        calls.adopt(call, self._id)
+        self._adopt(call)
         call.continue_sent(peer, now_ms)
         self._deliver()
         return call
@@ -133,73 +138,91 @@ class FirstRound:
     ) -> int:
         """Choose the owners. Return the timeout to send them, or 0 unless they are all healthy."""
         router, calls, now_ms = self._router, self._calls, self._calls.now_ms()
-        rings, n = router.view.rings, table.serving
-        if rings.target is not None or table.extra or now_ms >= deadline_ms:
+        if now_ms >= deadline_ms:
             return 0
-        needed = r
-        partial_table = table.id if r + table.w <= table.n else None
-        best = rank_owners(router, partition, n, [], now_ms, partial_table)
-        if len(best) < needed:
-            return 0
-        peers, rtt_ms = best[:needed], 0.0
-        for peer in peers:
-            if peer.link is None or peer.link.version < PROTOCOL_12 or peer.waiting_since_ms:
+        ranked_for = calls.changes, table.id, r, router.owner_set(partition, table.serving)
+        if not self._reads_left or ranked_for != self._ranked_for:
+            self._reads_left = 0
+            if not self._choose_owners(partition, table, r, now_ms):
                 return 0
-            if peer.rtt_ms > rtt_ms:
-                rtt_ms = peer.rtt_ms
-        self._id, self._peers, self._sent_ms = calls.reserve_id(), peers, now_ms
-        delay_ms = calls.hedging.delay_ms if len(best) > needed else SILENT_MS
-        self._hedge_ms = now_ms + rtt_ms + delay_ms
-        calls.hedging.budget.earn()
+            self._ranked_for, self._reads_left = ranked_for, READS_PER_RANKING
+        self._id, self._sent_ms, hedging = calls.reserve_id(), now_ms, calls.hedging
+        delay_ms = hedging.delay_ms if self._has_spare_owner else SILENT_MS
+        hedge_ms = now_ms + self._rtt_ms + delay_ms
+        self._hedge_ms = hedge_ms if hedge_ms < deadline_ms else deadline_ms
+        hedging.budget.earn()
         return int(deadline_ms - now_ms) + 1
 
-    def _exchange(self, first: Message, others: Message, until_ms: float) -> Message:
-        """Send a request to each peer, and wait until each has sent something.
+    def _choose_owners(
+        self, partition: PartitionId, table: TableConfig, r: int, now_ms: float
+    ) -> bool:
+        router, n = self._router, table.serving
+        if router.view.rings.target is not None or table.extra:  # otherwise any R are a quorum
+            return False
+        if len(router.owners(partition, n)) != count_owners(n):
+            return False
+        partial_table = table.id if r + table.w <= table.n else None
+        best = rank_owners(router, partition, n, [], now_ms, partial_table)
+        self._peers, self._links, self._rtt_ms = best[:r], [], 0.0
+        for peer in self._peers:
+            if peer.link is None or peer.link.version < PROTOCOL_12 or peer.waiting_since_ms:
+                return False
+            self._links.append(peer.link)
+            if peer.rtt_ms > self._rtt_ms:
+                self._rtt_ms = peer.rtt_ms
+        self._has_spare_owner = len(best) > r
+        return len(best) >= r
+
+    def _exchange(self, request: Message, others: Message, until_ms: float) -> Message:
+        """Send `request` to the first peer and `others` to the rest, and wait for all of them.
 
         Return the first peer's response if it sent nothing else, and otherwise an empty tuple.
         """
-        receive, sent_ms, request = self._calls.receive, self._sent_ms, first
-        stamp, until_ms = stamp_of(sent_ms), until_ms + TIMER_RESOLUTION_MS
-        links: list[Link] = []
+        links, sent_ms, stamp = self._links, self._sent_ms, stamp_of(self._sent_ms)
         received: list[list[Message]] = []
-        self._received = received
-        self._took_ms = took_ms = [-1.0] * len(self._peers)
+        took_ms: list[float] = []
+        self._received, self._took_ms = received, took_ms
         try:
-            for peer in self._peers:
-                link = peer.link
-                assert link is not None, "only linked nodes are chosen"
-                links.append(link)
+            for link in links:
                 messages: list[Message] = []
                 link.collected = messages
                 received.append(messages)
-                peer.record_request(sent_ms)
+                took_ms.append(-1.0)
                 link.send_now(request, stamp)
                 request = others
-            while -1.0 in took_ms and (now_ms := receive(until_ms)):
+            while True:
+                now_ms = self._calls.receive(until_ms + TIMER_RESOLUTION_MS)
+                if not now_ms:
+                    return ()
+                if all(received):
+                    break
                 for at, messages in enumerate(received):
                     if messages and took_ms[at] < 0:
                         took_ms[at] = now_ms - sent_ms
         except BaseException:  # from a signal handler; outside the wait, the links are also reset
-            for peer in self._peers[: len(received)]:
-                peer.release_slot()
             self._deliver()
             raise
         finally:
-            for used in links:
-                used.collected = None
-        messages = received[0]
-        if -1.0 in took_ms:
-            return ()
-        return messages[0] if len(messages) == 1 and messages[0][1:2] == (self._id,) else ()
+            for link in links:
+                link.collected = None
+        self._slowest_ms, response = now_ms - sent_ms, received[0][0]
+        is_alone = len(received[0]) == 1 and len(response) > 1 and response[1] == self._id
+        return response if is_alone else ()
 
     def _finish_read(self) -> None:
-        slowest_ms = 0.0
-        for at, peer in enumerate(self._peers):
-            took_ms, peer.waiting_since_ms = self._took_ms[at], 0.0
-            peer.record_response(took_ms)
-            if took_ms - peer.rtt_ms > slowest_ms:
-                slowest_ms = took_ms - peer.rtt_ms
-        self._calls.hedging.record_response(slowest_ms)
+        slowest_ms = self._slowest_ms
+        if self._reads_left == READS_PER_RANKING or slowest_ms > SLOW_MS_MIN:
+            for at, peer in enumerate(self._peers):
+                peer.in_flight += 1
+                peer.record_response(slowest_ms if self._took_ms[at] < 0 else self._took_ms[at])
+        self._reads_left -= 1
+        self._calls.hedging.record_response(slowest_ms - self._rtt_ms)
+
+    def _adopt(self, call: Call) -> None:
+        """Count the round's requests as in flight, since others may now run beside them."""
+        self._calls.adopt(call, self._id)
+        for peer in self._peers:
+            peer.record_request(self._sent_ms)
 
     def _continue_read(self, read: ReplicaRead) -> ReplicaRead:
         now_ms = self._calls.now_ms()
@@ -207,12 +230,13 @@ class FirstRound:
         for peer, messages, took_ms in zip(self._peers, self._received, self._took_ms, strict=True):
             if took_ms >= 0 and messages[0][1:2] == (self._id,):
                 sent_ms[peer] = now_ms - took_ms  # the wait for the others is not its latency
-        self._calls.adopt(read, self._id)
+        self._adopt(read)
         read.continue_sent(sent_ms, self._hedge_ms)
         self._deliver()
         return read
 
     def _deliver(self) -> None:
+        self._reads_left = 0
         for peer, messages in zip(self._peers, self._received, strict=False):
             if messages:
                 self._calls.on_messages(peer, messages)

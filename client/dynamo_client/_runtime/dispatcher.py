@@ -79,6 +79,8 @@ class Dispatcher:
         """Finished requests. Each caller wakes the next, so that they do not all queue for the GIL.
         The inbox waits meanwhile, so that their next requests share its frames."""
         self._waking_until_s = 0.0
+        self._last_finished: BlockingRequest | None = None
+        """A lone caller's finished request. It is woken in the next turn, as the loop is lent."""
 
         self.is_stepping = False
         self.flushes: list[Callable[[], object]] = []
@@ -143,6 +145,8 @@ class Dispatcher:
         """Fail the requests that are left. The lock stays held, so nothing is borrowed again."""
         self._inbox.extend(self._active)
         self._has_ended = True
+        if self._last_finished is not None:
+            self._last_finished.wake()
         self._wake_all()
         self._fail_remaining()
         self._idle_poll.close()
@@ -168,6 +172,7 @@ class Dispatcher:
         """Advance the request while it needs only responses and its own timers."""
         assert self._router is not None, "only an open connection is lent"
         calls = self._router.calls
+        calls.changes += 1
         while not (request.advance() or self.has_new_work):
             due_ms = calls.next_timer_ms()
             if not self._receive(due_ms):
@@ -262,6 +267,7 @@ class Dispatcher:
 
     def select(self, timeout_s: float | None) -> Events:
         """Step the requests, then wait for the sockets; an idle loop can be borrowed meanwhile."""
+        finished, self._last_finished = self._last_finished, None
         if self._waking and self._read_time_s() >= self._waking_until_s:
             self._wake_all()
         if self._inbox or self._active:
@@ -273,8 +279,10 @@ class Dispatcher:
             left_s = max(0.0, self._waking_until_s - self._read_time_s())
             timeout_s = left_s if timeout_s is None else min(timeout_s, left_s)
         if timeout_s != 0.0 and self._is_idle():
-            self._lend(timeout_s)
+            self._lend(timeout_s, finished)
             timeout_s = 0.0
+        elif finished is not None:
+            finished.wake()
         self.has_new_work = False
         events: Events = self._sockets.select(timeout_s)
         self._is_asleep = False
@@ -285,8 +293,12 @@ class Dispatcher:
             return False
         return self._router.calls.failure is None and not self._router.calls.in_flight
 
-    def _lend(self, timeout_s: float | None) -> None:
+    def _lend(self, timeout_s: float | None, finished: BlockingRequest | None) -> None:
+        assert self._router is not None, "only an open connection is lent"
+        self._router.calls.changes += 1
         self._lock.release()
+        if finished is not None:
+            finished.wake()
         self._idle_poll.poll(timeout_s, 1)
         self._is_wanted = True
         self._lock.acquire()
@@ -309,7 +321,12 @@ class Dispatcher:
             (finished if request.is_done else self._active).append(request)
         self._flush_links()
         self.is_stepping = False
-        if finished:
+        if len(finished) == 1 and self._router is not None and self._is_idle():
+            # A stale timer would wake this thread during the caller's next request, which would
+            # then be handed over and leave a stale timer again.
+            self._router.calls.cancel_timers()
+            self._last_finished, self.has_new_work = finished[0], True
+        elif finished:
             self._start_chain(finished)
 
     def _start_chain(self, finished: list[BlockingRequest]) -> None:
