@@ -28,8 +28,6 @@ from dynamo_bench.tuning.workloads.trace import pace_trace
 from dynamo_bench.tuning.workloads.ycsb import read_ycsb
 from dynamo_client import Database, connect
 
-BUNDLED_SPEED_UP = 3600.0
-
 Rate = Annotated[
     float | None,
     typer.Option(
@@ -49,11 +47,7 @@ File = Annotated[
     ),
 ]
 SpeedUp = Annotated[
-    float | None,
-    typer.Option(
-        min=0.001,
-        help="Speed factor for replay. [default: 1 for --file; 3600 for the bundled invoices]",
-    ),
+    float, typer.Option(min=0.001, help="Speed factor for replay. With --file, the default is 1.")
 ]
 DistributionOption = Annotated[
     Distribution | None, typer.Option(help="Override the workload's key distribution.")
@@ -77,7 +71,7 @@ def run(
     value_bytes: ValueBytes = None,
     distribution: DistributionOption = None,
     file: File = None,
-    speed_up: SpeedUp = None,
+    speed_up: SpeedUp = 3600,
     reads: Annotated[ReadMode, typer.Option(help="Who coordinates reads.")] = "client",
     save: Save = None,
     as_json: Json = False,
@@ -98,6 +92,7 @@ def run(
         rate, duration = unset.get("rate", rate), unset.get("duration", duration)
     elif workload not in MIXES:
         warn_unused(context, ("keys", "value_bytes", "distribution"), "the file sets the items")
+    speed_up = 1.0 if file and not is_given(context, "speed_up") else speed_up
     follows_times = workload == "replay" and rate is None
     if not follows_times:
         warn_unused(context, ("speed_up",), "it applies to a replay without --rate")
@@ -115,7 +110,7 @@ def run(
         processes=processes,
         concurrency=concurrency,
         rate=rate,
-        speed_up=(speed_up or (1.0 if file else BUNDLED_SPEED_UP)) if follows_times else None,
+        speed_up=speed_up if follows_times else None,
         reads=reads,
         warm_up_s=warm_up,
         seconds=duration,
