@@ -99,6 +99,7 @@ HOT_MODULES = [
     "client/dynamo_client/_cluster/calls.py",
     "client/dynamo_client/_cluster/router.py",
     "client/dynamo_client/_requests/operations.py",
+    "client/dynamo_client/_requests/local_reads.py",
     "dynamo/operations/retries.py",
     "client/dynamo_client/_cluster/clock.py",
     "client/dynamo_client/_requests/coordinated.py",

@@ -141,6 +141,7 @@ def _render_wrapper(function: Function, target: Target) -> str:
     preamble = ""
     if target.delegate == "self._table" and function.name in TASKLESS:
         preamble = "connection, table = self._binding.resolve()\n"
+        preamble += _render_local_get(function.args) if function.name == "get" else ""
         call = f"connection.run({call.removeprefix('self._')})"
     elif class_name == "Coroutine" or isinstance(function, ast.AsyncFunctionDef):
         call = f"{'self._connector' if target.classes else 'db'}.wait(lambda: {call})"
@@ -161,6 +162,18 @@ def _render_wrapper(function: Function, target: Target) -> str:
     body = indent(f'"""{docstring}"""\n{preamble}{statement}', "    ")
     parameters = AWAITABLE_RESULT.sub("", ast.unparse(function.args))
     return f"\ndef {function.name}({parameters}) -> {returns}:\n{body}"
+
+
+def _render_local_get(parameters: ast.arguments) -> str:
+    """An embedded store is read without the event loop, unless another option is set."""
+    defaults = [
+        f"{parameter.arg} is {ast.unparse(default)}"
+        for parameter, default in zip(parameters.kwonlyargs, parameters.kw_defaults, strict=True)
+        if default is not None and parameter.arg not in ("sort_key", "timeout_ms")
+    ]
+    found = "(item := table._get_locally(key, sort_key, timeout_ms)) is not None"
+    conditions = "table._is_embedded", *defaults, "not unsupported", found
+    return f"if {' and '.join(conditions)}:\n    return item\n"
 
 
 def _forward_arguments(parameters: ast.arguments) -> str:

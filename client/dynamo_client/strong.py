@@ -154,6 +154,7 @@ class StrongTable(Generic[V, MaybeV]):
     ) -> None:
         self.name, self.codec = name, codec
         self._operations, self._id, self._timeout_ms = operations, id, timeout_ms
+        self._is_embedded = operations.local_reads is not None
 
     async def get(
         self,
@@ -674,6 +675,13 @@ class StrongTable(Generic[V, MaybeV]):
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
         deadline_ms = self._operations.deadline_ms(timeout_ms)
         return self._operations.place(self._id, key, sort_key), deadline_ms
+
+    def _get_locally(
+        self, key: Key, sort_key: Key, timeout_ms: float | None
+    ) -> StrongItem[V, MaybeV] | None:
+        """Return what `get` would, in the calling thread; None if that needs the event loop."""
+        found = self._operations.get_locally(self._id, self.codec, key, sort_key, timeout_ms)
+        return None if found is None else self._item(*found)
 
     async def _get(self, place: ItemLocation, deadline_ms: float) -> StrongItem:
         return self._item(*await self._operations.get_register(place, deadline_ms))

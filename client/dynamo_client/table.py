@@ -77,6 +77,7 @@ class Table(Generic[V, Current]):
         self.name, self.codec, self._documents = name, codec, documents
         self._operations = operations
         self._handle = TableHandle(id, codec, strict)
+        self._is_embedded = not documents and getattr(operations, "local_reads", None) is not None
         self._default_time_limit = TimeLimit(timeout_ms)
         self._decode: Callable[..., Any] = partial(decode_values, codec)
         if documents:
@@ -628,6 +629,15 @@ class Table(Generic[V, Current]):
         if found and not found._expiry_ms:
             raise build_unread_error()
         return found
+
+    def _get_locally(self, key: Key, sort_key: Key, timeout_ms: float | None) -> Item[V] | None:
+        """Return what `get` would, in the calling thread; None if that needs the event loop."""
+        operations: Any = self._operations
+        item: Item[V] | None = operations.get_locally(
+            self._handle.table, self.codec, key, sort_key, timeout_ms
+        )
+        needs_merge = self._merge is not None and item is not None and len(item.values) > 1
+        return None if needs_merge else item
 
     def _time_limit(self, timeout_ms: float | None) -> TimeLimit:
         return self._default_time_limit if timeout_ms is None else TimeLimit(timeout_ms)

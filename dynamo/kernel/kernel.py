@@ -210,6 +210,10 @@ class Kernel:
         self.state.admission.shut()
         self._scheduler.wake(self.swim).leave()
 
+    def sample_hot_keys(self, batch: tuple[Any, ...], now_ms: float) -> None:
+        """Count a batch of reads that were served outside `handle`."""
+        self._hot_keys.sample_items(batch, now_ms)
+
     def in_flight(self) -> int:
         """Return the number of unanswered client operations."""
         return self.components.in_flight()

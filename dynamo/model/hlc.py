@@ -37,9 +37,9 @@ class HybridClock:
         It also exceeds `above`, the stamp of a value being replaced, however far ahead that is.
         """
         wall = wall_ms << LOGICAL_BITS
-        self._highest = (
-            wall if self._highest > wall + self._reset_beyond else max(self._highest + 1, wall)
-        )
+        # Without a call here, the interpreter cannot switch to another thread's `observe`.
+        is_current = wall <= self._highest <= wall + self._reset_beyond
+        self._highest = self._highest + 1 if is_current else wall
         return Stamp(max(self._highest, above + 1))
 
     def observe(self, stamp: int, wall_ms: int) -> None:

@@ -52,13 +52,22 @@ class DirectReads(Component):
         state, table = self._state, table_of_key(message.keys[0])
         if not self._epoch <= message.epoch <= state.epoch or table not in state.tables:
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, BEHIND))]
-        votes = self._read_votes(message)
+        votes = self.read_votes(message, self._store, self._expiry_clock_ms, self._damaged)
         self._metrics.replica_get_ok.observe(0.0, len(votes.ballots))
         return [new_tuple(Send, (source, votes))]
 
-    def _read_votes(self, message: RegisterGets) -> RegisterVotes:
-        """Stop by the size of the records, so that all owners stop at about the same item."""
-        store, abstains, table = self._store, self._abstains, message.keys[0][2:6]
+    def read_votes(
+        self,
+        message: RegisterGets,
+        store: RecordStore,
+        expiry_clock_ms: Callable[[], int],
+        damaged: list[ItemKey],
+    ) -> RegisterVotes:
+        """Return this owner's votes. Another thread passes its own store, clock and list.
+
+        It stops by the size of the records, so that all owners stop at about the same item.
+        """
+        abstains, table = self._abstains, message.keys[0][2:6]
         wants_values, size = message.wanted != BALLOTS, 0
         ballots: list[Any] = []
         changes: list[int] = []
@@ -79,13 +88,13 @@ class DirectReads(Component):
                     if wants_values and held.value:
                         register = unpack_value(held.value)
                         expires_ms = 0 if register.payload is None else register.expires_ms
-                        if not expires_ms or self._expiry_clock_ms() < expires_ms:
+                        if not expires_ms or expiry_clock_ms() < expires_ms:
                             ballot = held.accepted
                             count, payload = register.changes, register.payload
                     else:
                         ballot = held.accepted
             except (CorruptData, *UNPACK_ERRORS):
-                self._damaged.append(store_key)
+                damaged.append(store_key)
             ballots.append(ballot)
             if wants_values:
                 changes.append(count)

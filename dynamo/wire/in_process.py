@@ -12,15 +12,34 @@ from socket import socket
 from typing import NamedTuple
 
 from dynamo.errors import InvalidRequest
+from dynamo.model.types import ItemKey
 
 SocketSource = Callable[[], socket]
 """Returns a new socket that is connected to the node. Any thread may call it. Raises OSError."""
+
+
+class ReadDeclined(Exception):
+    """This read must be sent to the node."""
+
+
+class LocalReader(ABC):
+    """Reads a node's store in any thread, for a client at `epoch`. Raises ReadDeclined."""
+
+    @abstractmethod
+    def read_record(self, key: ItemKey, epoch: int) -> bytes | None:
+        """Return an item's encoded record."""
+
+    @abstractmethod
+    def read_register(self, key: ItemKey, epoch: int) -> tuple[bytes | None, int, int]:
+        """Return a strong item's payload, count of changes and `expires_ms`."""
 
 
 class Attachment(NamedTuple):
     """One connection's way to the node."""
 
     open_socket: SocketSource
+    find_reader: Callable[[], LocalReader | None]
+    """Returns None unless the node is running in this process."""
     is_shared: bool = False
     """Whether another process takes over when the node ends. Dials raise ConnectionError until
     then, and another OSError for a lasting problem."""

@@ -19,6 +19,8 @@ import uvloop
 from typer.testing import CliRunner
 from web_server import find_holder, process_group, read_log, wait_for
 
+from dynamo.errors import StorageFailed
+from dynamo.storage.files import OsFiles
 from dynamo_client import InvalidRequest, Unavailable, connect, sync
 from dynamo_client.cli import app
 from dynamo_node import DirectoryInUse, Embedded
@@ -80,6 +82,20 @@ for generation in range(6):
         os._exit(0)
     ledger.update("forks", lambda count: count + 1)
 print("ready", ledger.get("forks").value, flush=True)
+"""
+DAEMON = """
+ledger.put("k", 1)
+parent = os.getpid()
+if os.fork():
+    os._exit(0)
+os.closerange(3, 1000)
+while os.getppid() == parent:
+    threading.Event().wait(0.01)
+try:
+    ledger.get("k")
+except sync.DynamoError as error:
+    print(f"{error}; ready", flush=True)
+sys.stdin.read()
 """
 
 
@@ -222,6 +238,36 @@ def test_a_takeover_does_not_create_a_deleted_store_again(
         shutil.rmtree(tmp_path / "data")
         wait_for(is_explained)
     assert os.listdir(tmp_path) == []
+
+
+def test_a_store_restarts_after_a_disk_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise StorageFailed("the cable is loose")
+
+    def is_explained() -> bool:
+        with pytest.raises(Unavailable) as failed:
+            cart.put("refused", 1, timeout_ms=100)
+        return "the cable is loose" in str(failed.value)
+
+    with sync.connect(share(tmp_path)) as db:
+        cart = db.table("cart")
+        cart.put("before", 1)
+        with monkeypatch.context() as broken:
+            broken.setattr(OsFiles, "pwrite", fail)
+            wait_for(is_explained)
+        monkeypatch.setattr(sharing, "RESTART_PAUSE_S", 0)
+        cart.put("after", 1)
+        assert sorted(item.key for item in cart.scan()) == [b"after", b"before"]
+
+
+@pytest.mark.integration
+def test_a_daemon_that_has_closed_its_descriptors_does_not_take_over(tmp_path: Path) -> None:
+    with running(DAEMON, tmp_path):
+        assert "open the store after the fork" in read_log(tmp_path)
+        with sync.connect(share(tmp_path)) as db:
+            assert db.strong("ledger").get("k").value == 1
 
 
 def run_command(data: Path, *arguments: str, status: int = 0) -> str:

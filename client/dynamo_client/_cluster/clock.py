@@ -82,6 +82,14 @@ class ClusterClock:
             self._check_system_clocks(now_ms)
         return self.jumped_ms is not None
 
+    def is_steady(self, now_ms: float) -> bool:
+        """The opposite of `may_have_paused`, for any thread: it leaves a jump to that method."""
+        if now_ms >= self._check_at_ms:
+            if abs(system_clocks.read_wall_offset_ms() - self._wall_offset_ms) > FUTURE_MS:
+                return False
+            self._check_at_ms = now_ms + CHECK_INTERVAL_MS
+        return self.jumped_ms is None
+
     def follow_report(self, node: NodeId, time_ms: int, now_ms: float) -> bool:
         """Catch up with a node's confirmed time; return whether the two were far apart.
 

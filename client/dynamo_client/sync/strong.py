@@ -89,6 +89,12 @@ class StrongTable(Generic[V, MaybeV]):
         `timeout_ms`: the time limit, including retries; by default the connection's.
         """
         connection, table = self._binding.resolve()
+        if (
+            table._is_embedded
+            and not unsupported
+            and (item := table._get_locally(key, sort_key, timeout_ms)) is not None
+        ):
+            return item
         return connection.run(
             table.get(key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported)
         )

@@ -189,6 +189,15 @@ class Table(Generic[V, Current]):
         Raises Unavailable, InvalidRequest or CannotDecode.
         """
         connection, table = self._binding.resolve()
+        if (
+            table._is_embedded
+            and r is None
+            and blocking_repair is False
+            and session is None
+            and not unsupported
+            and (item := table._get_locally(key, sort_key, timeout_ms)) is not None
+        ):
+            return item
         return connection.run(
             table.get(
                 key,

@@ -7,7 +7,7 @@ after each commit and pins no page for longer than a checkpoint slice.
 import errno
 import os
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from itertools import islice
 from typing import Any, NoReturn
 
@@ -21,6 +21,7 @@ from dynamo.storage.table.heap import HEAD_BYTES, HEAP, Heap, RepackProgress, is
 from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
 from dynamo.storage.table.pages import HEADER_PAGES, PAGE_HEADER_BYTES, PageFile, Roots, parse_tree
 from dynamo.storage.table.port import Items, TableUsage
+from dynamo.storage.table.reader_gate import ENTER_WAIT_S, ReaderGate
 
 MAP_BYTES = 1 << 40
 """Address space, not disk: the file grows as pages are used."""
@@ -66,6 +67,7 @@ class LmdbTable:
             map_bytes, system.address_space_limit() // 3, system.file_size_limit()
         )
         self._pins: set[PinnedLmdbTable] = set()
+        self._gate = ReaderGate()
         self._commits = 0
         self.gets = 0
         """Calls of `get` so far."""
@@ -120,6 +122,31 @@ class LmdbTable:
             return value
         except lmdb.Error as error:
             self._raise(error)
+
+    def get_concurrently(self, key: bytes) -> bytes | None:
+        gate = self._gate
+        try:  # The lock is taken inside, so that no interrupt can come between that and `finally`.
+            if not gate.lock.acquire(True, ENTER_WAIT_S) or gate.shutters:
+                raise StorageFailed(f"{self.path} is busy")
+            with self._environment.begin(self._databases.keys) as reading:
+                if len(key) <= DIRECT_BYTES_MAX:
+                    value = reading.get(key)
+                else:
+                    value = long_keys.get(reading, self._databases, key)
+                heap = self.heap
+                if value is not None and heap is not None and is_pointer(key, value):
+                    value = heap.read(reading, value)
+            return value
+        except lmdb.Error as error:
+            self._raise(error)
+        finally:
+            try:  # noqa: SIM105 (`suppress` could be interrupted)
+                gate.lock.release()
+            except RuntimeError:
+                pass
+
+    def exclude_readers(self) -> AbstractContextManager[bool]:
+        return self._gate.shut()
 
     def scan(
         self, after: bytes, until: bytes, limit: int, *, reverse: bool = False
@@ -311,6 +338,9 @@ class LmdbTable:
         Start with cursor -1. No write may run, and every reader must be at the last commit.
         Raises OSError, UnknownFormat, CorruptData.
         """
+        with self._gate.shut() as is_empty:  # later readers start at the last commit
+            if not is_empty:
+                raise TimeoutError("another thread is still reading them")
         system.sync_data(self._handle)  # the previous commit becomes unreadable
         batch: list[int] = []
         next_cursor: int | None = None
@@ -328,6 +358,10 @@ class LmdbTable:
     def replace_file(self, directory: str) -> None:
         """Atomically switch to the closed table in `directory`, which the caller then deletes."""
         assert not self._pins, "a pinned view reads the old file"
+        with self._gate.shut():
+            self._switch_to(directory)
+
+    def _switch_to(self, directory: str) -> None:
         self.close()
         with suppress(OSError):  # keeps the slow deallocation of the old file out of this call
             os.link(f"{self.path}/data.mdb", f"{directory}/replaced.mdb")
@@ -346,7 +380,8 @@ class LmdbTable:
         """End the read transaction and close the environment."""
         with suppress(lmdb.Error):  # already closed
             self._reading.abort()
-        self._resources.close()
+        with self._gate.shut():
+            self._resources.close()
 
     def _open_environment(self) -> lmdb.Environment:
         options = _choose_format(f"{self.path}/data.mdb")

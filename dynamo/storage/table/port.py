@@ -2,6 +2,7 @@
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
 from itertools import islice, takewhile
 from operator import itemgetter
 from typing import NamedTuple, Protocol
@@ -56,6 +57,12 @@ class CheckpointTable(Protocol):
 
         With `needed_bytes` the value may be cut to that length.
         """
+
+    def get_concurrently(self, key: bytes) -> bytes | None:
+        """Like `get`, in any thread. Raises CorruptData, or StorageFailed if it cannot now."""
+
+    def exclude_readers(self) -> AbstractContextManager[bool]:
+        """Keep `get_concurrently` out within the context; yield False if a call is stuck in it."""
 
     def scan(
         self, after: bytes, until: bytes, limit: int, *, reverse: bool = False
@@ -114,6 +121,12 @@ class MemoryTable:
 
     def get(self, key: bytes, needed_bytes: int = 0) -> bytes | None:
         return self.values.get(key)
+
+    def get_concurrently(self, key: bytes) -> bytes | None:
+        return self.values.get(key)
+
+    def exclude_readers(self) -> AbstractContextManager[bool]:
+        return nullcontext(True)
 
     def may_hide(self, key: bytes) -> bool:
         return False

@@ -1,4 +1,4 @@
-"""The event loop of an embedded node, which the application's threads can observe and pause."""
+"""The event loop of an embedded node, which the application's threads can pause."""
 
 import asyncio
 import selectors
@@ -9,22 +9,12 @@ from typing import Any
 from dynamo.process.real_time import RealTimeLoop
 
 
-class Turns:
-    """A turn is all that the node's thread does between two waits for events."""
-
-    def __init__(self) -> None:
-        self.count = 1
-        """Odd during a turn, and even between turns."""
-        self.lock = threading.Lock()
-        """Held during a turn. Another thread that takes it pauses the node."""
-
-
 class NodeLoop(RealTimeLoop):
     """Opens and closes the store on the loop, because executors refuse work at interpreter exit."""
 
-    def __init__(self, turns: Turns) -> None:
-        """The calling thread holds `turns.lock`."""
-        super().__init__(_Selector(turns))
+    def __init__(self, turn: threading.Lock) -> None:
+        """The calling thread holds `turn`, and the loop releases it while it waits for events."""
+        super().__init__(_Selector(turn))
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> Any:  # type: ignore[override]
         if executor is not None:
@@ -33,19 +23,16 @@ class NodeLoop(RealTimeLoop):
 
 
 class _Selector(selectors.DefaultSelector):
-    def __init__(self, turns: Turns) -> None:
+    def __init__(self, turn: threading.Lock) -> None:
         super().__init__()
-        self._turns = turns
+        self._turn = turn
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        turns = self._turns
-        turns.count += 1
-        turns.lock.release()
+        self._turn.release()
         try:
             return super().select(timeout)
         finally:
-            turns.lock.acquire()
-            turns.count += 1
+            self._turn.acquire()
 
 
 async def _call_inline(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:

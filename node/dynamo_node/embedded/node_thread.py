@@ -26,7 +26,8 @@ from dynamo.storage.files import require_in_place
 from dynamo.wire import LinkSet
 from dynamo_node.embedded.directory import open_directory, require_one_member
 from dynamo_node.embedded.listener import Listener
-from dynamo_node.embedded.loop import NodeLoop, Turns
+from dynamo_node.embedded.loop import NodeLoop
+from dynamo_node.embedded.reader import NodeReader
 from dynamo_node.local.cluster_directory import LOCK
 from dynamo_node.recovery.plan import load_plan
 from dynamo_node.recovery.quarantine import list_stores
@@ -52,8 +53,9 @@ class NodeThread:
     ) -> None:
         """`after` had the directory before, and may still be stopping. A shared store passes the
         `listener` that has locked the directory, and this thread closes it."""
-        self._listener, self._turns = listener, Turns()
-        self._is_serving = False
+        self._listener, self._turn = listener, threading.Lock()
+        self._reader: NodeReader | None = None
+        """Set while the node serves."""
         self._paused: Node | None = None
         self._stopped_at_s: float | None = None
         self.started: Future[None] = Future()
@@ -75,6 +77,10 @@ class NodeThread:
     def has_failed(self) -> bool:
         return self._failure is not None
 
+    def find_reader(self) -> NodeReader | None:
+        """Return the reader, unless the node is starting, stopping or has failed."""
+        return self._reader if self._failure is None else None
+
     def find_failure(self, *, within_s: float) -> BaseException | None:
         """Return the error that has stopped the node, unless that was longer ago."""
         stopped_at_s = self._stopped_at_s
@@ -84,20 +90,21 @@ class NodeThread:
     def pause(self, until: ExitStack) -> None:
         """Keep all threads out of the store until the stack closes, or let a stopping node end."""
         wait([self.started], PAUSE_WAIT_S)
-        if not self._turns.lock.acquire(timeout=PAUSE_WAIT_S):
+        if not self._turn.acquire(timeout=PAUSE_WAIT_S):
             return
-        if not self._is_serving or self._running is None:
-            self._turns.lock.release()
+        if self._reader is None or self._running is None:
+            self._turn.release()
             wait([self.stopped], PAUSE_WAIT_S)
             return
         until.callback(self._resume)
         node = self._running[0]
-        if node.driver is not None and node.driver.wait_for_threads(PAUSE_WAIT_S):
+        is_idle = node.driver is not None and node.driver.wait_for_threads(PAUSE_WAIT_S)
+        if is_idle and until.enter_context(self._reader.exclude_readers()):
             self._paused = node
 
     def _resume(self) -> None:
         self._paused = None
-        self._turns.lock.release()
+        self._turn.release()
 
     def disown(self) -> Callable[[], None] | None:
         """In a forked child, return what closes its copy of the store, if that was open.
@@ -165,10 +172,10 @@ class NodeThread:
         _divert_logs()
         try:
             with ExitStack() as stack:
-                stack.enter_context(self._turns.lock)
+                stack.enter_context(self._turn)
                 if self._listener is not None:
                     stack.callback(self._listener.close)
-                loop_factory = partial(NodeLoop, self._turns)
+                loop_factory = partial(NodeLoop, self._turn)
                 runner = stack.enter_context(asyncio.Runner(loop_factory=loop_factory))
                 runner.run(self._serve())
         except BaseException as error:
@@ -207,16 +214,16 @@ class NodeThread:
             raise self._failure
 
     async def _serve_until_stopped(self, node: Node) -> None:
-        self._is_serving = True
-        self.started.set_result(None)
+        accepting = self._listener.accepting(self._accept) if self._listener else nullcontext()
         try:
-            with self._listener.accepting(self._accept) if self._listener else nullcontext():
+            with NodeReader(node) as self._reader, accepting:
+                self.started.set_result(None)
                 stopping = asyncio.wrap_future(self._stopping)
                 await asyncio.wait([stopping, node.failed], return_when="FIRST_COMPLETED")
                 if (upkeep := node.transactions.upkeep) and not node.failed.done():
                     await upkeep.catch_up()
         finally:
-            self._is_serving = False
+            self._reader = None
 
     def _take_links(self, links: LinkSet) -> None:
         self._links = links

@@ -15,7 +15,7 @@ from threading import RLock
 
 from dynamo.errors import DynamoError, StorageFailed
 from dynamo.storage.files import DirectoryInUse
-from dynamo.wire.in_process import Attachment
+from dynamo.wire.in_process import Attachment, LocalReader
 from dynamo_node.embedded.directory import make_private
 from dynamo_node.embedded.listener import Listener, connect_to_holder
 from dynamo_node.embedded.node_thread import CATCH_UP_S, NodeThread
@@ -89,7 +89,7 @@ class SharedAttachment:
             if isinstance(error, OSError):
                 raise StorageFailed(f"cannot use {self._directory}: {error}") from error
             raise
-        return Attachment(self._open_socket, is_shared=True)
+        return Attachment(self._open_socket, self._find_reader, is_shared=True)
 
     async def __aexit__(self, *_: object) -> None:
         if (node := self._release()) is not None:
@@ -130,6 +130,10 @@ class SharedAttachment:
             f"the process that holds {self._directory} has not answered in {CATCH_UP_S:.0f} s; "
             "try again, or end it"
         )
+
+    def _find_reader(self) -> LocalReader | None:
+        node = _PROCESS.nodes.get(self._directory)
+        return None if node is None else node.find_reader()
 
     def _open_socket(self) -> socket.socket:
         directory = self._directory

@@ -113,7 +113,7 @@ class _ExclusiveAttachment:
         except BaseException:
             _REGISTRY.release(self._node)
             raise
-        return Attachment(self._node.open_socket)
+        return Attachment(self._node.open_socket, self._node.find_reader)
 
     async def __aexit__(self, *_: object) -> None:
         if _REGISTRY.release(self._node):

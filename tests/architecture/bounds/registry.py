@@ -40,6 +40,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/kernel/test_sick_peers.py::test_concurrent_probes_share_one_check",
     ),
     Bound(
+        "embedded reads that the node has yet to count",
+        ("dynamo_node.embedded.reader:UNCOUNTED_MAX",),
+        "further reads are sent to the node",
+        "",
+        "integration/test_embedded_reads.py::test_reads_are_counted",
+    ),
+    Bound(
         "client operations in flight at a node",
         (f"{_NODE}.operations_in_flight_max",),
         "Overloaded (not applied), with a retry delay",

@@ -32,6 +32,7 @@ COLUMNS = {
     "puts_per_s": ("puts/s", ",.0f"),
     "batched_puts_per_s": ("batched/s", ",.0f"),
     "gets_per_s": ("gets/s", ",.0f"),
+    "busy_gets_per_s": ("gets/s, busy", ",.0f"),
     "loaded_mb": ("loaded MB", ".1f"),
 }
 
@@ -53,20 +54,27 @@ def compare_embedded(rounds: int, seconds: float, directory: Path | None, as_jso
     for name, figures in results.items():
         table.add_row(name, *(format(figures[key], spec) for key, (_, spec) in COLUMNS.items()))
     settings = {name: STORES[name].settings for name in names}
+    ratios = {
+        figure: results["dynamo-kv"][figure] / results["sqlite3"][figure]
+        for figure in ("gets_per_s", "busy_gets_per_s")
+        if "sqlite3" in results
+    }
     notes = [
+        *(f"{COLUMNS[key][0]}: {ratio:.2f} times sqlite3's" for key, ratio in ratios.items()),
+        "busy: beside a thread that computes in Python",
         f"one thread, {KEYS:,} keys, {VALUE_BYTES:,}-byte values, batches of {BATCH_ITEMS}",
         *(f"{name}: {text}" for name, text in settings.items()),
         *(f"not compared: {name}: {remedy}" for name, remedy in absent.items()),
     ]
     document = {"results": results, "rounds": samples, "settings": settings, "absent": absent}
-    output.show_result(as_json, document, table, *map(Text, notes))
+    output.show_result(as_json, document | {"against_sqlite3": ratios}, table, *map(Text, notes))
 
 
 def _measure(seconds: float, directory: Path | None, name: str) -> dict[str, float]:
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
         for arguments in ((), (str(seconds),)):
             command = python_command(embedded_probe.__name__, name, scratch, *arguments)
-            timeout_s = LOAD_TIMEOUT_S + 2 * seconds
+            timeout_s = LOAD_TIMEOUT_S + 3 * seconds
             done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s)
             if done.returncode:
                 raise CannotMeasure(f"{name} failed: {done.stderr.strip()[-500:]}")

@@ -15,6 +15,7 @@ from importlib import import_module
 from itertools import cycle
 from pathlib import Path
 from random import Random
+from threading import Event, Thread
 from typing import Any, NamedTuple
 
 KEYS, VALUE_BYTES, BATCH_ITEMS = 10_000, 1024, 100
@@ -129,13 +130,33 @@ def _measure_rates(calls: Calls, seconds: float) -> dict[str, float]:
     def get(key: str) -> None:
         assert calls.get(key) == values[key], f"{key} has a wrong value"
 
-    for name, operate in (("puts_per_s", put), ("gets_per_s", get)):
+    def measure_rate(operate: Callable[[str], None]) -> float:
         count, next_key, began_s = 0, cycle(keys).__next__, time.perf_counter()
         while (elapsed_s := time.perf_counter() - began_s) < seconds:
             operate(next_key())
             count += 1
-        figures[name] = count / elapsed_s
-    return figures
+        return count / elapsed_s
+
+    figures |= {"puts_per_s": measure_rate(put), "gets_per_s": measure_rate(get)}
+    with _keep_thread_busy():
+        return figures | {"busy_gets_per_s": measure_rate(get)}
+
+
+@contextmanager
+def _keep_thread_busy() -> Iterator[None]:
+    """Compute in Python, so that a call waits for the interpreter lock whenever it releases it."""
+
+    def compute() -> None:
+        while not stop.is_set():
+            sum(range(100))
+
+    stop, thread = Event(), Thread(target=compute)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
 
 
 def _measure_mb(directory: Path) -> float:

@@ -74,6 +74,7 @@ async def test_sync_compares_embedded_stores(tmp_path: Path) -> None:
     assert {*document["results"], *document["absent"]} >= {"dynamo-kv", "sqlite3", "diskcache"}
     assert all(figure > 0 for each in document["results"].values() for figure in each.values())
     assert document["results"]["dynamo-kv"]["empty_mb"] < 10
+    assert document["against_sqlite3"].keys() == {"gets_per_s", "busy_gets_per_s"}
     assert os.listdir(tmp_path) == []
 
 
