@@ -4,8 +4,7 @@ from collections.abc import Iterator
 
 from dynamo.health.clones import check_clones
 from dynamo.health.findings import ClusterReport, Finding
-from dynamo.health.loss_summary import name_tables
-from dynamo.health.losses import LossModel
+from dynamo.health.outages import STRONG, Obstacle, check_tables
 from dynamo.health.regions import list_states
 from dynamo.health.workers import check_workers
 from dynamo.model.workers import group_by_node, node_of
@@ -69,6 +68,13 @@ def _describe_unreachable(cluster: ClusterReport, name: str) -> Finding:
             "Check its load and free connections, and that this address is reachable from here.",
             name,
         )
+    if name in cluster.list_joining():
+        return Finding(
+            "warning",
+            f"{name} at {node.address} is to join the ring, but does not respond ({node.reason})",
+            f"Run `dynamo member cancel`, or if that address is right, start {name} with `--join`.",
+            name,
+        )
     views = [status.members[name] for _, status in cluster.statuses() if name in status.members]
     state, step = "is down", f"Start {name}, or restart it if its process hangs"
     if any(view.state == "left" for view in views):
@@ -77,7 +83,7 @@ def _describe_unreachable(cluster: ClusterReport, name: str) -> Finding:
         "warning",
         f"{name} at {node.address} {state} ({node.reason})",
         f"{step}; it catches up by itself. If its host is gone for good, start a new node "
-        f"with `--join` and run `dynamo member commit replace {name} NEW`.",
+        f"with `--join` and run `dynamo member commit replace {name} NEW --address HOST:PORT`.",
         name,
     )
 
@@ -87,6 +93,7 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
     cluster = cluster.of_workers
     stopped, stalled = cluster.list_down(), cluster.list_stalled()
     voteless = [name for name, status in cluster.statuses() if status.waits_for_vote]
+    remedy = f"Wait until the others give {', '.join(group_by_node(voteless))} a vote again."
     if voteless and cluster.blocks_changes(voteless):
         nodes = [*group_by_node(voteless)]
         command = f"`dynamo member force {' '.join(nodes)}`"
@@ -103,8 +110,9 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
             "ring and table changes fail",
             remedy,
         )
-    if not (down := [*stopped, *stalled]):
-        return
+    owners = {member.node for member in cluster.rings.ring.members}
+    abstaining = Obstacle([name for name in voteless if name in owners], remedy, STRONG)
+    down = [*stopped, *stalled]
     steps = {"Start": stopped, "Repair the disk of": stalled}.items()
     remedy = " ".join(f"{step} {', '.join(group_by_node(at))}." for step, at in steps if at)
     if stopped and cluster.blocks_changes(stopped) and not cluster.regions:
@@ -112,20 +120,8 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
             " If their hosts are gone for good, run "
             f"`dynamo member force {' '.join(group_by_node(stopped))}`, and then replace each."
         )
-    affected: dict[tuple[str, int], list[str]] = {}
-    for tables, (reads, writes, *_), _ in LossModel(cluster).assess((), down):
-        failing = {"reads": reads, "writes": writes}
-        for what, count in ({"reads and writes": reads} if reads == writes else failing).items():
-            if count:
-                affected.setdefault((what, count), []).extend(tables)
-    for (what, count), names in affected.items():
-        yield Finding(
-            "critical",
-            f"No quorum for {what} in {count} of {cluster.rings.ring.partitions} partitions "
-            f"of {name_tables(names)}",
-            remedy,
-        )
-    if cluster.blocks_changes(down):
+    yield from check_tables(cluster, [Obstacle(down, remedy), abstaining])
+    if down and cluster.blocks_changes(down):
         voters = cluster.list_voters()
         up = f"{len(set(voters).difference(down))} of {len(voters)} members with a vote are up"
         up += ", not enough in a majority of the regions" if cluster.regions else ""

@@ -24,6 +24,8 @@ class Finding(NamedTuple):
     problem: str
     remedy: str
     node: str | None = None
+    tables: Sequence[str] = ()
+    """All the tables whose requests fail because of it, by the names that their users know."""
 
 
 class ClusterReport(NamedTuple):
@@ -77,6 +79,11 @@ class ClusterReport(NamedTuple):
         """Return the members that neither respond nor are linked to one that does."""
         nodes = self.nodes.items()
         return [name for name, node in nodes if not (node.is_reachable or self.linked_to(name))]
+
+    def list_joining(self) -> list[str]:
+        """Return the nodes that the change under way adds."""
+        old = {node_of(member.node) for member in self.rings.ring.members}
+        return [name for name in self.nodes if name == node_of(name) and name not in old]
 
     def list_impaired(self) -> list[str]:
         """Return the members that no quorum should depend on: down, rebuilding or sick."""

@@ -9,7 +9,8 @@ clients fail over, and a write is at risk in the region that acknowledged it.
 
 from collections.abc import Collection, Mapping
 from functools import lru_cache, reduce
-from operator import or_
+from itertools import product
+from operator import and_, or_
 from typing import Literal, NamedTuple
 
 from dynamo.config import TableConfig
@@ -195,6 +196,21 @@ class LossModel:
                 groups.setdefault((worst, through), []).extend(names)
         found = [TableImpact(tuple(sorted(names)), *key) for key, names in groups.items()]
         return tuple(sorted(found, key=lambda each: each.impact[3::-1], reverse=True))
+
+    def count_unavailable(
+        self, absences: Collection[set[str]], *, is_write: bool
+    ) -> dict[str, int]:
+        """Count each table's partitions that lack a quorum whichever of these sets is absent."""
+        counts = {}
+        for quorums in {quorums for parts in self._tables for _, quorums in parts}:
+            pairs = product(quorums.groups, absences)
+            masks = (self._find_unavailable(quorums, *pair)[is_write] for pair in pairs)
+            counts[quorums] = reduce(and_, masks, (1 << self._rings[0].partitions) - 1).bit_count()
+        return {
+            name: max(counts[quorums] for _, quorums in parts)
+            for parts, names in self._tables.items()
+            for name in names
+        }
 
     def count_concentrated(self, nodes: Collection[str], n: Placement, replicas: int) -> int:
         """Count the partitions with at least `replicas` of their N on `nodes`, after any change."""

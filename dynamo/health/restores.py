@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.losses import list_user_tables
 from dynamo.health.reports import OpenRestore
 
 
@@ -12,7 +13,12 @@ def check_restores(cluster: ClusterReport) -> Iterator[Finding]:
     epoch = cluster.newest_status().ring_epoch
     current = [status for _, status in cluster.statuses() if status.ring_epoch == epoch]
     for restore in dict.fromkeys(restore for status in current for restore in status.restores):
-        yield describe_restore(restore)
+        closed = [
+            table.name
+            for table in list_user_tables(cluster)
+            if not restore.tables or {table.name, table.items.name}.intersection(restore.tables)
+        ]
+        yield describe_restore(restore)._replace(tables=closed)
 
 
 def describe_restore(restore: OpenRestore) -> Finding:

@@ -12,6 +12,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 SHORT = ["fill-disks", "grow", "predict-loss", "replace-disk", "backup", "lose-cluster"]
 ROTATION = ["rotate-certificates", "rotate-access-key"]
+REMEDIES = ["grow", "change-limits", "join-absent-node", "lose-quorum", "backup", "lose-cluster"]
 ARCHIVE = ["clone", "damage-base", "restart-archiver"]
 
 
@@ -27,7 +28,11 @@ def run_lifecycle(directory: Path, *options: str) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "events", [SHORT, *(pytest.param(each, marks=pytest.mark.long) for each in (ROTATION, ARCHIVE))]
+    "events",
+    [
+        SHORT,
+        *(pytest.param(each, marks=pytest.mark.long) for each in (ROTATION, ARCHIVE, REMEDIES)),
+    ],
 )
 def test_a_secured_cluster(tmp_path: Path, events: list[str]) -> None:
     assert run_lifecycle(tmp_path, "--seed", "1", "--events", ",".join(events)) == events

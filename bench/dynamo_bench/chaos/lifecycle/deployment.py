@@ -69,10 +69,16 @@ class Deployment:
         """The same for `workers`."""
         self.timing: dict[str, int] = {}
         """The same for the overrides of all nodes' `timing`."""
+        self.size_limits: dict[str, int] = {}
+        """The same for the cluster's `limits`."""
         self.secrets = secrets or (ClusterSecrets(directory, ALL_NAMES) if is_secure else None)
         self.key_options = ("--key-file", str(self.secrets.key_file)) if self.secrets else ()
         self.directory = directory
-        self._identity = {"name": "lifecycle", "id": "a" + token_hex(15), "partitions": partitions}
+        self._identity: dict[str, object] = {
+            "name": "lifecycle",
+            "id": "a" + token_hex(15),
+            "partitions": partitions,
+        }
         workers = [name_worker(name, at) for name in ALL_NAMES for at in range(WORKER_PORTS)]
         base = free_base_port((0, GATEWAY_OFFSET, GRPC, METRICS), len(workers))
         sites = assign_addresses(workers, base, base)
@@ -154,7 +160,12 @@ class Deployment:
             for name in names:
                 nodes[name]["region"] = region
         timing = {"preset": "local", **self.timing}
-        config = {"cluster": self._identity, "nodes": nodes, "timing": timing}
+        config = {
+            "cluster": self._identity,
+            "nodes": nodes,
+            "timing": timing,
+            "limits": self.size_limits,
+        }
         security = {"security": self.secrets.settings} if self.secrets else {}
         return write_config(self.directory / "cluster.yml", config | security)
 
@@ -216,6 +227,8 @@ class Deployment:
 
     async def destroy(self, *names: str) -> None:
         """Kill nodes and delete their data."""
+        if self.size_limits and {*names}.issuperset(self.members):
+            self._identity["founding_limits"] = {}  # No disk is left to remember them.
         await asyncio.gather(*(self.nodes[name].kill() for name in names))
         for name in names:
             self.nodes[name].wipe()

@@ -43,6 +43,7 @@ class TableLoad:
         self.may_reopen = False
         """Whether the current event replaces the table, so that its handles may stay invalid."""
         self.counts = Counter[str]()
+        self._failed: Callable[[], Awaitable[Problem]] | None = None
 
     async def run(self) -> None:
         """Send random requests until cancelled."""
@@ -50,6 +51,16 @@ class TableLoad:
             await asyncio.sleep(self._rng.uniform(0, PAUSE_S))
             async with self.lock:
                 await self._send_random(self._rng.choice(self.clients))
+
+    async def retry_failed(self) -> Problem:
+        """Repeat a random request that has failed, until it succeeds. Return its error."""
+        if self._failed is None:
+            return None
+        async with self.lock:
+            # An event that excuses errors has dropped or lost the table, which doctor cannot know.
+            if not (problem := None if self.excused else await self._failed()):
+                self._failed = None
+            return problem
 
     async def fill(self) -> None:
         for _ in range(COLD_KEYS):
@@ -120,17 +131,22 @@ class TableLoad:
         rng, keys = self._rng, list(self.model.contents)
         draw, hot = rng.random(), rng.choice(HOT_KEYS)
         if draw < 0.35:
-            await self.put(client, hot, rng.choice((None, LONG_TTL_S)))
+            await self._track(partial(self.put, client, hot, rng.choice((None, LONG_TTL_S))))
         elif draw < 0.45:
-            await self.delete(client, hot)
+            await self._track(partial(self.delete, client, hot))
         elif draw < 0.50 and len(keys) < COLD_KEYS_MAX:
             await self.put(client, self.name_new_key("cold"), rng.choice((None, LONG_TTL_S)))
         elif draw < 0.51 and len(keys) < COLD_KEYS_MAX:
             await self.put(client, self.name_new_key("expiring"), SHORT_TTL_S)
         elif draw < 0.98:
-            await self.read(client, rng.choice((hot, rng.choice(keys or HOT_KEYS))))
+            key = rng.choice((hot, rng.choice(keys or HOT_KEYS)))
+            await self._track(partial(self.read, client, key))
         else:
-            await rng.choice((self.scan, self.read_index))(client)
+            await self._track(partial(rng.choice((self.scan, self.read_index)), client))
+
+    async def _track(self, request: Callable[[], Awaitable[Problem]]) -> None:
+        if await request() and self._failed is None:
+            self._failed = request
 
     async def _read_all(
         self, client: TableClient, what: str, read: Callable[[], Awaitable[list[tuple[str, str]]]]

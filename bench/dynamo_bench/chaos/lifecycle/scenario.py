@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from dynamo_bench.chaos.lifecycle.consumer import Consumer
 from dynamo_bench.chaos.lifecycle.deployment import Deployment
+from dynamo_bench.chaos.lifecycle.diagnosis import compare_with_clients
 from dynamo_bench.chaos.lifecycle.load import TableLoad
 from dynamo_bench.chaos.lifecycle.model import SavedTable
 from dynamo_bench.chaos.lifecycle.tables import KINDS
@@ -75,6 +76,7 @@ class Scenario:
             jobs += [consumer.run() for consumer in self._live.values()]
             transactions = self.cluster.admin.transactions
             jobs.append(transactions.maintain(interval_ms=MAINTENANCE_INTERVAL_MS))
+            jobs.append(compare_with_clients(self.cluster.operator, self.tables.values()))
             tasks = list(map(group.create_task, jobs))
             yield
             async with self.paused():

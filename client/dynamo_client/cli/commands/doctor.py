@@ -213,7 +213,10 @@ async def _examine(db: Database, shows_all: bool) -> CommandResult:
     report = {
         "verdict": diagnosis.verdict(),
         "checks": checks,
-        "findings": [{"check": name, **found._asdict()} for name, found in diagnosis.findings],
+        "findings": [
+            {"check": name, **found._asdict(), "tables": [*found.tables]}
+            for name, found in diagnosis.findings
+        ],
         "not_fully_checked": unchecked,
         "not_checked": {name: [*gap] for name, gap in diagnosis.unexamined.items()},
         "partitions": cluster.rings.ring.partitions,

@@ -3,6 +3,7 @@
 from functools import partial
 from random import Random
 
+from dynamo_bench.chaos.lifecycle.diagnosis import follow_remedies, require_errors
 from dynamo_bench.chaos.lifecycle.events.event import Event
 from dynamo_bench.chaos.lifecycle.events.membership import SAFE_N, can_lose_a_node, set_n_where
 from dynamo_bench.chaos.lifecycle.events.tables import create, drop
@@ -46,10 +47,10 @@ async def fill_disks(scenario: Scenario, rng: Random) -> str:
     cluster.limits = dict.fromkeys(cluster.members, FULL)
     await cluster.restart(*cluster.members)
     await scenario.for_each_table(make_room)
+    remedies = await require_errors(cluster, scenario.tables)
     for name in dropped:
         await drop(scenario, name)
-    cluster.limits = {}
-    await cluster.restart(*cluster.members)
+    await follow_remedies(cluster, remedies)
     for name in dropped:
         await create(scenario, name)
     return f"dropped {' and '.join(dropped)} meanwhile"

@@ -1,4 +1,4 @@
-"""Growing, shrinking, and changing N or the number of workers."""
+"""Growing, shrinking, and changing N, the limits or the number of workers."""
 
 from collections.abc import Callable
 from random import Random
@@ -45,6 +45,15 @@ async def change_workers(scenario: Scenario, rng: Random) -> str:
     return f"{name} has {count}"
 
 
+async def change_limits(scenario: Scenario, rng: Random) -> str:
+    """Restart node by node with other size limits. The later events' new disks get them too."""
+    cluster = scenario.cluster
+    cluster.size_limits = {"value_bytes_max": rng.randint(2, 4) << 20, "operations_max": 128}
+    for name in cluster.members:
+        await cluster.restart(name)
+    return str(cluster.size_limits)
+
+
 async def change_n(scenario: Scenario, rng: Random) -> str:
     """Give every table another N."""
     choices = range(1, len(scenario.cluster.members) + 1)
@@ -89,5 +98,6 @@ EVENTS = (
     Event("grow", grow, lambda scenario: len(scenario.cluster.members) < len(NAMES)),
     Event("shrink", shrink, _has_several_nodes),
     Event("change-n", change_n, _has_several_nodes),
+    Event("change-limits", change_limits),
     Event("change-workers", change_workers),
 )

@@ -3,11 +3,16 @@
 import asyncio
 from random import Random
 
+from dynamo.process.ports import reserve_port
 from dynamo_bench.chaos.dynamodb.gateways import GatewayServer
+from dynamo_bench.chaos.lifecycle.diagnosis import follow_remedies, require_errors
+from dynamo_bench.chaos.lifecycle.events.doctor import ANY_VERDICT
 from dynamo_bench.chaos.lifecycle.events.event import Event
 from dynamo_bench.chaos.lifecycle.events.membership import SAFE_N, can_lose_a_node, set_n_where
+from dynamo_bench.chaos.lifecycle.load import TableLoad
 from dynamo_bench.chaos.lifecycle.scenario import Scenario
-from dynamo_bench.chaos.lifecycle.waiting import Problem, eventually
+from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually
+from dynamo_bench.harness.network.addresses import HOST
 from dynamo_bench.harness.nodes import Daemon
 
 
@@ -20,7 +25,7 @@ async def crash(scenario: Scenario, rng: Random) -> str:
 
 
 async def lose_quorum(scenario: Scenario, rng: Random) -> str:
-    """Kill all nodes but one. It and the gateways must report that they cannot serve."""
+    """Kill all nodes but one. It, the gateways and `doctor` must report the outage."""
     cluster = scenario.cluster
     survivor, *others = rng.sample(cluster.members, len(cluster.members))
     processes: list[Daemon | GatewayServer] = [cluster.nodes[survivor], *cluster.gateways]
@@ -32,12 +37,33 @@ async def lose_quorum(scenario: Scenario, rng: Random) -> str:
     await set_n_where(scenario, lambda n: n < SAFE_N, SAFE_N)
     await asyncio.gather(*(cluster.nodes[name].kill() for name in others))
     await eventually(find_healthy, cluster.patience_s)
-    await cluster.start_nodes(*others)
+    await follow_remedies(cluster, await require_errors(cluster, scenario.tables))
     await cluster.wait_for_nodes()
     return f"only {survivor} stayed up"
 
 
+async def join_absent_node(scenario: Scenario, rng: Random) -> str:
+    """With a member down, replace another by a node that never starts. Every table must serve."""
+    cluster = scenario.cluster
+    down, replaced = rng.sample(cluster.members, 2)
+    await set_n_where(scenario, lambda n: n != SAFE_N, SAFE_N)
+    await cluster.nodes[down].kill()
+    await cluster.operator.member(
+        "commit", "replace", replaced, "typo", "--address", f"{HOST}:{reserve_port()}"
+    )
+    await scenario.for_each_table(TableLoad.verify)
+    findings = (await cluster.operator.run("doctor", statuses=ANY_VERDICT))["findings"]
+    if wrong := [each["problem"] for each in findings if each["tables"]]:
+        raise Violation(f"every table serves, but doctor says: {wrong[0]}")
+    remedies = [each["remedy"] for each in findings if each["node"] == "typo"]
+    await follow_remedies(cluster, remedies[:1])
+    await cluster.start_nodes(down)
+    await cluster.wait_for_nodes()
+    return f"for {replaced}, while {down} was down"
+
+
 EVENTS = (
+    Event("join-absent-node", join_absent_node, can_lose_a_node),
     Event("crash", crash, lambda scenario: True),
     Event("lose-quorum", lose_quorum, can_lose_a_node),
 )

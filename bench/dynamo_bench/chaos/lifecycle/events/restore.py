@@ -3,9 +3,10 @@
 import asyncio
 from collections.abc import Sequence
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dynamo_bench.chaos.lifecycle.deployment import NAMES
+from dynamo_bench.chaos.lifecycle.diagnosis import require_errors
 from dynamo_bench.chaos.lifecycle.events.event import Event
 from dynamo_bench.chaos.lifecycle.events.rotation import require_revoked
 from dynamo_bench.chaos.lifecycle.events.tables import drop
@@ -75,6 +76,8 @@ async def _interrupt_restore(scenario: Scenario, options: Sequence[str]) -> None
         if not restore.cancelled():
             restore.result()
         await _probe(scenario)
+        if _is_closed(await db.status()):
+            await require_errors(scenario.cluster, [PROBED])
         written = [name for name, table in scenario.tables.items() if table.model.changes]
         if written and await _is_unfinished(scenario, db):
             raise Violation(f"{written[0]} acknowledged a write during an unfinished restore")
@@ -92,8 +95,11 @@ async def _probe(scenario: Scenario) -> None:
 async def _is_unfinished(scenario: Scenario, db: Database) -> bool:
     status = await db.status()
     names = {name.removeprefix("tx.") for name in status["tables"]}
-    states = {node["state"] for node in status["nodes"].values()}
-    return states == {"restoring"} or not names.issuperset(scenario.tables)
+    return _is_closed(status) or not names.issuperset(scenario.tables)
+
+
+def _is_closed(status: dict[str, Any]) -> bool:
+    return {node["state"] for node in status["nodes"].values()} == {"restoring"}
 
 
 async def _begin_scan(scenario: Scenario) -> _Scan:

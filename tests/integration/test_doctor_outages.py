@@ -1,0 +1,107 @@
+"""`dynamo doctor` names exactly the tables that fail, also while their nodes respond."""
+
+import asyncio
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster_process import until
+from doctor_checks import Doctor
+
+from dynamo.config import NodeLimits, builtin
+from dynamo_client import Unavailable, connect
+from dynamo_client.cli.commands import doctor
+from dynamo_node import LocalCluster
+from dynamo_node.network.discovery import Discovery
+from dynamo_node.runtime.assembly import running_node
+
+pytestmark = pytest.mark.integration
+
+NAMES = ("catalog", "ledger", "session")
+"""A table with R = 1, a strong one, and one with R = W = 2."""
+CONFIG = replace(builtin(), partitions=16, tables=tuple(map(builtin().table, NAMES)))
+WRITES = {(name, "writes") for name in NAMES}
+STRONG = {("ledger", "reads"), ("ledger", "writes")}
+
+Failures = set[tuple[str, str]]
+
+
+@pytest.fixture(autouse=True)
+def report_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(doctor, "SETTLE_S", 0)
+
+
+async def require_agreement(cluster: LocalCluster, expected: Failures, remedy: str = "") -> None:
+    def list_reported(report: dict[str, Any]) -> Failures:
+        return {
+            (table, what)
+            for each in report["findings"]
+            for table in each["tables"]
+            for what in ("reads", "writes")
+            if what in each["problem"] and remedy in each["remedy"]
+        }
+
+    async def send(name: str, what: str) -> None:
+        table = db.strong(name) if name == "ledger" else db.table(name)
+        limit = {"timeout_ms": 1000} if (name, what) in expected else {}
+        try:
+            await (table.get("absent", **limit) if what == "reads" else table.put("k", 1, **limit))
+        except Unavailable:
+            failed.add((name, what))
+
+    failed: Failures = set()
+    async with connect(cluster.seeds) as db:
+        await asyncio.gather(*(send(name, what) for name in NAMES for what in ("reads", "writes")))
+    assert failed == expected
+    await Doctor(cluster.seeds).until(lambda report: list_reported(report) == expected)
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected", "remedy"),
+    [
+        ({"durability": "interval"}, STRONG, "Restart n2, n3 with `durability: fsync`."),
+        ({"limits": NodeLimits(disk_reserve_bytes=1 << 60)}, WRITES, "Give n2, n3 more disk space"),
+    ],
+)
+async def test_nodes_that_refuse_requests(
+    tmp_path: Path, settings: dict[str, Any], expected: Failures, remedy: str
+) -> None:
+    cluster = LocalCluster(path=tmp_path, config=CONFIG)
+    healthy, (first, *others) = cluster.config, cluster.config.nodes
+    cluster.config = replace(healthy, nodes=(first, *(replace(at, **settings) for at in others)))
+    async with cluster:
+        await require_agreement(cluster, expected, remedy)
+        cluster.config = healthy
+        for node in others:
+            await cluster.stop(node.name)
+            await cluster.start(node.name)
+        await require_agreement(cluster, set())
+
+
+async def test_a_rebuilding_node_beside_a_stopped_one(tmp_path: Path) -> None:
+    async with LocalCluster(path=tmp_path, config=CONFIG) as cluster:
+        await require_agreement(cluster, set())
+        await cluster.stop("n2")
+        await cluster.stop("n3")
+        shutil.rmtree(tmp_path / "n3")
+        async with running_node(cluster.config, "n3", bootstrap=False) as n3:
+            await until(lambda: n3.is_linked("n1"), "n3 links")
+            await require_agreement(cluster, STRONG | {("session", "reads")}, "Start n2.")
+            await cluster.start("n2")
+            await until(n3.is_serving, "n3 has rebuilt", 60)
+            await require_agreement(cluster, set())
+
+
+async def test_nodes_that_cannot_reach_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with LocalCluster(config=CONFIG) as cluster:
+        await require_agreement(cluster, set())
+        with monkeypatch.context() as firewall:
+            firewall.setattr(Discovery, "_candidates", lambda *_: [])
+            for name in cluster.names:
+                for link in [*cluster.node(name).links().values()]:
+                    link.abort("a firewall")
+            await require_agreement(cluster, WRITES, "Restore the links")
+        await cluster.settled()
+        await require_agreement(cluster, set())
