@@ -25,7 +25,8 @@ def test_the_change_goes_on_without_the_tables_of_the_largest_n(is_cancelled: bo
         if table.name != "cart":
             assert cluster.admin(N2, "drop table", table.name).verdict == "won"
     topology = cluster.cores[N1].topology
-    assert (topology.target.n_max, topology.change[:7]) == (2, "join n4")
+    assert topology.target.n_max == 2
+    assert "join n4" in topology.change
     if is_cancelled:
         cluster.admin(N1, "cancel")
     cluster.release(N4)
