@@ -76,6 +76,7 @@ HOT_MODULES = [
     "dynamo/records/fingerprint.py",
     "dynamo/ring/hashing.py",
     "dynamo/ring/joint.py",
+    "dynamo/ring/quorums.py",
     "dynamo/ring/ring.py",
     "dynamo/records/codec.py",
     "dynamo/records/record.py",

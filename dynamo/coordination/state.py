@@ -30,6 +30,7 @@ from dynamo.protocol import PROTOCOL_13, ProtocolVersions
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.ring.ring import Region
 
 TIMER_GRAIN_MS: Final = 5.0
@@ -207,9 +208,9 @@ class CoordinatorState:
             return False
         return self.place(table, partition_key, sort_key)[1] == key and self.owns(key)
 
-    def needed(self, partition: PartitionId, table: TableConfig, quorum: int) -> int:
-        """Return how many owners must respond to meet `quorum` before and after a change."""
-        return self.rings.needed(partition, table, table.serving, quorum)
+    def quorum(self, partition: PartitionId, table: TableConfig, size: int) -> OwnerQuorum:
+        """Return which of `owners` must respond to meet an R or W of `size`."""
+        return self.rings.quorum(partition, table, table.serving, size)
 
     def choose_ttl_ms(self, table: TableConfig, requested_ms: int) -> int:
         """Return the TTL of a write, counted from the cluster time; 0 or less for none."""

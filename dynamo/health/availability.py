@@ -137,6 +137,9 @@ def check_replication(cluster: ClusterReport) -> Iterator[Finding]:
             f"{change.what}",
             "`dynamo transfers` shows what it waits for; `dynamo member cancel` undoes it.",
         )
+        for blocker in change.blockers:
+            remedy = "Start those nodes. If they are lost for good, run that command."
+            yield Finding("warning", f"The ring change is {blocker}", remedy)
     for name, status in cluster.of_workers.statuses():
         if status.table_copy_paused or (status.transfers and status.transfers.paused):
             yield Finding(

@@ -21,6 +21,8 @@ from dynamo.model.placements import Placement, count_in, intersect, restrict
 from dynamo.model.system_tables import HEADS_PREFIX, INDEX_PREFIX, ITEMS_PREFIX, LOG_PREFIX, SHARED
 from dynamo.model.types import PartitionId
 from dynamo.model.workers import count_nodes, group_by_node, node_of
+from dynamo.ring.joint import PENDING
+from dynamo.ring.quorums import count_needed
 from dynamo.ring.ring import Ring
 
 INDEXES = "indexes"
@@ -165,6 +167,8 @@ class LossModel:
         """
         self._counts_fallbacks = counts_fallbacks
         self._rings = cluster.rings.both
+        change = cluster.newest_status().change
+        self._is_pending = change is not None and change.what.startswith(PENDING)
         self._owners: dict[tuple[int, Placement], _Ownership] = {}
         self._tables: dict[tuple[tuple[str, _Quorums], ...], list[str]] = {}
         slot = dict(cluster.rings.ring.slots).get(region)
@@ -235,14 +239,16 @@ class LossModel:
     ) -> tuple[int, int]:
         """Return the partitions in which one group of owners has no read and no write quorum."""
         unreadable = unwritable = 0
-        for index, ring in enumerate(self._rings):
+        is_sloppy = quorums.uses_fallbacks and self._counts_fallbacks
+        if is_sloppy:
+            members = {node for ring in self._rings for node in list_candidates(ring, group)}
+            if count_nodes(members - absent) < quorums.w:
+                unwritable = self._find_owners(0, group).everything
+        for index in range(1 if self._is_pending else len(self._rings)):
             owners = self._find_owners(index, group)
             # A fallback node counts toward R only for the items that it has a hint for.
             unreadable |= _select(owners, absent, owners.n - quorums.r + 1)
-            if quorums.uses_fallbacks and self._counts_fallbacks:
-                live = count_nodes({*list_candidates(ring, group)} - absent)
-                unwritable |= owners.everything if live < quorums.w else 0
-            else:
+            if not is_sloppy:
                 unwritable |= _select(owners, absent, owners.n - quorums.w + 1)
         return unreadable, unwritable
 
@@ -271,7 +277,7 @@ def _read_quorums(table: TableConfig, behind: Mapping[str, int]) -> _Quorums:
     if isinstance(table, RegionalTable) and not table.is_global:
         groups = tuple(restrict(table.placement, slot) for slot in sorted(table.serving_slots))
     established = intersect(*table.sides) or table.sides[0]
-    r, w = table.r + table.extra, table.w + table.extra
+    r, w = count_needed(table, table.r), count_needed(table, table.w)
     is_sloppy = table.sloppy and not table.is_strong
     return _Quorums(groups, established, r, w, table.w_least, is_sloppy, tuple(behind.items()))
 

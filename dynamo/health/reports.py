@@ -125,6 +125,7 @@ class RingChange(Struct, frozen=True):
     partitions: int = 0
     ready: int = 0
     waiting: dict[str, int] = {}
+    blockers: tuple[str, ...] = ()
 
 
 class OpenRestore(Struct, frozen=True):

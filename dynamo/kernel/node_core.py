@@ -382,7 +382,9 @@ class NodeCore:
         readable = self._find_widened(kernel, after).union(owned).difference(kernel.missing())
         if transfers is None or transfers.only_tables or self._keeps_place(ring, after):
             return readable
-        return (readable | transfers.gained).difference(transfers.lacking())
+        # After a forced change, a sole owner has no source from which it could rebuild.
+        shared = [at for at in transfers.lacking() if after.preference_list(at, after.widest)[1:]]
+        return (readable | transfers.gained).difference(shared)
 
     def _keeps_place(self, ring: Ring, after: Ring) -> bool:
         """Return whether this node's region, or a ring without regions, has the same owners."""
@@ -423,7 +425,7 @@ class NodeCore:
         topology = self.topology
         self._transfers = self._build_transfers(topology, copied)
         ring = topology.ring.at(topology.base_epoch) if topology.revision else topology.ring
-        rings = Rings(ring, topology.target, topology.moved)
+        rings = Rings(ring, topology.target, topology.moved, topology.is_pending)
         members = (*ring.members, *(topology.target.members if topology.target else ()))
         hosts = {member.node: member.host or node_of(member.node) for member in members}
         self.clock.set_hosts(self._identity.node, hosts)
@@ -463,7 +465,7 @@ class NodeCore:
             topology.target,
             self.config.tables,
             copied,
-            self.reconfiguration.holds,
+            lambda node: not topology.is_pending and self.reconfiguration.holds(node),
             RequestIds(0, identity.first_request() + _TRANSFER_ID_OFFSET).next,
             self._store,
             topology.schema.resizes,

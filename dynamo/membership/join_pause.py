@@ -19,7 +19,7 @@ running one less time to connect."""
 class JoinPause(Component):
     def __init__(self, me: NodeId, rings: Rings, set_paused: Callable[[bool], None]) -> None:
         """The pause begins with the first `advance`. Nodes of other regions are not awaited."""
-        joining = leaving(rings.target, rings.ring) if rings.target else ()
+        joining = leaving(rings.target, rings.ring) if rings.target and not rings.is_pending else ()
         region = rings.region_of(me)
         local = rings.members_in([region.slot] if region else []) if joining else ()
         self._awaited = set() if me in joining else {*joining} & {*local}

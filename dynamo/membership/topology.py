@@ -29,6 +29,7 @@ from dynamo.model.placements import Placement, includes, list_counts, unite
 from dynamo.model.schema import NO_SCHEMA, Schema
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import has_workers, one_per_node
+from dynamo.ring.joint import PENDING
 from dynamo.ring.regions import name_ring, without_region
 from dynamo.ring.ring import MEMBERS_MAX, Ring
 
@@ -107,6 +108,11 @@ class Topology(NamedTuple):
     @property
     def is_changing_ring(self) -> bool:
         return self.is_joint and not self.is_resizing
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether only the old ring counts until the joining nodes answer."""
+        return self.is_changing_ring and self.change.startswith(PENDING)
 
     @property
     def members(self) -> tuple[NodeId, ...]:
@@ -271,6 +277,13 @@ def begin_change(
         evicted=before.evicted,
         former_regions=before.former_regions,
     )
+
+
+def with_pending(joint: Topology, epoch: int, *, is_pending: bool) -> Topology:
+    """Return a ring change as the given epoch, pending or not."""
+    assert joint.target is not None, "only a ring change can be pending"
+    change = (PENDING if is_pending else "") + joint.change.removeprefix(PENDING)
+    return joint._replace(ring=joint.ring.at(epoch), target=joint.target.at(epoch), change=change)
 
 
 def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
@@ -468,11 +481,12 @@ def force_epoch(before: Topology, lost: frozenset[NodeId], proposer: Voter) -> T
     """
     voters = tuple(voter for voter in before.voters if voter.node not in lost) or (proposer,)
     ring = before.ring.at(before.epoch + FORCED_STEP)
+    change = before.change.removeprefix(PENDING).removeprefix("forced: ")
     return before._replace(
         ring=ring,
         target=None if before.target is None else before.target.at(ring.epoch),
         voters=voters,
-        change=f"forced: {before.change.removeprefix('forced: ')}",
+        change=f"{PENDING if before.is_pending else ''}forced: {change}",
         given_up=tuple(sorted({*before.given_up, *lost})),
         revision=0,
     )
@@ -489,7 +503,7 @@ def _end_change(
         for member in ring.members
         if member.node in incarnations or member.node in known
     ]
-    final_ring = ring.at(before.epoch + 1)
+    final_ring, change = ring.at(before.epoch + 1), change.replace(PENDING, "")
     names = {member.node for member in ring.members}
     addresses = tuple(entry for entry in before.addresses if entry[0] in names)
     lost_again = {voter.node for voter in voters if not before.is_given_up(voter)}

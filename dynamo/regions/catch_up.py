@@ -25,6 +25,7 @@ from dynamo.model.placements import restrict
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.regions.outbox import Backlog
 from dynamo.regions.state import RegionState
+from dynamo.ring.quorums import count_needed
 
 RESEND_MS = 1000.0
 """The interval at which a request is repeated until it is answered."""
@@ -77,7 +78,7 @@ class CatchUp:
         """In a ring change only staying owners count: a new one may have copied too early."""
         rings, slot = self._state.rings, self._backlog.slot
         tables = self._state.list_shared_tables(slot)
-        for placement, w in {(restrict(t.placement, slot), t.w + t.extra) for t in tables}:
+        for placement, w in {(restrict(t.placement, slot), count_needed(t, t.w)) for t in tables}:
             for partition in map(PartitionId, range(rings.ring.partitions)):
                 lists = [ring.preference_list(partition, placement) for ring in rings.both]
                 done = set(lists[0]).intersection(lists[-1]) - self.pending

@@ -24,6 +24,7 @@ from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.ports import BARRIER
 from dynamo.regions.state import LocalReplica, RegionState
+from dynamo.ring.quorums import OwnerQuorum
 
 GRACE_MS = 50.0
 """How long a response waits for owners beyond the W-th. Raising it: a slow owner adds more to the
@@ -41,8 +42,8 @@ class _PendingShipment:
         "due_ms",
         "incomplete",
         "merged",
-        "needed",
         "pending",
+        "quorums",
         "request",
         "source",
         "until_ms",
@@ -51,12 +52,16 @@ class _PendingShipment:
     def __init__(self, source: NodeId, request: Shipment, now_ms: float) -> None:
         self.source, self.request = source, request
         self.due_ms, self.until_ms = now_ms + GRACE_MS, now_ms + TIMEOUT_MS
-        self.needed: list[int] = []
-        """By item: the acknowledgements that it still needs."""
+        self.quorums: list[tuple[OwnerQuorum, list[NodeId]]] = []
+        """By item: its write quorum, and the owners that have stored it."""
         self.pending: dict[NodeId, list[int]] = {}
         """By owner that has not responded: the indexes of its items."""
         self.incomplete: set[int] = set()
         self.merged: set[ItemKey] = set()
+
+    def find_unstored(self) -> set[int]:
+        """Return the indexes of the items that no write quorum has stored."""
+        return {at for at, (quorum, nodes) in enumerate(self.quorums) if not quorum.is_met(nodes)}
 
 
 class ShipmentReceiver(Component):
@@ -127,13 +132,13 @@ class ShipmentReceiver(Component):
     def _forward(
         self,
         shipment: _PendingShipment,
-        quorums: list[tuple[tuple[NodeId, ...], int]],
+        quorums: list[tuple[tuple[NodeId, ...], OwnerQuorum]],
         owned: list[int],
     ) -> list[Decision]:
         """Store the `owned` items and send them to their other owners. The rest fail."""
         state, request, id = self._state, shipment.request, self._next_id()
         self._store(state.me, id, request, owned)
-        shipment.needed = [max(needed, 1) for _, needed in quorums]
+        shipment.quorums = [(quorum, []) for _, quorum in quorums]
         for index in owned:
             for node in quorums[index][0]:
                 if node in state.up:
@@ -193,7 +198,7 @@ class ShipmentReceiver(Component):
         shipment.merged.update(key for key, _ in response.merged)
         for at, index in enumerate(shipment.pending.pop(node)):
             if at not in response.failed:
-                shipment.needed[index] -= 1
+                shipment.quorums[index][1].append(node)
             if at in response.failed or at in response.incomplete:
                 shipment.incomplete.add(index)
         return self._respond_if_ready(response.id, shipment, now.monotonic_ms)
@@ -202,7 +207,7 @@ class ShipmentReceiver(Component):
         self, id: int, shipment: _PendingShipment, now_ms: float
     ) -> list[Decision]:
         is_grace_over = shipment.due_ms == shipment.until_ms
-        has_quorums = is_grace_over and max(shipment.needed, default=0) <= 0
+        has_quorums = is_grace_over and not shipment.find_unstored()
         if shipment.pending and not has_quorums and now_ms < shipment.until_ms:
             return []
         return [self._respond(id, shipment)]
@@ -210,7 +215,7 @@ class ShipmentReceiver(Component):
     def _respond(self, id: int, shipment: _PendingShipment) -> Send:
         del self._open[id]
         request = shipment.request
-        failed = {index for index, needed in enumerate(shipment.needed) if needed > 0}
+        failed = shipment.find_unstored()
         differing = [at for at in request.counters if request.items[at][0] in shipment.merged]
         records = self._read_merged(request, differing, failed)
         lacking = shipment.incomplete.union(*shipment.pending.values())

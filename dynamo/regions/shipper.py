@@ -165,9 +165,9 @@ class Shipper(Component):
             if (write := backlog.peek(now_ms)) is None:
                 break
             table = state.tables.get(table_of_key(write.key))
-            owners, needed = state.find_quorum(partition_of_key(write.key), table, backlog.slot)
+            owners, quorum = state.find_quorum(partition_of_key(write.key), table, backlog.slot)
             linked = [node for node in owners if node in state.up]
-            if not owners or len(linked) < needed:
+            if not owners or not quorum.is_met(linked):
                 backlog.pop(now_ms)
                 unreachable += [write] if owners else []
                 continue

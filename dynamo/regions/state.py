@@ -9,6 +9,7 @@ from dynamo.model.placements import count_in, restrict
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.ring.joint import Rings
+from dynamo.ring.quorums import OwnerQuorum, count_needed
 from dynamo.ring.ring import Region
 
 
@@ -61,11 +62,13 @@ class RegionState(NamedTuple):
 
     def find_quorum(
         self, partition: PartitionId, table: TableConfig | None, slot: int
-    ) -> tuple[tuple[NodeId, ...], int]:
-        """Return a partition's owners in one region, if any, and how many make a write quorum."""
+    ) -> tuple[tuple[NodeId, ...], OwnerQuorum]:
+        """Return a partition's owners in one region, if any, and their write quorum."""
         placement = 0 if table is None else restrict(table.placement, slot)
         if table is None or not placement:
-            return (), 0
+            return (), OwnerQuorum(1)
         owners = self.rings.owners(partition, placement)
-        needed = self.rings.needed(partition, table, placement, table.w)
-        return owners, min(needed, len(owners))
+        needed = count_needed(table, table.w)
+        if self.rings.is_moving(partition, placement):
+            return owners, self.rings.regional_quorum(partition, placement, needed)
+        return owners, OwnerQuorum(max(min(needed, len(owners)), 1))

@@ -1,39 +1,32 @@
-"""Joint quorums while partitions move between owners.
+"""The owners and quorums of partitions, also while they move.
 
-    old   n1 n2 n3          owners = old | new = n1 n2 n3 n4
-    new   n1    n3 n4       extra  = |owners| - min(|old|, |new|) = 1
-
-Invariant: any k + extra owners include k old and k new ones, and N - k may still fail. Here W = 2
-needs 3 of the 4.
+    old   n1 n2 n3          owners = old | new = n1 n3 n2 n4
+    new   n1    n3 n4       a joint quorum has R or W of each (`dynamo.ring.quorums`)
 
 During a change, nodes use old, joint or new quorums. Old and new are never in use at the same time
 (`dynamo.membership.reconfiguration.change`), and a joint quorum overlaps either.
 """
 
 from collections.abc import Collection
-from typing import NamedTuple
 
 from dynamo.model.placements import Placement
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import has_workers
+from dynamo.ring.quorums import OwnerQuorum, Side, count_needed
 from dynamo.ring.ring import Region, Ring
 from dynamo.ring.workers import spread_fallbacks
 
-
-class Owners(NamedTuple):
-    """A partition's old and new owners, and the responses needed in addition to R or W."""
-
-    nodes: tuple[NodeId, ...]
-    extra: int
+PENDING = "pending: "
+"""Starts the description of a pending epoch, which needs protocol 13. Released clients could not
+read a topology with a new field. A stored value: do not reword it."""
 
 
-def joint_owners(old: tuple[NodeId, ...], new: tuple[NodeId, ...]) -> Owners:
+def joint_owners(old: tuple[NodeId, ...], new: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
     """Combine two preference lists: staying owners first, then leaving, then joining."""
     both = [node for node in old if node in new]
     rest = [node for node in (*old, *new) if node not in both]
-    nodes = (*both, *rest) if rest else old
-    return Owners(nodes, len(nodes) - min(len(old), len(new)))
+    return (*both, *rest) if rest else old
 
 
 def must_copy(
@@ -59,18 +52,36 @@ def leaving(ring: Ring, target: Ring | None) -> tuple[NodeId, ...]:
 class Rings:
     """The current ring and, during a change, its target. Immutable."""
 
-    __slots__ = ("_moving", "_spread", "has_workers", "never_changed", "ring", "target")
+    __slots__ = (
+        "_moving",
+        "_plain",
+        "_spread",
+        "has_workers",
+        "is_pending",
+        "never_changed",
+        "ring",
+        "target",
+    )
 
-    def __init__(self, ring: Ring, target: Ring | None = None, moved: bool | None = None) -> None:
+    def __init__(
+        self,
+        ring: Ring,
+        target: Ring | None = None,
+        moved: bool | None = None,
+        is_pending: bool = False,
+    ) -> None:
         """`target` must have the epoch, Q and n_max of `ring`.
 
         `moved` says whether ownership ever changed; None assumes so after the first epoch.
+        `is_pending`: see `Topology.is_pending`. Clients omit it, which only makes them stricter.
         """
-        self.ring, self.target = ring, target
+        self.ring, self.target, self.is_pending = ring, target, is_pending
         self.never_changed = target is None and not (ring.epoch > 1 if moved is None else moved)
         """Whether every partition still has its original owners."""
-        self._moving: dict[Placement, dict[PartitionId, Owners]] = {}
+        self._moving: dict[Placement, dict[PartitionId, tuple[NodeId, ...]]] = {}
         """The partitions whose owners change, for each placement that was looked up."""
+        self._plain: dict[int, OwnerQuorum] = {}
+        """The quorums of partitions that do not move, by size."""
         self.has_workers = has_workers(self.members)
         self._spread: dict[tuple[PartitionId, Placement, NodeId], tuple[NodeId, ...]] = {}
 
@@ -80,8 +91,13 @@ class Rings:
 
     @property
     def both(self) -> tuple[Ring, ...]:
-        """The rings in which a quorum must hold."""
+        """The current ring and its target, if any."""
         return (self.ring,) if self.target is None else (self.ring, self.target)
+
+    @property
+    def counted(self) -> tuple[Ring, ...]:
+        """The rings in which a quorum must hold."""
+        return (self.ring,) if self.is_pending else self.both
 
     @property
     def members(self) -> tuple[NodeId, ...]:
@@ -107,19 +123,40 @@ class Rings:
     def owners(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
         """Return the nodes to read and write for a table with this N or placement."""
         moving = None if self.target is None else self._find_moving(partition, n)
-        return self.ring.preference_list(partition, n) if moving is None else moving.nodes
+        return self.ring.preference_list(partition, n) if moving is None else moving
 
-    def needed(self, partition: PartitionId, table: TableConfig, n: Placement, size: int) -> int:
-        """Return how many of `owners(partition, n)` make a quorum for an R or W of `size`.
+    def quorum(
+        self, partition: PartitionId, table: TableConfig, n: Placement, size: int
+    ) -> OwnerQuorum:
+        """Return which of `owners(partition, n)` make a quorum for an R or W of `size`.
 
-        It holds before and after a change of the ring or of the table's N.
+        It holds before and after a change of the ring or of the table's N. It has sides only if
+        the partition moves.
         """
-        return size + table.extra + (0 if self.target is None else self.extra(partition, n))
+        needed = count_needed(table, size)
+        if self.target is not None and self.is_moving(partition, n):
+            return OwnerQuorum(needed, self._list_sides(partition, n, needed))
+        if needed not in self._plain:
+            self._plain[needed] = OwnerQuorum(needed)
+        return self._plain[needed]
 
-    def extra(self, partition: PartitionId, n: Placement) -> int:
-        """Return what a partition's move adds to its quorums. Requests use `needed`."""
-        moving = None if self.target is None else self._find_moving(partition, n)
-        return 0 if moving is None else moving.extra
+    def regional_quorum(self, partition: PartitionId, n: Placement, needed: int) -> OwnerQuorum:
+        """Return a quorum of `needed` owners of one region in each ring, or all if they are fewer.
+
+        It always has sides, so the responses of other regions do not count.
+        """
+        sides = self._list_sides(partition, n, needed)
+        return OwnerQuorum(needed, tuple([(at, min(size, len(at))) for at, size in sides]))
+
+    def is_moving(self, partition: PartitionId, n: Placement) -> bool:
+        """Return whether the change under way gives a partition other owners."""
+        return self.target is not None and self._find_moving(partition, n) is not None
+
+    def _list_sides(self, partition: PartitionId, n: Placement, needed: int) -> tuple[Side, ...]:
+        """If one ring has fewer than N owners, the other may not leave out more than that one."""
+        lists = [ring.preference_list(partition, n) for ring in self.counted]
+        spare = min([len(owners) for owners in lists]) - needed
+        return tuple([(owners, len(owners) - spare) for owners in lists])
 
     def fallbacks(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
         """Return the non-owners of the placement's regions in fallback order, joining ones last."""
@@ -129,7 +166,7 @@ class Rings:
             return fallbacks
         new = set(target.fallbacks(partition, n))
         order = dict.fromkeys((*fallbacks, *[node for node in self.members if node in new]))
-        return tuple(node for node in order if node not in moving.nodes)
+        return tuple(node for node in order if node not in moving)
 
     def non_owners(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
         """Like `fallbacks`, but with the joining members even if the partition does not move."""
@@ -141,15 +178,19 @@ class Rings:
         return (*fallbacks, *joining)
 
     def fallbacks_for(self, me: NodeId, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
-        """Return the fallbacks that a coordinator uses: one of each node that has no owner."""
-        if not self.has_workers:
+        """Return the fallbacks that a coordinator uses: one of each node that has no owner.
+
+        Leaving members come last, because they refuse most hints.
+        """
+        if not self.has_workers and self.target is None:
             return self.fallbacks(partition, n)
         if (partition, n, me) not in self._spread:
-            order, owners = self.fallbacks(partition, n), self.owners(partition, n)
-            self._spread[partition, n, me] = spread_fallbacks(order, owners, me)
+            leavers = leaving(self.ring, self.target)
+            order = sorted(self.non_owners(partition, n), key=leavers.__contains__)
+            self._spread[partition, n, me] = spread_fallbacks(order, self.owners(partition, n), me)
         return self._spread[partition, n, me]
 
-    def _find_moving(self, partition: PartitionId, n: Placement) -> Owners | None:
+    def _find_moving(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...] | None:
         moving, ring, target = self._moving.get(n), self.ring, self.target
         assert target is not None, "no change is under way"
         if moving is None:

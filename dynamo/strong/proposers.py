@@ -188,7 +188,7 @@ class Proposer:
         partition, sizes, copies = partition_of_key(key), table.sides, table.w_least
         known = self._voter_sets.get((partition, sizes, copies))
         if known is None:
-            sides = zip(rings.both, sizes, strict=False)
+            sides = zip(rings.counted, sizes, strict=False)
             known = VoterSet([ring.preference_list(partition, n) for ring, n in sides], copies)
             self._voter_sets[partition, sizes, copies] = known
         return known

@@ -166,7 +166,7 @@ async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path:
                 await joiner.kill()
                 waited = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "transfers", "--wait")
                 assert "no change is under way" in waited.all_output()
-                await until(lambda: db.ring().epoch == 4, "the client knows the final ring")
+                await until(lambda: "n4" in db.ring().names, "the client knows the final ring")
                 assert [held.node for held in db.ring().members] == ["n1", "n2", "n3", "n4"]
                 done = load.done
                 await until(lambda: load.done > done + 200, "the load goes on")
@@ -176,7 +176,9 @@ async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path:
             with_n1 = db.view()
             async with load:
                 await member(cluster, "commit", "leave", "n1", "--wait")
-                await until(lambda: db.ring().epoch == 6, "the client knows the ring without n1")
+                await until(
+                    lambda: "n1" not in db.ring().names, "the client knows the ring without n1"
+                )
             assert [held.node for held in db.ring().members] == ["n2", "n3", "n4"]
             await load.check(r=3)
             status = await db.status()
@@ -209,7 +211,7 @@ async def _check_rejoin(cluster: ClusterProcess, db: Database, load: Load) -> No
     address, pid = f"127.0.0.1:{cluster.port}", cluster.pid("n1")
     async with load:
         await member(cluster, "commit", "join", "n1", "--address", address, "--wait")
-        await until(lambda: db.ring().epoch == 8, "the client knows the ring with n1 again")
+        await until(lambda: "n1" in db.ring().names, "the client knows the ring with n1 again")
     assert (first / "damaged-1" / "table").exists(), "its old files are put aside"
     assert cluster.pid("n1") == pid, "the process is the same"
     await linked_everywhere(db, 4)

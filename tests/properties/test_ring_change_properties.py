@@ -60,7 +60,7 @@ def test_every_acknowledged_write_has_w_new_owners_when_the_change_ends(
     scenario: tuple[Topology, Quorum], data: st.DataObject
 ) -> None:
     """A write on any W old owners, and every new owner having copied any N - W + 1 of them."""
-    topology, (n, r, w, _) = scenario
+    topology, (n, r, w, *_) = scenario
     for partition in RingChange(topology, [Quorum(n, r, w)]).moving():
         old, new = topology.owners(partition, n)
         written = data.draw(st.sampled_from(list(combinations(old, w))))

@@ -3,7 +3,7 @@
 from itertools import product
 
 import pytest
-from liveness import CHANGES, FAULTS, RING_CHANGES, SHAPES, Run
+from liveness import ABSENT_NEWCOMERS, CHANGES, FAULTS, RING_CHANGES, SHAPES, Run
 from mutations.liveness import MUTATIONS
 from mutations.mutation import apply_mutation
 
@@ -14,6 +14,7 @@ QUICK = {
     *((fault, "tables", 0) for fault in FAULTS if fault not in ("crash", "hung_disk")),
     ("hung_disk", "users", 0),
     ("crash", "join", 2),
+    ("crash", "absent replacement", 0),
     ("freeze", "regions", 0),
 }
 QUICK_FROZEN = {("join", 2, 2), ("leave", 1, 0), ("resize", 0, 2)}
@@ -26,7 +27,9 @@ def mark_runs(runs: list[tuple], quick: set[tuple]) -> list[object]:
 
 @pytest.mark.parametrize(
     ("fault", "change", "seed"),
-    mark_runs([*product(FAULTS, ("", *CHANGES, "regions"), range(SEEDS))], QUICK),
+    mark_runs(
+        [*product(FAULTS, ("", *CHANGES, *ABSENT_NEWCOMERS, "regions"), range(SEEDS))], QUICK
+    ),
 )
 def test_one_faulty_node_fails_no_request(fault: str, change: str, seed: int) -> None:
     assert Run(seed, fault, change).find_failures() == []

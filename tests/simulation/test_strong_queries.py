@@ -7,6 +7,7 @@ import pytest
 from dynamo.coordination.reads import query
 from dynamo.coordination.reads.empty_partitions import EmptyPartitionSkipper
 from dynamo.coordination.reads.pages import tally_votes
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.testing.runner.strong_scenario import draw_collection_config
 from dynamo.testing.workloads.strong.queries import StrongQueryScenario
 
@@ -26,7 +27,9 @@ def test_queried_items_are_linearizable(seeds: range) -> None:
 @pytest.mark.slow
 def test_the_checker_finds_a_page_that_trusts_one_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        query, "tally_votes", lambda answers, _, **order: tally_votes(answers[:1], 1, **order)
+        query,
+        "tally_votes",
+        lambda answers, _, **order: tally_votes(answers[:1], OwnerQuorum(1), **order),
     )
     violations = (StrongQueryScenario(seed).run().violation for seed in range(20))
     assert any("not linearizable" in violation for violation in violations)

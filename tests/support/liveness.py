@@ -20,6 +20,7 @@ from simulated_service import NodeService
 
 from dynamo.config import SecurityConfig, TableConfig, Timing, TlsConfig
 from dynamo.membership.reconfiguration.change import RingChange
+from dynamo.membership.reconfiguration.newcomers import ABSENT_MS
 from dynamo.model.types import NodeId, TableId
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import SYNC_MS
@@ -60,11 +61,16 @@ SHAPE = ScenarioConfig(
         TableConfig("ledger", TableId(6), conflict_rule="strong"),
     ),
 )
+NEWCOMER = NodeId("n4")
+ABSENT_NEWCOMERS = ("absent join", "absent replacement")
+"""Changes whose new node starts only after the load. The second replaces the faulty node."""
 _FOUR = SHAPE._replace(nodes=4)
 _MAJORITY = (("eu", 3), ("us", 2))
 SHAPES = {
     "join": SHAPE._replace(spares=1),
     "leave": _FOUR,
+    "absent join": SHAPE._replace(spares=1),
+    "absent replacement": SHAPE._replace(spares=1),
     "resize": _FOUR,
     "regions": SHAPE._replace(
         nodes=6,
@@ -75,6 +81,7 @@ SHAPES = {
 }
 
 Request = Callable[[str], Awaitable[object]]
+Change = Callable[[Database, Cluster], Awaitable[None]]
 
 
 class Failure(NamedTuple):
@@ -214,16 +221,24 @@ class Run:
             restricted.transactions.use_nodes()
             requests = await _build_requests(db, restricted)
             sick = SickNode(simulation, name, services[name].process)
+            if self._change in ABSENT_NEWCOMERS:
+                self._cluster.machines[NEWCOMER].kill()
+            if self._change == "absent join":
+                await _join(admin, self._cluster)
+                await simulation.passing(ABSENT_MS + HEALTHY_MS)
             self._begins_ms = world.now + HEALTHY_MS
             world.at(HEALTHY_MS, getattr(sick, self._fault))
+            changes = CHANGES | {"absent replacement": partial(_replace, name)}
             async with asyncio.TaskGroup() as tasks:
-                if self._change in CHANGES:
+                if self._change in changes:
                     healthy = next(seed for each, seed in seeds.items() if each != name)
-                    tasks.create_task(self._make_change(healthy, requests))
+                    tasks.create_task(self._make_change(changes[self._change], healthy, requests))
                 tasks.create_task(self._send_at_onset(requests, tasks))
                 await self._send_load(requests, tasks)
             await self._check_increments(db)
-            if self._change in RING_CHANGES:
+            if self._change in ABSENT_NEWCOMERS:
+                self._cluster.machines[NEWCOMER].start()
+            if self._change in (*RING_CHANGES, *ABSENT_NEWCOMERS):
                 assert self._cluster.topology.moved, "the change never began"
                 await simulation.until(lambda: not self._cluster.topology.is_joint)
 
@@ -264,7 +279,7 @@ class Run:
             if name in readers and not self._failures:
                 assert await readers[name](key) == sent, f"{name} of {key!r}"
 
-    async def _make_change(self, seed: str, requests: dict[str, Request]) -> None:
+    async def _make_change(self, make: Change, seed: str, requests: dict[str, Request]) -> None:
         """Begin in the fault's first seconds or, for the ring, perhaps shortly before it."""
         at_ms = self._rng.choice((-HEALTHY_MS / 2, self._rng.uniform(0, COPY_MS / 2)))
         at_ms = abs(at_ms) if self._change not in RING_CHANGES else at_ms
@@ -272,7 +287,7 @@ class Run:
 
         async def change(_: str) -> None:
             async with connect(seed) as db:
-                await CHANGES[self._change](db, self._cluster)
+                await make(db, self._cluster)
 
         await self._send(self._change, change, "")
         # A joining node has no links yet.
@@ -295,8 +310,13 @@ async def _change_users(db: Database, cluster: Cluster) -> None:
 
 
 async def _join(db: Database, cluster: Cluster) -> None:
-    joiner = MemberFaults(cluster).describe_joiner(NodeId("n4"))
+    joiner = MemberFaults(cluster).describe_joiner(NEWCOMER)
     assert (await db.change_members("join", *joiner)).verdict == "won"
+
+
+async def _replace(node: NodeId, db: Database, cluster: Cluster) -> None:
+    joiner = MemberFaults(cluster).describe_joiner(NEWCOMER)
+    assert (await db.change_members("replace", node, *joiner)).verdict == "won"
 
 
 async def _leave(db: Database, cluster: Cluster) -> None:

@@ -103,7 +103,7 @@ class ReplicaRead:
         self._router, self._calls = router, router.calls
         self.future: Future = self._calls.future() if future is None else future
         self.key, self._partition, self._n, self.deadline_ms = key, partition, n, deadline_ms
-        self._read = QuorumRead(router.view.rings.needed(partition, table, n, r))
+        self._read = QuorumRead(router.view.rings.quorum(partition, table, n, r))
         self._generation = router.generation
         self._partial_table: TableId | None = table.id if r + table.w <= table.n else None
         """The table, if R + W <= N."""
@@ -129,7 +129,7 @@ class ReplicaRead:
             return
         read = self._read
         best = self._rank_owners(now_ms)
-        missing = max(0, read.short_by)
+        missing = self._select_joint(best) if read.quorum.sides else max(0, read.short_by)
         if missing > len(best):
             if self._avoids_an_owner():
                 self._fail(Code.QUORUM_NOT_REACHED, "", ())
@@ -238,6 +238,13 @@ class ReplicaRead:
             and not self._rank_owners(now_ms)
         )
 
+    def _select_joint(self, peers: list[Peer]) -> int:
+        """Apply `QuorumRead.select` to peers."""
+        nodes = [peer.node for peer in peers]
+        missing = self._read.select(nodes)
+        peers.sort(key=lambda peer: nodes.index(peer.node))
+        return missing
+
     def _ask(self, peer: Peer, now_ms: float, known: bytes | None = None) -> None:
         self._read.ask(peer.node)
         self._send(peer, now_ms, known)
@@ -287,7 +294,8 @@ class ReplicaRead:
         if best and (suspect or (better and hedging.budget.spend())):
             self._hedged = True
             hedging.hedges += 1
-            self._ask(best[0], now_ms)
+            for peer in best[: self._read.quorum.hedge_width]:
+                self._ask(peer, now_ms)
         self._hedge_ms = now_ms + 4 * hedging.delay_ms
 
     def _is_cut_off(self, now_ms: float) -> bool:

@@ -96,6 +96,7 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
         return CommandResult(NOT_APPLIED, {"change": change, "unknown": unknown}, [], (refused,))
     waiting = {} if change is None else change["waiting"]
     losses = [f"{count} partitions: {reason}" for reason, count in waiting.items()]
+    losses += [] if change is None else change.get("blockers", [])
     losses += [f"{node} loses its vote; data that only it stored is lost" for node in lost]
     losses += describe_table_losses(db.view().ring, db.view().tables.values(), lost)
     lines = ["members may use different rings until all have the forced epoch", *losses]
@@ -213,11 +214,13 @@ def _format_progress(change: dict[str, Any]) -> list[str]:
 
 
 def _format_unreachable(nodes: dict[str, dict[str, Any]]) -> list[str]:
+    """List the unreachable nodes, and the tables for which the change cannot do without them."""
     names = one_per_node(name for name, node in nodes.items() if node["state"] == "unreachable")
+    change = _current_change(nodes) if any("ring_epoch" in at for at in nodes.values()) else None
     return [
         f"  {name} at {nodes[name]['address']} cannot be reached: {nodes[name]['reason']}"
         for name in names
-    ]
+    ] + [f"  {line}" for line in (change or {}).get("blockers", [])]
 
 
 def _current_change(nodes: dict[str, dict[str, Any]]) -> dict[str, Any] | None:

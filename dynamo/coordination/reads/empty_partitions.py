@@ -112,13 +112,12 @@ class EmptyPartitionSkipper(Component):
         peers = state.peers.by_preference(able, now_ms)
         last = min(state.ring.partitions, page.first + EMPTY_CHECK_PARTITIONS_MAX)
         for partition in map(PartitionId, range(page.first, last)):
-            owners, needed = state.owners(partition, table), state.needed(partition, table, r)
-            if state.me in owners:
-                if not self._is_empty(partition, table.id):
-                    return
-                needed -= 1
-            chosen = [node for node in peers if node in owners][:needed]
-            if len(chosen) < needed or len({*page.asked, *chosen}) > PEERS_MAX:
+            owners, quorum = state.owners(partition, table), state.quorum(partition, table, r)
+            mine = [state.me] if state.me in owners else []
+            if mine and not self._is_empty(partition, table.id):
+                return
+            chosen = quorum.choose(mine, [node for node in peers if node in owners])
+            if chosen is None or len({*page.asked, *chosen}) > PEERS_MAX:
                 return
             readers = [state.me, *chosen] if state.me in owners else chosen
             if not state.freshness.suffice(readers, table, r):

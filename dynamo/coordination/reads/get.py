@@ -50,6 +50,7 @@ from dynamo.ports import CORRUPT
 from dynamo.records.codec import DIGEST_BYTES, encode_context, encode_record, live_payloads
 from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.record import Record, reader_context
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.util.timers import TimerWheel
 
 ROUND_TRIPS_BEFORE_HEDGE: Final = 1.25
@@ -57,8 +58,8 @@ ROUND_TRIPS_BEFORE_HEDGE: Final = 1.25
 
 
 class _BlockingRepair(NamedTuple):
-    holders: int
-    """How many owners must hold the result durably."""
+    holders: OwnerQuorum
+    """The owners that must hold the result durably."""
     until_ms: float
 
 
@@ -235,12 +236,12 @@ class GetCoordinator(Component):
         table = state.tables[request.table]
         partition, key = state.place(request.table, request.key, request.sort_key)
         owners = state.owners(partition, table)
-        needed = state.needed(partition, table, request.r or table.r)
+        quorum = state.rings.quorum(partition, table, table.serving, request.r or table.r)
         sloppy = table.sloppy and not request.strict
         if state.region is not None and request.r == EVERY_OWNER:
             owners = state.all_owners(partition, table)
-            needed, sloppy = len(owners), False
-        get = _PendingGet(source, request, QuorumRead(needed), key, now, sloppy)
+            quorum, sloppy = OwnerQuorum(len(owners)), False
+        get = _PendingGet(source, request, QuorumRead(quorum), key, now, sloppy)
         if (request.r or table.r) + table.w <= table.n and not request.blocking_repair:
             get.partial_r = request.r or table.r
         others = [node for node in owners if node != state.me]
@@ -279,9 +280,11 @@ class GetCoordinator(Component):
         """Require at least W owners and no fallbacks; return ids that request durable reads."""
         state = self._state
         table = state.tables[get.table]
-        holders = state.needed(partition_of_key(get.key), table, table.w)
+        holders = state.quorum(partition_of_key(get.key), table, table.w)
         get.repair = _BlockingRepair(holders, now_ms + state.timeout_ms(request.deadline_ms))
-        get.read.needed, get.sloppy = max(get.read.needed, holders), False
+        get.sloppy = False
+        if holders.needed > get.read.quorum.needed:
+            get.read.quorum = holders
         return self._durable_ids
 
     def _read_local(self, get: _PendingGet, ready: bool) -> None:
@@ -304,11 +307,12 @@ class GetCoordinator(Component):
         """Read from as many candidates as the quorum lacks, or fail if there are too few."""
         if get.partial_r and get.read.reached:
             return self._respond(id, get, now_ms)
-        if get.read.short_by > len(get.candidates):
+        missing = get.read.select(get.candidates)
+        if missing > len(get.candidates):
             self._add_fallbacks(get, now_ms)
             if get.read.reached:
                 return self._respond(id, get, now_ms)
-        missing = get.read.short_by
+            missing = get.read.select(get.candidates)
         if missing > len(get.candidates):
             return self._fail(id, get, quorum_error_code(get.read.causes), now_ms)
         return [self._ask(id, get, get.candidates.pop(0), now_ms) for _ in range(missing)]
@@ -318,6 +322,7 @@ class GetCoordinator(Component):
         if get.sloppy and not get.fallbacks_added:
             get.fallbacks_added = True
             order = state.fallbacks(partition_of_key(get.key), state.tables[get.table])
+            get.read.quorum = get.read.quorum.with_fallbacks(order)
             others = [node for node in order if node != state.me]
             get.candidates += state.peers.by_preference(others, now_ms)
             if state.me in order:
@@ -358,6 +363,8 @@ class GetCoordinator(Component):
         suspect = any(peers.is_suspect(node, now_ms) for node in get.read.pending)
         if suspect and not get.candidates:
             self._add_fallbacks(get, now_ms)
+            if get.read.reached:
+                return self._respond(id, get, now_ms)
         may_grow = get.sloppy and not get.fallbacks_added
         if get.candidates or may_grow:
             self._hedges.add(now_ms + 4 * peers.hedge_delay_ms(), id)
@@ -370,7 +377,8 @@ class GetCoordinator(Component):
             return []
         get.hedged = True
         self._state.metrics.hedges += 1
-        return [self._ask(id, get, get.candidates.pop(0), now_ms)]
+        width = min(get.read.quorum.hedge_width, len(get.candidates))
+        return [self._ask(id, get, get.candidates.pop(0), now_ms) for _ in range(width)]
 
     def _find_remote_due_ms(self, get: _PendingGet) -> float:
         """Return when the first pending response is late, or 0 if one is from this region."""
@@ -397,7 +405,7 @@ class GetCoordinator(Component):
             return self._fail(id, get, Code.CORRUPT_DATA, now_ms, str(error))
         if get.repair is not None:
             holders = self._holders(get, behind)
-            if len(holders) < get.repair.holders:
+            if not get.repair.holders.is_met(holders):
                 return self._write_back(id, get, get.repair, record, holders, now_ms)
         self._close(id, get)
         state.metrics.get_ok.observe(now_ms - get.started_ms)

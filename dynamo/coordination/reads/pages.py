@@ -22,6 +22,7 @@ from dynamo.records.codec import decode_record, encode_context, live_payloads, p
 from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.plain import PlainRecord, decode_for_reading
 from dynamo.records.record import Record, RetryWindow, reader_context
+from dynamo.ring.quorums import OwnerQuorum
 
 NO_KEY = ItemKey(b"")
 
@@ -69,7 +70,7 @@ def merged_page(
     for key in sorted(held, reverse=reverse):
         if _is_past(key, upto, reverse=reverse):
             break
-        read = QuorumRead(len(answers))
+        read = QuorumRead(OwnerQuorum(len(answers)))
         read.answers = [(node, held[key].get(node)) for node, _ in answers]
         record, behind = read.merged(rule, window)
         items.append((key, record))
@@ -79,30 +80,33 @@ def merged_page(
 
 
 def tally_votes(
-    answers: Sequence[RangeResponse], quorum: int, *, reverse: bool
+    answers: Sequence[tuple[NodeId, RangeResponse]], quorum: OwnerQuorum, *, reverse: bool
 ) -> tuple[list[tuple[ItemKey, bytes]], ItemKey]:
-    """Return each strong item with the vote that `quorum` replicas share, and the page's end.
+    """Return each strong item with the vote that a quorum shares, and the page's end.
 
     The vote is NO_VOTE if they do not agree. An item that a quorum lacks is omitted. The page ends
     where fewer than a quorum of answers reach, so one stale replica cannot shorten it.
     """
-    ends = [answer.items[-1][0] if answer.more else NO_KEY for answer in answers]
-    if all(answer == answers[0] for answer in answers):
-        return list(answers[0].items), ends[0]
-    truncations = sorted(filter(None, ends), reverse=reverse)
-    spare = len(answers) - quorum
-    upto = truncations[spare] if spare < len(truncations) else NO_KEY
-    replicas = [dict(answer.items) for answer in answers]
+    ends = {node: answer.items[-1][0] if answer.more else NO_KEY for node, answer in answers}
+    first_node, first = answers[0]
+    if all(answer == first for _, answer in answers):
+        return list(first.items), ends[first_node]
+    reaching, upto = set(ends), NO_KEY
+    for end, node in sorted([(end, node) for node, end in ends.items() if end], reverse=reverse):
+        reaching.remove(node)
+        if not quorum.is_met(reaching):
+            upto = end
+            break
+    replicas = {node: dict(answer.items) for node, answer in answers}
     tallied: list[tuple[ItemKey, bytes]] = []
-    for key in sorted({key for replica in replicas for key in replica}, reverse=reverse):
+    for key in sorted({key for replica in replicas.values() for key in replica}, reverse=reverse):
         if _is_past(key, upto, reverse=reverse):
             break
-        votes = [
-            replica.get(key)
-            for replica, end in zip(replicas, ends, strict=True)
-            if not _is_past(key, end, reverse=reverse)
-        ]
-        winner = next((vote for vote in votes if votes.count(vote) >= quorum), NO_VOTE)
+        voters: dict[bytes | None, list[NodeId]] = {}
+        for node, replica in replicas.items():
+            if not _is_past(key, ends[node], reverse=reverse):
+                voters.setdefault(replica.get(key), []).append(node)
+        winner = next((vote for vote, nodes in voters.items() if quorum.is_met(nodes)), NO_VOTE)
         if winner is not None:
             tallied.append((key, winner))
     return tallied, upto

@@ -153,7 +153,7 @@ class QueryCoordinator(Component):
             decisions += state.freshness.refresh(now_ms)
             decisions += state.freshness.watch(sorted(state.peers.up), state.versions)
             state.freshness.prefer_current(query.candidates, table.id, now_ms)
-        self._schedule_hedge(id, query.candidates[: query.read.needed], now_ms)
+        self._schedule_hedge(id, query.candidates[: query.read.quorum.needed], now_ms)
         return decisions + self._ask_more(id, query, now_ms)
 
     def same(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
@@ -196,8 +196,9 @@ class QueryCoordinator(Component):
             elif now_ms >= query.deadline_ms:
                 decisions += self._fail(id, Code.DEADLINE_EXCEEDED, now_ms)
             elif query.candidates:
-                self._schedule_hedge(id, query.candidates[:1], now_ms)
-                decisions.append(self._ask(id, query, now_ms))
+                hedges = query.candidates[: query.read.quorum.hedge_width]
+                self._schedule_hedge(id, hedges, now_ms)
+                decisions += [self._ask(id, query, now_ms) for _ in hedges]
         return decisions
 
     def deadline(self) -> float | None:
@@ -232,7 +233,7 @@ class QueryCoordinator(Component):
         state, partition = self._state, partition_of_key(request.after)
         table = state.tables[table_of_key(request.after)]
         query = _PendingQuery(
-            source, request, QuorumRead(state.needed(partition, table, request.r or table.r)), now
+            source, request, QuorumRead(state.quorum(partition, table, request.r or table.r)), now
         )
         query.owners = owners = state.owners(partition, table)
         others = [node for node in owners if node != state.me]
@@ -243,10 +244,10 @@ class QueryCoordinator(Component):
 
     def _ask_more(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Read from as many candidates as the quorum lacks, or fail if there are too few."""
-        missing = query.read.short_by
+        missing = query.read.select(query.candidates)
         if missing > len(query.candidates):
             return self._fail(id, quorum_error_code(query.read.causes), now_ms)
-        if query.candidates[:1] == [self._state.me]:
+        if missing > 1 and query.candidates[:1] == [self._state.me]:
             missing = 1  # Read locally first, so that peers can be sent its digest.
         return [self._ask(id, query, now_ms) for _ in range(missing)]
 
@@ -382,8 +383,7 @@ class QueryCoordinator(Component):
 
     def _finish_strong(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Respond, unless further owners may still resolve items on which the others disagree."""
-        answers = [answer for _, answer in query.answers]
-        votes, upto = tally_votes(answers, query.read.needed, reverse=query.key_range.reverse)
+        votes, upto = tally_votes(query.answers, query.read.quorum, reverse=query.key_range.reverse)
         if has_unresolved(votes):
             requests: list[Decision] = []
             if query.tiebreak_until_ms is None:

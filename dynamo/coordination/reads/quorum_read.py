@@ -19,6 +19,7 @@ from dynamo.records.record import (
     merge,
     supersedes,
 )
+from dynamo.ring.quorums import OwnerQuorum
 
 
 def compute_digest(record: bytes | None) -> bytes | None:
@@ -63,10 +64,10 @@ class QuorumRead:
     replica has sent the matching record.
     """
 
-    __slots__ = ("answers", "asked", "causes", "digests", "needed", "pending")
+    __slots__ = ("answers", "asked", "causes", "digests", "pending", "quorum")
 
-    def __init__(self, needed: int) -> None:
-        self.needed = needed
+    def __init__(self, quorum: OwnerQuorum) -> None:
+        self.quorum = quorum
         self.asked: list[NodeId] = []
         self.pending: list[NodeId] = []
         self.answers: list[tuple[NodeId, bytes | None]] = []
@@ -84,18 +85,22 @@ class QuorumRead:
             return False
         self.pending.remove(node)
         self.answers.append((node, record))
-        return len(self.answers) + len(self.digests) == self.needed
+        if self.quorum.sides:
+            return self._is_completed_by(node)
+        return len(self.answers) + len(self.digests) == self.quorum.needed
 
     def answer_digest(self, node: NodeId, digest: bytes | None) -> bool:
         """Count a digest; True exactly when it completes the quorum, subject to `settle`.
 
-        Request digests from fewer than R replicas, so that at least one response is a record.
+        Request digests from less than a quorum, so that at least one response is a record.
         """
         if node not in self.pending:
             return False
         self.pending.remove(node)
         self.digests.append((node, digest))
-        return len(self.answers) + len(self.digests) == self.needed
+        if self.quorum.sides:
+            return self._is_completed_by(node)
+        return len(self.answers) + len(self.digests) == self.quorum.needed
 
     def settle(self) -> list[NodeId]:
         """Resolve the digests of a complete quorum against the first record.
@@ -124,13 +129,44 @@ class QuorumRead:
 
     @property
     def reached(self) -> bool:
-        """Whether R replicas' records are known."""
-        return len(self.answers) >= self.needed
+        """Whether the records of a quorum are known."""
+        if self.quorum.sides:
+            return self.quorum.is_met([node for node, _ in self.answers])
+        return len(self.answers) >= self.quorum.needed
+
+    @property
+    def needed(self) -> int:
+        """The responses that a failure reports as needed. Some may count in only one ring."""
+        responders = self._list_responders()
+        missing = self.quorum.count_missing(responders)
+        return len(responders) + missing if missing else self.quorum.needed
 
     @property
     def short_by(self) -> int:
-        """How many more replicas must be asked before success is possible again."""
-        return self.needed - len(self.answers) - len(self.digests) - len(self.pending)
+        """At least how many more replicas must be asked before success is possible again."""
+        if self.quorum.sides:
+            return self.quorum.count_missing(self._list_responders() + self.pending)
+        return self.quorum.needed - len(self.answers) - len(self.digests) - len(self.pending)
+
+    def select(self, candidates: list[NodeId]) -> int:
+        """Move the candidates that must be asked to the front, and return their number.
+
+        It exceeds that of the candidates if they cannot complete the quorum.
+        """
+        if not self.quorum.sides:
+            return self.short_by
+        chosen = self.quorum.choose(self._list_responders() + self.pending, candidates)
+        if chosen is None:
+            return len(candidates) + 1
+        candidates[:] = chosen + [node for node in candidates if node not in chosen]
+        return len(chosen)
+
+    def _list_responders(self) -> list[NodeId]:
+        return [node for node, _ in self.answers + self.digests]
+
+    def _is_completed_by(self, last: NodeId) -> bool:
+        earlier = [node for node in self._list_responders() if node != last]
+        return self.quorum.is_met([*earlier, last]) and not self.quorum.is_met(earlier)
 
     def merged(self, rule: ConflictRule, window: RetryWindow) -> MergedRead:
         """Merge the responses so far. Raises CorruptData."""

@@ -26,6 +26,7 @@ from dynamo.model.placements import Placement
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import CORRUPT
 from dynamo.records.codec import encode_record
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.util.timers import TimerWheel
 
 RUNNING_MAX = 64
@@ -123,7 +124,7 @@ class ReadRepair(Component):
         owners = state.rings.owners(partition_of_key(key), self._choose_owners(key, table))
         peers = tuple(node for node in owners if node in state.peers.up)
         id = self._ids.next()
-        read = QuorumRead(len(owners))
+        read = QuorumRead(OwnerQuorum(len(owners)))
         for node in peers:
             read.ask(node)
         damaged = False

@@ -58,6 +58,7 @@ from dynamo.model.restores import Restores
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.workers import count_nodes
 from dynamo.ports import LOG_START
+from dynamo.ring.quorums import count_needed
 from dynamo.ring.ring import Region, Ring
 from dynamo.util.timers import TimerWheel
 
@@ -373,5 +374,5 @@ def _build_ownership(ring: Ring, table: TableConfig) -> TableOwnership:
         return min(len(nodes & owners) for owners in groups)
 
     n = len(lists[0])
-    quorum = table.r_overlapping + table.extra
+    quorum = count_needed(table, table.r_overlapping)
     return TableOwnership(ring.epoch, n, quorum, fewest, quorum if table.is_strong else 1)

@@ -24,11 +24,13 @@ from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Broadcast, Effect, Send, Source
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, Put, ReplicaGet, ReplicaPut, failed
 from dynamo.messages.registry import Message
+from dynamo.model.placements import count_owners
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.codec import encode_record
 from dynamo.records.idempotency import flag_increment
 from dynamo.records.record import operation_state, resolve_operation
 from dynamo.records.restamping import newest_stamp, restamp
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.util.timers import TimerWheel
 
 _REGION_AWAY = Failure(
@@ -57,12 +59,12 @@ class _Lookup:
     answers_min: int
     """Answers that suffice when the other owners are unavailable."""
     deadline_ms: float
-    groups: list[tuple[tuple[NodeId, ...], int]]
-    """If the read spans regions: the owners in each, and how many of them must answer."""
+    groups: list[OwnerQuorum]
+    """If the read spans regions: the owners that must answer in each."""
 
     def lacks_region(self) -> bool:
         answered = {node for node, _ in self.read.answers}
-        return any(len(answered.intersection(nodes)) < needed for nodes, needed in self.groups)
+        return not all(group.is_met(answered) for group in self.groups)
 
 
 class KeyedPuts(Component):
@@ -97,21 +99,23 @@ class KeyedPuts(Component):
         if table.conflict_rule == "crdt" and increments_counter(request.payload or b""):
             request = request._replace(operation=flag_increment(request.operation))
         w = request.w or table.w
-        needed = state.needed(partition, table, table.n - table.extra - w + 1)
-        groups: list[tuple[tuple[NodeId, ...], int]] = []
+        quorum = state.quorum(partition, table, table.n - table.extra - w + 1)
+        groups: list[OwnerQuorum] = []
         if request.strict and len(table.quorum_groups) > 1:
             # An earlier attempt may have used the table's W, or this request's.
             least = min(w, table.w_least)
-            lists = [state.rings.owners(partition, group) for group in table.quorum_groups]
-            groups = [(nodes, max(len(nodes) - least + 1, 1)) for nodes in lists]
+            groups = [
+                state.rings.regional_quorum(partition, n, max(count_owners(n) - least + 1, 1))
+                for n in table.quorum_groups
+            ]
             owners = state.all_owners(partition, table)
-        read = QuorumRead(len(owners) if groups else needed)
+        read = QuorumRead(OwnerQuorum(len(owners)) if groups else quorum)
         for node in owners:
             if node == state.me or node in state.peers.up:
                 read.ask(node)
             else:
                 read.causes.append((node, UNREACHABLE))
-        answers_min = 1 if table.sloppy and not request.strict else min(w, needed)
+        answers_min = 1 if table.sloppy and not request.strict else min(w, quorum.needed)
         id, timeout_ms = self._ids.next(), state.timeout_ms(request.deadline_ms)
         deadline_ms = now.monotonic_ms + timeout_ms
         self._open[id] = _Lookup(source, request, key, read, answers_min, deadline_ms, groups)

@@ -51,6 +51,7 @@ from dynamo.records.record import (
     operation_state,
     resolve_operation,
 )
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.util.timers import TimerWheel
 
 APPLIED, NOT_APPLIED, UNKNOWN = "applied", "not applied", "unknown"
@@ -60,13 +61,14 @@ class _PendingLookup:
     """A lookup in flight: it reads first, then replicates the record that proves its verdict."""
 
     __slots__ = (
+        "acknowledged",
         "key",
         "may_fence",
-        "needed",
         "others",
         "owners",
         "partition",
         "pending",
+        "quorum",
         "read",
         "record",
         "request",
@@ -87,12 +89,14 @@ class _PendingLookup:
     ) -> None:
         self.source, self.request, self.key, self.owners = source, request, key, owners
         self.partition, self.others = partition, others
-        self.read = QuorumRead(len(owners) + len(others))
+        self.read = QuorumRead(OwnerQuorum(len(owners) + len(others)))
         self.started_ms = self.until_ms = 0.0
         self.verdict = ""
         self.record = b""
         """The record that proves the verdict."""
-        self.needed = 0
+        self.quorum = OwnerQuorum(len(owners))
+        """The owners that must store that record: all of them, unless the write is applied."""
+        self.acknowledged: list[NodeId] = []
         self.may_fence = False
         self.pending: list[NodeId] = []
 
@@ -168,10 +172,11 @@ class OutcomeCoordinator(Component):
         if lookup is None or node not in lookup.pending:
             return []
         lookup.pending.remove(node)
-        lookup.needed -= 1
+        lookup.acknowledged.append(node)
         if record is not None and self._was_applied(lookup, record):
             return self._close(id, UNKNOWN)
-        return self._finish_replication(id, lookup) if lookup.needed <= 0 else []
+        is_stored = lookup.quorum.is_met(lookup.acknowledged)
+        return self._finish_replication(id, lookup) if is_stored else []
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
         """Stop waiting for a member. NO_HINT from a non-owner counts as an empty response."""
@@ -187,7 +192,7 @@ class OutcomeCoordinator(Component):
             return self._decide(id, lookup)
         if node in lookup.pending:
             lookup.pending.remove(node)
-            if len(lookup.pending) < lookup.needed:
+            if not lookup.quorum.is_met(lookup.acknowledged + lookup.pending):
                 return self._close(id, UNKNOWN)
         return []
 
@@ -281,10 +286,10 @@ class OutcomeCoordinator(Component):
             return self._close(id, UNKNOWN)
         status = operation_state(record, resolve_operation(record, operation))
         if status == FENCED and read.reached and lookup.may_fence:
-            return self._replicate(id, lookup, record, NOT_APPLIED, len(lookup.owners))
+            return self._replicate(id, lookup, record, NOT_APPLIED, lookup.quorum)
         if status not in (FENCED, None):
-            needed = state.needed(lookup.partition, table, table.w)
-            return self._replicate(id, lookup, record, APPLIED, needed)
+            quorum = state.quorum(lookup.partition, table, table.w)
+            return self._replicate(id, lookup, record, APPLIED, quorum)
         # While the owners change, one may not know the watermark of collected tombstones.
         is_moving = table.extra > 0 or table.sides[0] != table.sides[1]
         removed = is_moving or may_be_forgotten(state.nothing(lookup.key), operation)
@@ -300,19 +305,19 @@ class OutcomeCoordinator(Component):
         dot = state.identity.next_dot(lookup.partition, above)
         forgotten_up_to = state.identity.forgotten_up_to(lookup.partition)
         fence = add_fence(record, operation, dot.actor, dot.counter, state.window, forgotten_up_to)
-        return self._replicate(id, lookup, fence, NOT_APPLIED, len(lookup.owners))
+        return self._replicate(id, lookup, fence, NOT_APPLIED, lookup.quorum)
 
     def _replicate(
-        self, id: int, lookup: _PendingLookup, record: Record, verdict: str, needed: int
+        self, id: int, lookup: _PendingLookup, record: Record, verdict: str, quorum: OwnerQuorum
     ) -> list[Decision]:
-        """Replicate the record that proves the verdict; `needed` owners must acknowledge it."""
+        """Replicate the record that proves the verdict; `quorum` must acknowledge it."""
         state = self._state
-        lookup.verdict, lookup.needed = verdict, needed
+        lookup.verdict, lookup.quorum = verdict, quorum
         owners = lookup.owners
         if verdict == APPLIED:  # like a put: a quorum of this region, and shipped to the others
             owners = state.owners(lookup.partition, state.tables[lookup.request.table])
         lookup.pending = [n for n in owners if n in state.peers.up or n == state.me]
-        if len(lookup.pending) < needed:
+        if not quorum.is_met(lookup.pending):
             return self._close(id, UNKNOWN)
         lookup.record = encode_record(record)
         message = ReplicaPut(REPLICA_PUT, id, lookup.key, lookup.record, b"")
@@ -326,7 +331,7 @@ class OutcomeCoordinator(Component):
         if lookup.verdict == APPLIED or not lookup.others:
             return self._close(id, lookup.verdict)
         del self._open[id]
-        lookup.read = QuorumRead(len(lookup.others))
+        lookup.read = QuorumRead(OwnerQuorum(len(lookup.others)))
         return self._send_reads(lookup, lookup.others) + self._decide(self._ids.last, lookup)
 
     def _confirm_not_applied(self, id: int, lookup: _PendingLookup) -> list[Decision]:

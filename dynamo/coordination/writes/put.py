@@ -3,7 +3,8 @@
     merge the context and value into the local record under a new dot
       -> store it locally and on the other owners, in parallel
       -> sloppy table: send a hint to a fallback for each owner that fails or is slow
-      -> acknowledge to the client once W distinct nodes have it durably (`acknowledge`)
+      -> acknowledge to the client once W distinct nodes have it durably (`acknowledge`);
+         while the partition moves, W in each ring (`joint_write`)
       -> queue the record for the table's other regions (dynamo.regions)
       -> track the remaining replicas: repair any that differ, compact history gaps
 
@@ -28,6 +29,7 @@ from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.request_ids import PUTS, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.fallbacks import Fallbacks
+from dynamo.coordination.writes.joint_write import JointWrite
 from dynamo.coordination.writes.non_owner import HintStore, assign_non_owner_slots, is_old
 from dynamo.coordination.writes.record_builder import (
     AWAITS_REGIONS,
@@ -44,9 +46,11 @@ from dynamo.messages.kv import HINT_PUT, HintPut, Put, failed
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.load import WRITE, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.model.workers import count_nodes
 from dynamo.ports import OTHER_BASE, UNSURE
 from dynamo.records.codec import decode_record
 from dynamo.records.record import EMPTY_RECORD, FENCED, Record, operation_state, resolve_operation
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.util.timers import TimerWheel
 
 GAPS_MAX: Final = 2
@@ -66,6 +70,7 @@ class _PendingPut:
         "differs",
         "fallbacks",
         "holds_more",
+        "joint",
         "key",
         "needed",
         "pending",
@@ -80,14 +85,16 @@ class _PendingPut:
         self,
         source: Source,
         request_id: int,
-        needed: int,
+        quorum: OwnerQuorum,
         key: ItemKey,
         build_record: BuiltRecord,
         now_ms: float,
         sloppy: bool,
     ) -> None:
         """`sloppy`: whether fallbacks may replace owners."""
-        self.source, self.request_id, self.needed, self.key = source, request_id, needed, key
+        self.source, self.request_id, self.key = source, request_id, key
+        self.needed = quorum.needed
+        self.joint: JointWrite | None = JointWrite(quorum) if quorum.sides else None
         self.sloppy = sloppy
         self.built, self.started_ms = build_record, now_ms
         self.pending: list[NodeId] = []
@@ -98,6 +105,10 @@ class _PendingPut:
         """Whether a replica has a write that this node lacks. Set only for increments."""
         self.whole = True
         self.fallbacks: Fallbacks | None = None
+
+    def count_missing(self) -> int:
+        """Return at least how many more copies the write needs."""
+        return self.needed - self.acknowledged if self.joint is None else self.joint.count_missing()
 
     def is_non_owner(self, me: NodeId) -> bool:
         """Return whether `me` coordinates as a fallback, in which case it starts no repair."""
@@ -115,6 +126,9 @@ class PutCoordinator(Component):
         self._ids = RequestIds(PUTS, state.identity.first_request())
         self._open: dict[int, _PendingPut] = {}
         self._answered: dict[int, _PendingPut] = {}
+        self._stand_ins: dict[int, int] = {}
+        """The open put of each hint to a stand-in. A stand-in has already acknowledged the put's
+        own id, and a duplicate of that response must not count for the hint."""
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._slow_check_ms: float | None = None
 
@@ -147,12 +161,15 @@ class PutCoordinator(Component):
         """
         put = self._open.get(id) or self._answered.get(id)
         if put is None or node not in put.pending:
-            return []
+            return self._count_stand_in(node, id, now_ms, is_stored=True)
         put.pending.remove(node)
         put.acknowledged += 1
         put.differs |= not identical
         put.whole &= whole
         hint_puts = [] if put.fallbacks is None else self._fill_slot(id, put, node)
+        if put.joint is not None and not put.answered:
+            put.joint.add_copy(node, node if put.fallbacks is None else put.fallbacks.slot(node))
+            return hint_puts + self._advance_joint(id, put, put.joint, [node], now_ms)
         if put.acknowledged == put.needed and not put.answered:
             if self._state.load.time(WRITE, put.key, put.started_ms, now_ms):
                 self._log_slow(put, [node], now_ms)
@@ -186,7 +203,7 @@ class PutCoordinator(Component):
         """
         put = self._open.get(id) or self._answered.get(id)
         if put is None or node not in put.pending:
-            return []
+            return self._count_stand_in(node, id, now_ms, is_stored=cause == UNSURE)
         if cause == OTHER_BASE:
             return [send(node, replica_put(id, put.key, put.built.data, b""))]
         if cause == UNSURE and put.sloppy:
@@ -207,6 +224,8 @@ class PutCoordinator(Component):
                 decisions += self.refused(node, id, reason, now_ms)
             elif put.fallbacks is not None and put.fallbacks.absent and not put.answered:
                 decisions += self._fail_if_unreachable(id, put, now_ms)  # One fallback fewer.
+        for hint_id in list(self._stand_ins):
+            decisions += self._count_stand_in(node, hint_id, now_ms, is_stored=False)
         return decisions
 
     def fail_in_flight(self, now_ms: float) -> list[Decision]:
@@ -241,8 +260,9 @@ class PutCoordinator(Component):
     def validate(self) -> None:
         for put in self._open.values():
             assert not put.answered, "an answered put is still open"
-            assert put.acknowledged < put.needed, "a put at W acknowledgements was not answered"
+            assert put.count_missing() > 0, "a put at W acknowledgements was not answered"
             assert put.acknowledged + self._possible_acks(put) >= put.needed, "W is unreachable"
+        assert all(id in self._open for id in self._stand_ins.values()), "a stand-in has no put"
         assert len(self._answered) <= SETTLING_MAX, "too many answered puts are watched"
 
     def _local_record(self, key: ItemKey) -> Record:
@@ -284,13 +304,15 @@ class PutCoordinator(Component):
         for owner in owners:  # Until Python 3.12, each comprehension costs a function call.
             if owner not in up and owner != me:
                 absent.append(owner)
-        needed = state.needed(partition, table, request.w or table.w)
-        present, fallbacks = len(owners) - len(absent), None
+        quorum = state.rings.quorum(partition, table, table.serving, request.w or table.w)
+        needed, present, fallbacks = quorum.needed, len(owners) - len(absent), None
         sloppy = table.sloppy and not request.strict
         if (absent or state.peers.silent) and sloppy:
             fallbacks = Fallbacks(state.fallbacks(partition, table))
             fallbacks.absent = [n for n in owners if n in absent or n in state.peers.silent]
         candidates = present + (fallbacks.left(up) if fallbacks is not None and absent else 0)
+        if absent and quorum.sides:
+            needed = _count_joint_needed(quorum, [n for n in owners if n not in absent], sloppy)
         if candidates < needed:
             causes = tuple((node, UNREACHABLE) for node in absent)
             return Failure(Code.QUORUM_NOT_REACHED, "", needed, 0, candidates, causes)
@@ -300,7 +322,7 @@ class PutCoordinator(Component):
         if isinstance(built, Failure):
             state.admission.leave(source)
             return built
-        put = _PendingPut(source, request.id, needed, key, built, now.monotonic_ms, sloppy)
+        put = _PendingPut(source, request.id, quorum, key, built, now.monotonic_ms, sloppy)
         put.pending, put.asked, put.fallbacks = list(owners), present, fallbacks
         for owner in absent:
             put.pending.remove(owner)
@@ -315,11 +337,11 @@ class PutCoordinator(Component):
         table = state.tables[request.table]
         partition, key = state.place(request.table, request.key, request.sort_key)
         causes, skew_ms = tuple((node, UNREACHABLE) for node in owners), state.timing.skew_ms_max
-        needed = state.needed(partition, table, request.w or table.w)
+        quorum = state.quorum(partition, table, request.w or table.w)
         fallbacks = assign_non_owner_slots(me, owners, state.fallbacks(partition, table))
         candidates = fallbacks.possible([me], state.peers.up)
-        if candidates < needed:
-            return Failure(Code.QUORUM_NOT_REACHED, "", needed, 0, candidates, causes)
+        if candidates < quorum.needed:
+            return Failure(Code.QUORUM_NOT_REACHED, "", quorum.needed, 0, candidates, causes)
         no_owner = Failure(Code.NOT_SERVING, NO_OWNER, causes=causes)
         state.fenced.begin(now.wall_ms)
         if state.fenced.may_cover(key, request.operation, skew_ms):
@@ -339,7 +361,7 @@ class PutCoordinator(Component):
             return no_owner._replace(message=f"{no_owner.message}; this node: {cause}")
         if (full := state.admission.enter(source)) is not None:
             return full
-        put = _PendingPut(source, request.id, needed, key, built, now.monotonic_ms, True)
+        put = _PendingPut(source, request.id, quorum, key, built, now.monotonic_ms, True)
         put.pending, put.asked, put.fallbacks, put.causes = [me], 1, fallbacks, list(causes)
         state.identity.note_hinted_dot(partition)
         state.metrics.fallback_coordinations += 1
@@ -423,9 +445,61 @@ class PutCoordinator(Component):
 
     def _fail_if_unreachable(self, id: int, put: _PendingPut, now_ms: float) -> list[Decision]:
         """Fail the write if it can no longer get W acknowledgements."""
+        if put.joint is not None:
+            return self._advance_joint(id, put, put.joint, [], now_ms)
         if put.acknowledged + self._possible_acks(put) >= put.needed:
             return []
         return self._fail(id, put, quorum_error_code(put.causes), now_ms)
+
+    def _advance_joint(
+        self, id: int, put: _PendingPut, joint: JointWrite, last: list[NodeId], now_ms: float
+    ) -> list[Decision]:
+        """Acknowledge a write to a moving partition, ask stand-ins, or fail it if nothing helps."""
+        if not joint.count_missing():
+            if self._state.load.time(WRITE, put.key, put.started_ms, now_ms):
+                self._log_slow(put, last, now_ms)
+            self._forget_stand_ins(joint)
+            return self._respond(id, put, now_ms)
+        if put.sloppy and put.acknowledged + self._possible_acks(put) >= put.needed:
+            is_stalled = self._state.peers.silent.issuperset(put.pending)
+            hint_puts = self._ask_stand_ins(id, put, joint) if is_stalled else []
+            if put.pending or joint.stand_ins:
+                return hint_puts
+        elif not put.sloppy and joint.can_complete_with(put.pending):
+            return []
+        return self._fail(id, put, quorum_error_code(put.causes), now_ms)
+
+    def _ask_stand_ins(self, id: int, put: _PendingPut, joint: JointWrite) -> list[Decision]:
+        """Send the hints that complete both rings, provided that the local copy is durable."""
+        state, built = self._state, put.built
+        decisions: list[Decision] = []
+        if joint.stand_ins or state.me in put.pending:
+            return decisions
+        on_other_epoch = [node for node, cause in put.causes if cause in EPOCH_MISMATCH]
+        for node, owner in joint.plan_stand_ins({state.me, *state.peers.up}, on_other_epoch):
+            hint = HintPut(HINT_PUT, self._ids.next(), put.key, built.data, built.base, owner)
+            joint.stand_ins[hint.id], self._stand_ins[hint.id] = (node, owner), id
+            decisions.append(Send(node, hint))
+        return decisions
+
+    def _count_stand_in(
+        self, node: NodeId, hint_id: int, now_ms: float, *, is_stored: bool
+    ) -> list[Decision]:
+        """Handle a response that no put awaits under its own id."""
+        id = self._stand_ins.get(hint_id)
+        if id is None:
+            return []
+        put = self._open[id]
+        joint = put.joint
+        if joint is None or joint.stand_ins[hint_id][0] != node:
+            return []
+        del self._stand_ins[hint_id]
+        joint.finish_stand_in(hint_id, is_stored=is_stored)
+        return self._advance_joint(id, put, joint, [node], now_ms)
+
+    def _forget_stand_ins(self, joint: JointWrite) -> None:
+        for hint_id in joint.stand_ins:
+            del self._stand_ins[hint_id]
 
     def _check_slow_owners(self, now_ms: float) -> list[Decision]:
         """Track owners that delay writes. Relies on both dicts being ordered oldest first."""
@@ -451,7 +525,10 @@ class PutCoordinator(Component):
         assert fallbacks is not None
         lagging = fallbacks.lagging(put.pending, state.peers.silent)
         fallbacks.absent += [owner for owner in lagging if owner not in fallbacks.absent]
-        return self._send_hints(id, put)
+        hint_puts = self._send_hints(id, put)
+        if hint_puts or put.joint is None or put.answered:
+            return hint_puts
+        return self._ask_stand_ins(id, put, put.joint)
 
     def _respond(self, id: int, put: _PendingPut, now_ms: float) -> list[Decision]:
         """Acknowledge the write to the client and keep tracking the remaining replicas."""
@@ -483,7 +560,10 @@ class PutCoordinator(Component):
         if self._state.load.time(WRITE, put.key, put.started_ms, now_ms):
             self._log_slow(put, [], now_ms)
         causes = (*put.causes, *((node, TIMED_OUT) for node in put.pending))
-        failure = Failure(code, "", put.needed, put.acknowledged, put.asked, causes, unknown=True)
+        if put.joint is not None:
+            self._forget_stand_ins(put.joint)
+        needed = put.acknowledged + put.count_missing()
+        failure = Failure(code, "", needed, put.acknowledged, put.asked, causes, unknown=True)
         answer = Send(put.source, failed(put.request_id, failure))
         if put.is_non_owner(self._state.me):
             return [answer]
@@ -530,3 +610,9 @@ class PutCoordinator(Component):
         if built.gaps >= GAPS_MAX and is_complete and not state.is_shipped(put.key):
             return [AllAgree(put.key, built.data)]
         return []
+
+
+def _count_joint_needed(quorum: OwnerQuorum, present: list[NodeId], sloppy: bool) -> int:
+    """Return how many members a write to a moving partition needs, given its `present` owners."""
+    missing = quorum.needed - count_nodes(present) if sloppy else quorum.count_missing(present)
+    return len(present) + missing

@@ -4,7 +4,8 @@ Invariant: the final epoch is proposed only when, for every moving partition and
 
   1. N - min(R, W) + 1 old owners have persisted the joint epoch, so the old owners alone cannot
      form a quorum. If R + W <= N, N - W + 1 suffice: such reads may be stale anyway, and one
-     R = 1 table must not block the replacement of a dead node.
+     R = 1 table must not block the replacement of a dead node. The same goes for the reads of a
+     sloppy table at a leaving member that stays unreachable.
   2. Every new owner has then copied N - W + 1 old owners, so it has all acknowledged writes.
      If the number of owners changes, the remaining owners copy too (`ring.joint.must_copy`).
   3. No leaving member has a hint, which may be one of a write's W copies. A leaving member that
@@ -30,14 +31,19 @@ from dynamo.membership.topology import (
     force_epoch,
 )
 from dynamo.model.placements import Placement, count_majority, count_owners
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.joint import leaving, must_copy
+from dynamo.ring.quorums import count_needed
 
 Phase: TypeAlias = Literal["holding", "copying", "ready"]
 
 LEAVER_TIMEOUT_MS = 30_000.0
 """How long to wait for a disconnected leaving member that has hints. Raising it lets a dead node
 block the change longer; lowering it lets a mere restart cost writes one copy."""
+PRESUMED_DEAD_MS = 10_000.0
+"""How long the reads of a sloppy table keep a change waiting for an unreachable leaving member.
+Raising it delays a replacement; lowering it lets a brief partition cause stale reads."""
 
 
 class Quorum(NamedTuple):
@@ -46,6 +52,7 @@ class Quorum(NamedTuple):
     w: int
     n_after: Placement = 0
     """The new placement of a table that is being resized."""
+    sloppy: bool = False
 
     @property
     def is_recopy(self) -> bool:
@@ -57,6 +64,14 @@ class Quorum(NamedTuple):
         """The smallest quorum of old owners that the barrier must rule out."""
         return min(self.r, self.w) if self.r + self.w > count_owners(self.n) else self.w
 
+    def count_unfenced(self, lagging: Collection[NodeId], dead: Collection[NodeId]) -> int:
+        """Return how many of the old owners without the joint epoch must still persist it.
+
+        Those presumed `dead` serve no sloppy reads, but may have the only copies of a write.
+        """
+        readers = [node for node in lagging if not (self.sloppy and node in dead)]
+        return max(len(lagging) - self.w + 1, len(readers) - self.min_quorum + 1, 0)
+
 
 def list_quorums(topology: Topology) -> list[Quorum]:
     """Return the quorums that a joint epoch must protect."""
@@ -67,11 +82,15 @@ def list_quorums(topology: Topology) -> list[Quorum]:
             Quorum(n, max(count_majority(n), count_owners(n) - w + 1), w, n_after)
             for n, w, n_after in sizes
         ]
-    return [
-        Quorum(group, table.r + table.extra, table.w + table.extra)
-        for table in topology.schema.effective_tables()
-        for group in table.quorum_groups
-    ]
+    tables = topology.schema.effective_tables()
+    return [quorum for table in tables for quorum in list_table_quorums(table)]
+
+
+def list_table_quorums(table: TableConfig) -> list[Quorum]:
+    """Return a table's quorums in a ring change: one for each region if it is local."""
+    r, w = count_needed(table, table.r), count_needed(table, table.w)
+    sloppy = table.sloppy and not table.is_strong
+    return [Quorum(group, r, w, sloppy=sloppy) for group in table.quorum_groups]
 
 
 class ProgressReport(NamedTuple):
@@ -105,7 +124,7 @@ class ForcedChange(NamedTuple):
 class RingChange:
     """The progress of one joint epoch."""
 
-    __slots__ = ("_absent_ms", "_leaving", "_moving", "_quorums", "_reports", "topology")
+    __slots__ = ("_absent_ms", "_dead", "_leaving", "_moving", "_quorums", "_reports", "topology")
 
     def __init__(self, topology: Topology, quorums: Sequence[Quorum]) -> None:
         assert topology.is_joint, "no change is under way"
@@ -113,6 +132,8 @@ class RingChange:
         self._quorums = tuple(sorted(set(quorums)))
         self._reports: dict[NodeId, ProgressReport] = {}
         self._absent_ms: dict[NodeId, float] = {}
+        self._dead: set[NodeId] = set()
+        """The leaving members that are presumed dead."""
         self._leaving = leaving(topology.ring, topology.target)
         self._moving = tuple(
             PartitionId(partition)
@@ -126,9 +147,12 @@ class RingChange:
         self._absent_ms.pop(node, None)
 
     def expire_absent_leavers(self, up: Collection[NodeId], now_ms: float) -> None:
-        """Stop waiting for the hints of leaving members that have been unreachable too long."""
-        for node in [node for node, _ in self._undelivered_hints() if node not in up]:
-            if now_ms - self._absent_ms.setdefault(node, now_ms) >= LEAVER_TIMEOUT_MS:
+        """Stop waiting for leaving members that have been unreachable too long."""
+        absent = [node for node in self._leaving if node not in up]
+        self._absent_ms = {node: self._absent_ms.get(node, now_ms) for node in absent}
+        self._dead = {node for node in absent if now_ms - self._absent_ms[node] >= PRESUMED_DEAD_MS}
+        for node, _ in list(self._undelivered_hints()):
+            if now_ms - self._absent_ms.get(node, now_ms) >= LEAVER_TIMEOUT_MS:
                 self._reports[node] = self._reports[node]._replace(hints=0)
 
     def moving(self) -> tuple[PartitionId, ...]:
@@ -150,9 +174,9 @@ class RingChange:
 
         A leaving member that is not `up` and has never reported is presumed dead.
         """
-        if any(node in up and not self._has_epoch(node) for node in self._leaving):
+        if any(node in up and not self.has_epoch(node) for node in self._leaving):
             return False
-        if self._list_silent_joiners():
+        if self.topology.is_pending or self._list_silent_joiners():
             return False
         return not any(self._undelivered_hints()) and all(
             self.partition_status(partition).phase == "ready" for partition in self._moving
@@ -206,12 +230,12 @@ class RingChange:
         """In a region without tables they copy nothing, but need a report to become voters."""
         ring, target = self.topology.ring, self.topology.target
         joining = leaving(target, ring) if target is not None and ring.regions else ()
-        return [node for node in joining if not self._has_epoch(node)]
+        return [node for node in joining if not self.has_epoch(node)]
 
     def _undelivered_hints(self) -> Iterator[tuple[NodeId, int]]:
         """Yield each leaving member that still has hints, with their number."""
         for node in self._leaving:
-            if self._has_epoch(node) and self._reports[node].hints:
+            if self.has_epoch(node) and self._reports[node].hints:
                 yield node, self._reports[node].hints
 
     def _owner_changes(
@@ -227,9 +251,8 @@ class RingChange:
 
     def _barrier_blocker(self, old: frozenset[NodeId], quorum: Quorum) -> str | None:
         """Return why the old owners alone could still form a quorum, or None."""
-        needed = max(len(old) - quorum.min_quorum + 1, 1)
-        missing = sorted(node for node in old - self.topology.lost if not self._has_epoch(node))
-        short = needed - (len(old) - len(missing))
+        missing = sorted(node for node in old - self.topology.lost if not self.has_epoch(node))
+        short = max(quorum.count_unfenced(missing, self._dead), len(missing) - len(old) + 1)
         if short <= 0:
             return None
         return f"{short} more of {', '.join(missing)} must hold epoch {self.topology.epoch}"
@@ -237,12 +260,15 @@ class RingChange:
     def _copy_blocker(self, node: NodeId, partition: PartitionId) -> str | None:
         """Return why a new owner may still lack acknowledged writes, or None."""
         report = self._reports.get(node)
-        if report is None or not self._has_epoch(node):
+        if report is None or not self.has_epoch(node):
             return f"{node} has not reported that it holds epoch {self.topology.epoch}"
+        if self.topology.is_pending:
+            return "copying begins once every joining node has answered"
         reason = report.lacking.get(partition)
         return None if reason is None else f"{node}: {reason}"
 
-    def _has_epoch(self, node: NodeId) -> bool:
+    def has_epoch(self, node: NodeId) -> bool:
+        """Return whether a member has reported that it persisted this epoch."""
         report = self._reports.get(node)
         return report is not None and report.epoch == self.topology.epoch
 

@@ -21,6 +21,7 @@ from typing import Any
 from dynamo.component import Component, Handler, OnDurable
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.limits import Limits
+from dynamo.membership.reconfiguration.blockers import describe_blockers
 from dynamo.membership.reconfiguration.change import ProgressReport, RingChange, list_quorums
 from dynamo.membership.reconfiguration.codec import decode_message, encode_message
 from dynamo.membership.reconfiguration.commands import CommandContext, Postponed, plan_command
@@ -35,6 +36,7 @@ from dynamo.membership.reconfiguration.epochs import (
     ProposalResult,
     SendPaxos,
 )
+from dynamo.membership.reconfiguration.newcomers import Newcomers, await_newcomers
 from dynamo.membership.reconfiguration.paxos import Decided, Holds, PaxosMessage, Voter
 from dynamo.membership.reconfiguration.quorum_transition import QuorumTransition
 from dynamo.membership.reconfiguration.system_replication import (
@@ -61,7 +63,7 @@ from dynamo.messages.membership import (
 )
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_MAX
 from dynamo.util.round_trips import RoundTrips
 
 REPORT_MS = 100.0
@@ -113,6 +115,7 @@ class ReconfigurationManager(Component):
         self._tickets = count(NO_TICKET + 1)
         self._change: RingChange | None = None
         self._transition: QuorumTransition | None = None
+        self._newcomers = Newcomers(state.topology)
         self._system = SystemReplication(state.topology, limits)
         self._start_tracking()
         self.is_epoch_confirmed = self._epochs.is_epoch_confirmed
@@ -249,6 +252,8 @@ class ReconfigurationManager(Component):
             waits = list(self._transition.waits_for()) if self._transition else []
             return {"change": None, "tables_wait_for": waits, **vote}
         progress = {"epoch": topology.epoch, "what": describe_change(topology), **change.progress()}
+        if blockers := describe_blockers(change, self._up | {self._me.node}):
+            progress["blockers"] = blockers
         waits = list(progress["waiting"]) if topology.is_resizing else []
         return {"change": progress, "tables_wait_for": waits, **vote}
 
@@ -332,6 +337,7 @@ class ReconfigurationManager(Component):
         topology, schema = self.topology, self.topology.schema
         self._change = self._transition = self._hints_ended_ms = None
         self._in_sync, self._report_ms = False, 0.0
+        self._newcomers = Newcomers(topology)
         if topology.is_joint:
             self._change = RingChange(topology, list_quorums(topology))
         elif schema.before:
@@ -389,13 +395,15 @@ class ReconfigurationManager(Component):
                 for partition in _unpack_partitions(packed)
             }
             _, epoch, incarnation, _, hints, in_sync = message
+            self._newcomers.record_report(source, epoch)
             tracker.record_progress(
                 source, ProgressReport(epoch, incarnation, lacking, hints, in_sync)
             )
         return []
 
     def _finalize_if_ready(self, now_ms: float) -> list[Effect]:
-        """Propose the final epoch if this node is the first reachable voter."""
+        """Propose the change's next epoch if this node is the first reachable voter."""
+        switch = self._newcomers.plan(self._up | {self._me.node}, now_ms)
         if not self._is_first_voter():
             return []
         if self._change is not None and self._change.is_ready(self._up | {self._me.node}):
@@ -403,9 +411,15 @@ class ReconfigurationManager(Component):
         elif self._transition is not None and self._transition.is_ready():
             schema = self.topology.schema.finish_transitions()
             topology = with_schema(self.topology, schema, "altered tables are in sync")
+        elif switch is not None and self._supports_pending():
+            topology = switch
         else:
             return []
         return self._propose(topology, now_ms)
+
+    def _supports_pending(self) -> bool:
+        """Earlier releases would copy and finalize in a pending epoch."""
+        return self.topology.is_pending or self.upgrades.versions.active >= PROTOCOL_13
 
     def _is_first_voter(self) -> bool:
         reachable = self._up | {self._me.node}
@@ -470,6 +484,8 @@ class ReconfigurationManager(Component):
         self._pending_commands[ticket] = (source, message.id)
         if plan.epoch >= self.topology.epoch + FORCED_STEP:
             return self._apply(self._epochs.force(ticket, plan))
+        if self._supports_pending() and not {*plan.members} <= {*self.topology.members}:
+            plan = await_newcomers(plan, self._up | {self._me.node})
         return self._apply(self._epochs.propose(ticket, plan, now_ms + PROPOSAL_MS, now_ms))
 
     def _build_context(self) -> CommandContext:

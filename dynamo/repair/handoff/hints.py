@@ -7,10 +7,11 @@ Invariants: there is one hint per (owner, item), into which later writes are mer
 deleted only if the owner has acknowledged exactly its current bytes.
 
 At the size limit, or while leaving the cluster, a node refuses new hints and the coordinator tries
-the next fallback. Stored hints are never evicted.
+the next fallback. A leaving node accepts those without which a write would fail. Stored hints are
+never evicted.
 """
 
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
@@ -33,11 +34,13 @@ from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import find_nearest_owners
 from dynamo.model.keys import HINT_PREFIX, partition_bounds, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.workers import count_nodes
 from dynamo.ports import CORRUPT, DISK_FULL, NO_HINT, RecordStore
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
 from dynamo.records.record import RetryWindow, merge
 from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings, leaving
+from dynamo.ring.quorums import count_needed
 
 HINTS_FULL = "hints full"
 """Refusal cause: the hints have reached their size limit."""
@@ -86,15 +89,16 @@ class HintStore:
         bytes_max: int,
         metrics: Metrics,
         dropped: Callable[[PartitionId], None],
+        list_up: Callable[[], Collection[NodeId]] | None = None,
     ) -> None:
         """Hints are in no Merkle tree, so `store` is the plain store. `dropped` is called with the
-        partition of each deleted hint."""
+        partition of each deleted hint. `list_up` returns the responsive peers; by default all."""
         self._me, self._rings, self._store, self._tables = me, rings, store, tables
         self._members = frozenset(rings.members) - {me}
         self._leaving = leaving(rings.ring, rings.target)
         self._is_leaving = me in self._leaving
         self._window, self._bytes_max, self._metrics = window, bytes_max, metrics
-        self._dropped = dropped
+        self._dropped, self._list_up = dropped, list_up or (lambda: self._members)
         self._usage = _measure_usage(store)
         self._to_readdress = [] if rings.never_changed else sorted(self._usage)
         """Owners whose hints may be for items that they no longer own."""
@@ -127,7 +131,7 @@ class HintStore:
             return [Disconnect(source, "record digest mismatch")]
         if table_of_key(key) not in self._tables or owner not in self._members:
             return self._refuse(source, id, "unknown table or owner")
-        if self._is_leaving:
+        if self._is_leaving and not self._is_last_resort(key):
             return self._refuse(source, id, LEAVING)
         try:
             cause = self._store.refusal()
@@ -155,7 +159,7 @@ class HintStore:
 
     def refuses(self, owner: NodeId, key: ItemKey, size: int) -> str:
         """Return why `keep_own` may not store `size` bytes, or an empty string."""
-        if self._is_leaving:
+        if self._is_leaving and not self._is_last_resort(key):
             return LEAVING
         if self._to_readdress:
             return READDRESSING
@@ -297,6 +301,18 @@ class HintStore:
                 self.take(hint._replace(owner=owner), b"", None, bounded=False)
         if hint.owner not in current:
             self._remove(hint)
+
+    def _is_last_resort(self, key: ItemKey) -> bool:
+        """Return whether a write may depend on this node's hint.
+
+        An owner is sent a hint only as a stand-in (`dynamo.coordination.writes.joint_write`).
+        """
+        owners, table = self._owners(key), self._tables[table_of_key(key)]
+        if owners is None or self._me in owners:
+            return owners is not None
+        rings, place = self._rings, (partition_of_key(key), table.serving)
+        others = {*rings.owners(*place), *rings.non_owners(*place)}.difference(self._leaving)
+        return count_nodes(others.intersection(self._list_up())) < count_needed(table, table.w)
 
     def _owners(self, key: ItemKey) -> tuple[NodeId, ...] | None:
         """Return an item's owners, or None for an unknown table or partition."""

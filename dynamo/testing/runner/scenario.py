@@ -270,7 +270,7 @@ class Scenario:
         write = next(w for w in reversed(history.writes) if w.operation.endswith(identity))
         key, machines = self.item(history), self.cluster.machines
         node, table, partition = state.me, state.tables[request.table], partition_of_key(key)
-        for ring in state.rings.both:
+        for ring in state.rings.counted:
             owners = ring.preference_list(partition, table.placement)
             if applied:
                 copies = (

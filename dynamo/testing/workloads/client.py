@@ -335,7 +335,7 @@ class Client:
         owners = list(self.owners(history))
         self.rng.shuffle(owners)
         table, epoch = self._tables[TableId(history.table)], self._rings.epoch
-        r = self._rings.needed(partition_of_key(key), table, table.serving, table.r)
+        r = self._rings.quorum(partition_of_key(key), table, table.serving, table.r)
         ReplicaRead(
             self.world,
             self._calls,

@@ -15,6 +15,7 @@ from dynamo.messages.kv import (
     ReplicaGet,
 )
 from dynamo.model.types import ItemKey, NodeId
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.testing.cluster.world import World
 from dynamo.testing.workloads.batches import LOST, UNREACHABLE
 from dynamo.testing.workloads.calls import Calls
@@ -31,14 +32,14 @@ class ReplicaRead:
         calls: Calls,
         key: ItemKey,
         owners: list[NodeId],
-        r: int,
+        r: OwnerQuorum,
         timeout_ms: float,
         is_current: Callable[[], bool],
         done: Callable[[QuorumRead | None], None],
     ) -> None:
         """Try `owners` from last to first while `is_current()`; a quorum cannot span two rings."""
         self._world, self._calls, self._key = world, calls, key
-        self._candidates, self._timeout_ms, self._done = owners, timeout_ms, done
+        self._candidates, self._timeout_ms, self._done = owners[::-1], timeout_ms, done
         self._quorum, self._is_current = QuorumRead(r), is_current
         self._finished = False
 
@@ -47,7 +48,7 @@ class ReplicaRead:
         self._world.at(HEDGE_MS, self._hedge)
 
     def _ask_more(self) -> None:
-        missing, is_first_round = self._quorum.short_by, not self._quorum.asked
+        missing, is_first_round = self._quorum.select(self._candidates), not self._quorum.asked
         if missing > len(self._candidates) or not self._is_current():
             self._finish(None)
         for _ in range(0 if self._finished else missing):
@@ -55,10 +56,11 @@ class ReplicaRead:
 
     def _hedge(self) -> None:
         if not self._finished and self._candidates and self._is_current():
-            self._ask_next(None)
+            for _ in self._candidates[: self._quorum.quorum.hedge_width]:
+                self._ask_next(None)
 
     def _ask_next(self, known: bytes | None) -> None:
-        node = self._candidates.pop()
+        node = self._candidates.pop(0)
         self._quorum.ask(node)
         self._ask(node, known)
 

@@ -40,6 +40,7 @@ from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.wide_scans import read_partitions
 from dynamo.protocol import PROTOCOL_11
 from dynamo.ring.hashing import partition_of, token_of
+from dynamo.ring.quorums import count_needed
 from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.layout import CATALOG, find_prefix_end
 from dynamo.transactions.storage.port import (
@@ -198,7 +199,7 @@ class RetryingStore(Store):
             problem = f"the table {name} was created, but is not visible yet; retry"
             raise Failure(Code.NOT_SERVING, problem).error()
         found = self._get_table(id)
-        overlaps = found.r + found.w + 2 * found.extra > found.n
+        overlaps = count_needed(found, found.r) + count_needed(found, found.w) > found.n
         if found.conflict_rule != rule or found.ttl or not overlaps:
             raise InvalidRequest(
                 f"the table {name} has other settings than transactional tables need; "

@@ -7,6 +7,7 @@ from dynamo.health.losses import list_candidates
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import count_nodes
 from dynamo.ring.joint import Rings
+from dynamo.ring.quorums import count_needed
 from dynamo_node.runtime.node import Node
 
 
@@ -40,10 +41,11 @@ def is_table_available(table: TableConfig, rings: Rings, up: Set[NodeId]) -> boo
     quorum = table.n // 2 + 1 - table.extra if table.is_strong else max(table.r, table.w)
     if table.sloppy and not table.is_strong:
         members = {node for ring in rings.both for node in list_candidates(ring, table.serving)}
-        return count_nodes(members & up) >= quorum + table.extra
+        return count_nodes(members & up) >= count_needed(table, quorum)
     available = sum(
-        sum(owner in up for owner in rings.owners(partition, table.serving))
-        >= rings.needed(partition, table, table.serving, quorum)
+        rings.quorum(partition, table, table.serving, quorum).is_met(
+            [owner for owner in rings.owners(partition, table.serving) if owner in up]
+        )
         for partition in map(PartitionId, range(rings.ring.partitions))
     )
     return 2 * available >= rings.ring.partitions

@@ -148,7 +148,7 @@ def test_a_query_during_the_change_waits_for_both_majorities(before, after):
     state = cluster.cores[N1].kernel.state
     partition, config = state.place(table, KEYS[0], b"")[0], state.tables[table]
     owners = state.owners(partition, config)
-    for asked in combinations(owners, state.needed(partition, config, config.r)):
+    for asked in combinations(owners, state.quorum(partition, config, config.r).needed):
         assert all(2 * len({*asked} & {*owners[:n]}) > n for n in (before, after))
     bounds = table_bounds(partition, table)
     query = QueryKeys(QUERY_KEYS, cluster.next_id(), 0, 0, *bounds, False, 9)

@@ -27,6 +27,7 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.records.codec import encode_record
 from dynamo.records.record import RetryWindow
 from dynamo.ring.placement import plan, slots_of
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.ring.ring import Member, Ring
 
 KEY = b"alice"
@@ -107,7 +108,7 @@ def test_4_5_overlapping_quorums_see_every_write(n: int, r: int, w: int) -> None
     done(cluster.put(names[0], KEY, b"v"))
     window = RetryWindow(64, 10_000)
     for quorum in combinations(names, r):
-        read = QuorumRead(r)
+        read = QuorumRead(OwnerQuorum(r))
         for node in quorum:
             read.ask(node)
             read.answer(node, encode_record(cluster.record(node, KEY)))

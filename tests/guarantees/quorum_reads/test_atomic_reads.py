@@ -206,7 +206,7 @@ def test_observed_lww_value_is_permanent() -> None:
 def test_joint_epoch_repairs_w_owners_of_both_rings() -> None:
     cluster = joining_cluster()
     rings = cluster.cores[N1].kernel.state.rings
-    key = next(key for key in KEYS if rings.extra(cluster.place(key)[0], 3))
+    key = next(key for key in KEYS if rings.is_moving(cluster.place(key)[0], 3))
     others = [node for node in cluster.cores if node != N1]
     for node in others:
         cluster.hold(node)

@@ -17,7 +17,7 @@ from dynamo.ports import UNSURE
 
 
 def split_across_epochs(sloppy: bool = False) -> MembershipCluster:
-    """Return a cluster in which n2 and n4 are at epoch 3, and n1 and the wiped n3 at epoch 1."""
+    """Return a cluster in which n2 and n4 are at epoch 4, and n1 and the wiped n3 at epoch 1."""
     cluster = MembershipCluster(sloppy=sloppy)
     for key in KEYS:
         cluster.put_ok(N1, key, b"old")
@@ -27,10 +27,10 @@ def split_across_epochs(sloppy: bool = False) -> MembershipCluster:
     assert answer is not None
     assert answer.verdict == "won"
     cluster.pass_ms(2000)
-    assert cluster.epochs() == {N1: 1, N2: 3, N3: 3, N4: 3}
+    assert cluster.epochs() == {N1: 1, N2: 4, N3: 4, N4: 4}
     cluster.lose_disk(N3)
     cluster.partition_network(N1, N3)
-    assert cluster.epochs() == {N1: 1, N2: 3, N3: 1, N4: 3}
+    assert cluster.epochs() == {N1: 1, N2: 4, N3: 1, N4: 4}
     return cluster
 
 

@@ -9,6 +9,7 @@ from dynamo.kernel.shipping import Shipping
 from dynamo.regions.outbox import Backlog
 from dynamo.regions.state import RegionState
 from dynamo.regions.watermark import WatermarkService
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.testing.cluster.store import Violation
 from dynamo_client import Database
 
@@ -230,7 +231,12 @@ def test_it_waits_for_w_disks() -> None:
         (restart_with_a_backlog, Backlog, "is_complete", property(lambda _: True, lambda *_: None)),
         (strand_a_hint, Shipping, "_has_handed_off", lambda *_: True),
         (return_without_the_wan, WatermarkService, "_is_valid", lambda *_: True),
-        (write_to_a_slow_region, RegionState, "find_quorum", lambda *args: (FIND(*args)[0], 1)),
+        (
+            write_to_a_slow_region,
+            RegionState,
+            "find_quorum",
+            lambda *args: (FIND(*args)[0], OwnerQuorum(1)),
+        ),
     ],
     ids=["unshipped writes", "lost backlogs", "hints", "a node's return", "W"],
 )

@@ -184,7 +184,7 @@ _ship = OutcomeCoordinator._replicate
 
 
 def _no_fence(
-    self: OutcomeCoordinator, id: int, inquiry: Any, record: Record, verdict: str, n: int
+    self: OutcomeCoordinator, id: int, inquiry: Any, record: Record, verdict: str, n: Any
 ) -> Any:
     if verdict == NOT_APPLIED:
         return self._close(id, verdict)
@@ -400,7 +400,7 @@ MUTATIONS = {
     ),
     "one side's quorum counts during a move": Mutation(
         "Writes of a ring change are on too few of the owners before or after it.",
-        ((Rings, "extra", lambda *_: 0),),
+        ((Rings, "is_moving", lambda *_: False),),
         _CHANGES,
     ),
     "ring change ends before its transfers": Mutation(

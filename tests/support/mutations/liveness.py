@@ -2,6 +2,8 @@
 
 from dynamo.membership.join_check import JoinCheck
 from dynamo.membership.join_pause import JoinPause
+from dynamo.membership.reconfiguration.newcomers import Newcomers
+from dynamo.ring.joint import Rings
 from dynamo.strong.ballot_round import VoterSet
 from dynamo.transactions.engine.registers import Backoff
 from dynamo_client._requests.coordinated import CoordinatedCall
@@ -17,9 +19,17 @@ MUTATIONS = {
         "The new owners have no majority without the frozen one.",
         ((JoinCheck, "_count", lambda *_: []),),
     ),
-    ("crash", "join", 7, "requests do not wait for a joining node"): Mutation(
+    ("freeze", "join", 7, "requests do not wait for a joining node"): Mutation(
         "It counts as a second node that is down.",
         ((JoinPause, "advance", lambda *_: []), (JoinPause, "deadline", lambda _: None)),
+    ),
+    ("crash", "absent replacement", 0, "joint quorums add one"): Mutation(
+        "A dead node and its absent replacement count as two failures.",
+        ((Rings, "_list_sides", lambda self, at, n, needed: ((self.owners(at, n), needed + 1),)),),
+    ),
+    ("crash", "absent join", 0, "a newcomer counts before it answers"): Mutation(
+        "The new owners have no quorum without the faulty one.",
+        ((Newcomers, "plan", lambda *_: None),),
     ),
     ("freeze", "", 0, "increments are sent without a probe"): Mutation(
         "They enter a frozen node, and cannot be repeated.",

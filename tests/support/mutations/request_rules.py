@@ -15,6 +15,7 @@ from dynamo.coordination.reads.quorum_read import find_unconfirmed
 from dynamo.operations.retries import keep_open, mark_retry
 from dynamo.records.restamping import may_restamp
 from dynamo.ring.joint import Rings
+from dynamo.ring.quorums import count_needed
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.grouped_read import ReadCoalescer
 from dynamo_client._requests.register_read import find_direct_table
@@ -23,8 +24,8 @@ from mutations.mutation import Mutation, apply_mutation
 
 EDITS: dict[str, tuple[Any, str, str]] = {
     "one replica is trusted": (find_unconfirmed, "found[at] != each", "False"),
-    "quorums ignore a change of N": (Rings.needed, "table.extra", "0"),
-    "quorums ignore a move": (Rings.needed, "self.extra(partition, n)", "0"),
+    "quorums ignore a change of N": (count_needed, "table.extra", "0"),
+    "quorums ignore a move": (Rings.quorum, "self.is_moving(partition, n)", "False"),
     "gets are grouped during a move": (ReadCoalescer.add, "self._router.view.rings.target", "None"),
     "strong reads ignore a move": (find_direct_table, "view.rings.target", "None"),
     "a failover forgets an attempt": (keep_open, "not is_open", "True"),

@@ -12,6 +12,7 @@ from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import Record, Value
 from dynamo.repair.gc import expiry_check
 from dynamo.repair.gc.ttl_reaper import TtlReaper
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo.testing.workloads.ttl import TTL_SKEW_MS
 from mutations.mutation import Mutation
@@ -24,8 +25,8 @@ def _use_local_clock(self: ClusterTime, local: Instant) -> Instant:
     return local
 
 
-def _read_one(needed: int) -> QuorumRead:
-    return QuorumRead(1)
+def _read_one(quorum: OwnerQuorum) -> QuorumRead:
+    return QuorumRead(OwnerQuorum(1))
 
 
 def _include_expired(record: Record, after_ms: int) -> list[Value]:

@@ -82,10 +82,11 @@ async def test_moving_partition_reads_old_and_new_owners(
     assert db._operations is not None
     keys = (b"key-%d" % number for number in range(1000))
     places = (db._operations.place(db.table("cart")._handle.table, key, b"") for key in keys)
-    place = next(place for place in places if rings.extra(place.partition, 3))
+    place = next(place for place in places if rings.is_moving(place.partition, 3))
     await db.table("cart").get(place.key)
     asked = [node.name for node in cluster.nodes.values() if node.requests(REPLICA_GET)]
-    assert len(asked) == 3, "R = 2 and one more"
+    for ring in rings.both:
+        assert len({*asked} & {*ring.preference_list(place.partition, 3)}) == 2
     assert {*asked} <= {*rings.owners(place.partition, 3)}
 
 

@@ -218,16 +218,15 @@ class BatchOperations(Operations):
         # With R = 1, read the first owner: it receives single writes before the others.
         for group in self._group_by_owners(places, pending, n, quorum > 1):
             partition = places.partitions[group[0]]
-            needed = router.view.rings.needed(partition, table, n, quorum)
+            needed = router.view.rings.quorum(partition, table, n, quorum)
             owners = [peer for peer in router.owners(partition, n) if peer.link is not None]
             if batch.is_partial:
                 owners = select_current(owners, table.id, self._calls.now_ms())
-            if len(owners) < needed:
-                continue
             if table.is_global and router.regions.nodes is not None:
                 owners.sort(key=lambda peer: peer.rtt_ms)
             owners.sort(key=doubtful.__contains__)
-            for index, peer in enumerate(owners[:needed]):
+            chosen = needed.choose([], [peer.node for peer in owners]) or []
+            for index, peer in enumerate([peer for peer in owners if peer.node in chosen]):
                 (for_digests if index else for_records).setdefault(peer, []).extend(group)
         sub_batches: list[SubBatch] = []
         for peer in {**for_records, **for_digests}:

@@ -16,6 +16,7 @@ from dynamo.model.placements import Placement, count_majority, list_counts, rest
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, SHARED, is_internal
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import count_nodes
+from dynamo.ring.quorums import count_needed
 from dynamo_client._cluster.view import View
 from dynamo_client.backups.regions.scope import Reason, Scope
 from dynamo_client.backups.regions.survey import Arrivals, Route
@@ -205,7 +206,7 @@ def find_items(name: str, known: Collection[str]) -> str:
 
 def count_copies(table: TableConfig) -> int:
     """Return how many owners in a region have each write of a local table."""
-    return min(table.w_least, table.w + table.extra)
+    return min(table.w_least, count_needed(table, table.w))
 
 
 def _list_slots(placement: Placement) -> list[int]:

@@ -16,6 +16,7 @@ from dynamo.records.record import (
     operation_id,
     reader_context,
 )
+from dynamo.ring.quorums import OwnerQuorum
 
 WINDOW = RetryWindow(64, 10_000)
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
@@ -35,7 +36,7 @@ CONCURRENT = write_value(OLD, "b", 1)
 
 
 def start_read(needed: int, *nodes: NodeId) -> QuorumRead:
-    read = QuorumRead(needed)
+    read = QuorumRead(OwnerQuorum(needed))
     for node in nodes:
         read.ask(node)
     return read

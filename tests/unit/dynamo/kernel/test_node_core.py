@@ -32,7 +32,7 @@ FOURTH = Member(N4, "n4", "", 1.0)
 def moving_key(cluster: MembershipCluster) -> bytes:
     """Return a key whose partition n4 gains."""
     rings = cluster.cores[N1].kernel.state.rings
-    return next(key for key in KEYS if rings.extra(cluster.place(key)[0], 3))
+    return next(key for key in KEYS if rings.is_moving(cluster.place(key)[0], 3))
 
 
 def test_a_node_joins_and_everything_is_readable_through_it() -> None:
@@ -109,13 +109,14 @@ def test_failure_detector_state_survives_a_ring_change() -> None:
 
 
 def test_during_a_change_a_write_needs_both_sides() -> None:
-    """With n4 and another node down, the joint quorum of three is unreachable."""
+    """With n4 and another node down, a strict write has one of the new owners."""
     cluster = joining_cluster()
     key = moving_key(cluster)
     cluster.stop(N4)
     cluster.put_ok(N1, key, b"three old owners are two of either side")
-    cluster.stop(N3)
-    answer = cluster.put(N1, key, b"x")
+    _, new = cluster.cores[N1].topology.owners(cluster.place(key)[0], 3)
+    cluster.stop(N3 if N3 in new else N2)
+    answer = cluster.ask(N1, cluster.put_message(key, b"x")._replace(strict=True))
     assert answer.kind == FAILED
     assert answer.needed == 3
 
@@ -348,8 +349,8 @@ def test_votes_are_regained_during_a_stalled_join() -> None:
         cluster.lose_disk(name)
         cluster.pass_ms(3000)
         cluster.settle()
-    assert cluster.epochs() == {N1: 4, N2: 4, N3: 4}
-    assert cluster.cores[N1].topology.change.startswith("join n4")
+    assert cluster.epochs() == {N1: 5, N2: 5, N3: 5}
+    assert cluster.cores[N1].topology.change.startswith("pending: join n4")
     answer = cluster.admin(N3, "cancel")
     assert answer is not None
     assert answer.verdict == "won"

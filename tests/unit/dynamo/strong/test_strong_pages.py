@@ -26,6 +26,7 @@ from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.operations.strong_pages import PAGE_BYTES_TARGET, READS_AT_ONCE, resolve_page
 from dynamo.ports import BEHIND
 from dynamo.records.record import operation_id
+from dynamo.ring.quorums import OwnerQuorum
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.strong.acceptor import Acceptor, Ballot
 from dynamo.strong.page_votes import PageVotes
@@ -121,7 +122,8 @@ def test_a_tally_reports_only_what_a_majority_holds(replicas: list[Any], reverse
         RangeResponse(tuple(sorted(held.items(), reverse=reverse)[:cut]), cut <= len(held))
         for held, cut in replicas
     ]
-    votes, upto = tally_votes(answers, 2, reverse=reverse)
+    named = [(f"n{at}", answer) for at, answer in enumerate(answers)]
+    votes, upto = tally_votes(named, OwnerQuorum(2), reverse=reverse)
     keys = sorted(JOBS[:6], reverse=reverse)
     covered, tally = keys[: keys.index(upto) + 1] if upto else keys, dict(votes)
     assert list(tally) == [key for key in covered if key in tally]

@@ -1,0 +1,80 @@
+"""Counts the copies of a write to a partition that is moving (decision 013).
+
+    old   n1   n2   n3 ✗            n1 and n2 are W = 2 of the old owners
+    new   n1   n4 ✗ n3 ✗            n2 also stores a hint for n4, which makes 2 of the new
+
+Invariant: in each ring, an acknowledged write fills W slots (`fallbacks`) on W different nodes.
+
+A node whose copy counts in only one ring is a *stand-in* for an absent owner of the other, once no
+fallback is left. Any W nodes can therefore complete a sloppy write.
+"""
+
+from collections.abc import Collection
+
+from dynamo.model.types import NodeId
+from dynamo.model.workers import node_of, one_per_node
+from dynamo.ring.quorums import OwnerQuorum
+
+
+class JointWrite:
+    """The durable copies of one write, by ring."""
+
+    __slots__ = ("_filled", "_holders", "quorum", "stand_ins")
+
+    def __init__(self, quorum: OwnerQuorum) -> None:
+        self.quorum = quorum
+        self._filled: list[dict[NodeId, NodeId]] = [{} for _ in quorum.sides]
+        """For each ring: the node that fills each owner's slot."""
+        self._holders: list[NodeId] = []
+        """The members that have a copy and have not refused to stand in."""
+        self.stand_ins: dict[int, tuple[NodeId, NodeId]] = {}
+        """The unanswered hints by request id: the stand-in, and the owner that it replaces."""
+
+    def add_copy(self, member: NodeId, owner: NodeId) -> None:
+        """Count a member's durable copy: its own record, or a hint for `owner`."""
+        if member not in self._holders:
+            self._holders.append(member)
+        node = node_of(member)
+        for (owners, _), filled in zip(self.quorum.sides, self._filled, strict=True):
+            if owner in owners and owner not in filled and node not in filled.values():
+                filled[owner] = node
+
+    def finish_stand_in(self, id: int, *, is_stored: bool) -> None:
+        """Count a stand-in's hint, or else stop using that member as a stand-in."""
+        member, owner = self.stand_ins.pop(id)
+        if is_stored:
+            self.add_copy(member, owner)
+        elif member in self._holders:
+            self._holders.remove(member)
+
+    def count_missing(self) -> int:
+        """Return the largest shortfall in any ring; 0 if the write may be acknowledged."""
+        sides = zip(self.quorum.sides, self._filled, strict=True)
+        return max([max(needed - len(filled), 0) for (_, needed), filled in sides])
+
+    def can_complete_with(self, owners: list[NodeId]) -> bool:
+        """Return whether a strict write has its quorum once these owners acknowledge it too."""
+        return self.quorum.is_met(
+            {*owners, *[owner for filled in self._filled for owner in filled]}
+        )
+
+    def plan_stand_ins(
+        self, up: Collection[NodeId], irreplaceable: Collection[NodeId]
+    ) -> list[tuple[NodeId, NodeId]]:
+        """Return the (stand-in, owner) pairs that complete every ring; none if there are too few.
+
+        Owners of only one ring are replaced first: no change ends while a new owner is down, so a
+        leaving node's hint for it delays nothing.
+        """
+        sides, pairs = self.quorum.sides, list[tuple[NodeId, NodeId]]()
+        holders = one_per_node([member for member in self._holders if member in up])
+        staying = set(sides[0][0]).intersection(sides[-1][0])
+        for (owners, needed), filled in zip(sides, self._filled, strict=True):
+            free = [at for at in holders if node_of(at) not in filled.values()]
+            absent = [at for at in owners if at not in filled and at not in irreplaceable]
+            absent.sort(key=staying.__contains__)
+            missing = needed - len(filled)
+            if missing > min(len(free), len(absent)):
+                return []
+            pairs += [(free[at], absent[at]) for at in range(missing)]
+        return pairs

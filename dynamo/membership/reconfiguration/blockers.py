@@ -1,0 +1,55 @@
+"""Names the tables for which a ring change needs unreachable owners, and what forcing risks."""
+
+from collections.abc import Collection, Iterator
+
+from dynamo.membership.reconfiguration.change import Quorum, RingChange, list_table_quorums
+from dynamo.model.placements import count_owners
+from dynamo.model.types import NodeId
+from dynamo.model.workers import group_by_node
+from dynamo.ring.joint import leaving
+
+NAMES_SHOWN = 5
+
+
+def describe_blockers(change: RingChange, up: Collection[NodeId]) -> list[str]:
+    """Return a line for each group of tables that cannot move with only the members `up`."""
+    topology = change.topology
+    if topology.is_resizing or all(node in up for node in topology.ring.names):
+        return []
+    groups: dict[tuple[Quorum, int], list[str]] = {}
+    for table in topology.schema.effective_tables():
+        for quorum in list_table_quorums(table):
+            groups.setdefault((quorum, min(table.w_least, quorum.w)), []).append(table.name)
+    lines = []
+    for (quorum, copies), names in groups.items():
+        if blocked := list(_find_awaited(change, quorum, copies, up)):
+            down = group_by_node(sorted({node for each in blocked for node in each}))
+            nodes, command = ", ".join(down), f"dynamo member force {' '.join(down)}"
+            risk = f"may lose the writes that only {nodes} stored"
+            if max(map(len, blocked)) < copies:
+                risk = f"loses none of that data, but stop {nodes} first, or reads may be stale"
+            lines.append(
+                f"blocked by {_name_tables(names)} (N={count_owners(quorum.n)}, R={quorum.r}, "
+                f"W={copies}) until {nodes} can be reached; `{command}` {risk}"
+            )
+    return lines
+
+
+def _find_awaited(
+    change: RingChange, quorum: Quorum, copies: int, up: Collection[NodeId]
+) -> Iterator[list[NodeId]]:
+    """Yield the unreachable old owners of each partition that cannot move without them."""
+    topology = change.topology
+    leavers, lost = leaving(topology.ring, topology.target), topology.lost
+    for partition in change.moving():
+        old, new = topology.owners(partition, quorum.n)
+        down = [node for node in old if node not in up and node not in lost]
+        unfenced = [node for node in down if not change.has_epoch(node)]
+        is_needed = len(down) >= copies or quorum.count_unfenced(unfenced, leavers) > 0
+        if is_needed and {*old} != {*new} and change.partition_status(partition).phase != "ready":
+            yield down
+
+
+def _name_tables(names: list[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return f"{'tables' if names[1:] else 'table'} {', '.join(names[:NAMES_SHOWN])}{more}"

@@ -1,0 +1,75 @@
+"""Keeps a joining node that does not answer out of the quorums (decision 013).
+
+    joint ──a joining node stays unreachable──▶ pending ──all have reported──▶ joint
+
+A *pending* epoch lists both rings, so members dial the joining nodes. Its quorums are those of the
+old ring alone.
+
+Invariant: nothing is copied in a pending epoch, and no final epoch follows it. To the next joint
+epoch it is therefore what the old ring is to the first.
+"""
+
+from collections.abc import Set as AbstractSet
+
+from dynamo.membership.topology import Topology, with_pending
+from dynamo.model.types import NodeId
+from dynamo.ring.joint import leaving
+from dynamo.ring.quorums import count_needed
+
+ABSENT_MS = 10_000.0
+"""How long a joining node may be unreachable. Raising it leaves quorums exposed to a second failure
+for longer; lowering it lets a mere restart discard the progress of the copy."""
+URGENT_MS = 1000.0
+"""The same if it has never answered and quorums may depend on it, so that requests fail."""
+
+
+class Newcomers:
+    """Decides when one ring change becomes pending, and when it continues."""
+
+    def __init__(self, topology: Topology) -> None:
+        self._topology, self._joining = topology, _find_joining(topology)
+        self._answered: set[NodeId] = set()
+        self._absent_since_ms: float | None = None
+
+    def record_report(self, node: NodeId, epoch: int) -> None:
+        """Note that a member has persisted an epoch."""
+        if epoch == self._topology.epoch:
+            self._answered.add(node)
+
+    def plan(self, up: AbstractSet[NodeId], now_ms: float) -> Topology | None:
+        """Return the next epoch if one is due. `up` includes this node."""
+        topology, absent = self._topology, self._joining - (self._answered & up)
+        is_due = not absent if topology.is_pending else self._is_overdue(absent, up, now_ms)
+        if not is_due:
+            return None
+        return with_pending(topology, topology.epoch + 1, is_pending=not topology.is_pending)
+
+    def _is_overdue(self, absent: set[NodeId], up: AbstractSet[NodeId], now_ms: float) -> bool:
+        """A node that may have copied something is given up only if quorums may depend on it."""
+        if not absent or self._absent_since_ms is None:
+            self._absent_since_ms = now_ms if absent else None
+            return False
+        is_unheard, is_needed = not absent <= self._answered, _lacks_spare(self._topology, up)
+        limit_ms = URGENT_MS if is_unheard and is_needed else ABSENT_MS
+        return (is_unheard or is_needed) and now_ms - self._absent_since_ms >= limit_ms
+
+
+def await_newcomers(planned: Topology, up: AbstractSet[NodeId]) -> Topology:
+    """Have a change begin as pending if quorums may depend on an absent joining node."""
+    if _find_joining(planned) - up and _lacks_spare(planned, up):
+        return with_pending(planned, planned.epoch, is_pending=True)
+    return planned
+
+
+def _find_joining(topology: Topology) -> set[NodeId]:
+    """The nodes of a new region own nothing yet, so no quorum waits for them."""
+    ring, target = topology.ring, topology.target
+    return set() if target is None or target.slots != ring.slots else {*leaving(target, ring)}
+
+
+def _lacks_spare(topology: Topology, up: AbstractSet[NodeId]) -> bool:
+    """Return whether a member of both rings is down, or a table needs all of its owners."""
+    for table in topology.schema.effective_tables():
+        if count_needed(table, max(table.r, table.w)) >= table.n:
+            return True
+    return not {*topology.ring.names}.difference(leaving(topology.ring, topology.target)) <= up
