@@ -118,7 +118,7 @@ class Scheduler(Component):
 
     def _wrap_handler(self, component: Component, handler: Handler) -> Handler:
         def handle(source: Any, message: Any, now: Instant) -> Sequence[Decision]:
-            self.wake(component)
+            self._stale[component], self.dirty = None, True  # `wake`, without a call per message
             return handler(source, message, now)
 
         return handle

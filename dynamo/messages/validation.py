@@ -15,6 +15,7 @@ _STRONG_WRITE: Final = (bytes, bytes, int, bytes, bytes, int)
 _STRONG_DELETE: Final = (bytes, bytes, int, type(None), bytes, int)
 _PREPARE: Final = (int, int, bytes, tuple)
 _PROMISE: Final = (int, int, tuple, bytes, bool)
+_OPTIONAL_BYTES: Final = frozenset([bytes, type(None)])
 _WRITE: Final = (bytes, bytes, bytes, bytes, bytes, bool, int)
 _BLIND_DELETE: Final = (bytes, bytes, type(None), type(None), bytes, bool, int)
 
@@ -27,7 +28,7 @@ def are_all(values: tuple[Any, ...], expected: type) -> bool:
 
 
 def are_optional_bytes(values: tuple[Any, ...]) -> bool:
-    return all(value is None or type(value) is bytes for value in values)
+    return _OPTIONAL_BYTES.issuperset(map(type, values))
 
 
 def list_tables(raw: tuple[Any, ...]) -> list[int]:
@@ -44,7 +45,10 @@ def list_tables(raw: tuple[Any, ...]) -> list[int]:
 
 
 def are_keys(keys: tuple[Any, ...]) -> bool:
-    return all(type(key) is bytes and len(key) >= ITEM_KEY_BYTES_MIN for key in keys)
+    for key in keys:  # noqa: SIM110 - as in `are_all`
+        if type(key) is not bytes or len(key) < ITEM_KEY_BYTES_MIN:
+            return False
+    return True
 
 
 def are_rows(rows: tuple[Any, ...], types: tuple[type, ...]) -> bool:
@@ -54,7 +58,12 @@ def are_rows(rows: tuple[Any, ...], types: tuple[type, ...]) -> bool:
 
 def are_keyed_rows(rows: tuple[Any, ...], types: tuple[type, ...]) -> bool:
     """Like `are_rows`, for rows that start with an item key."""
-    return are_rows(rows, types) and all(len(row[0]) >= ITEM_KEY_BYTES_MIN for row in rows)
+    for row in rows:
+        if type(row) is not tuple or not has_types(row, types, types):
+            return False
+        if len(row[0]) < ITEM_KEY_BYTES_MIN:
+            return False
+    return True
 
 
 def are_records(rows: tuple[Any, ...]) -> bool:

@@ -40,7 +40,7 @@ def item_key(
     if 0 in partition_key:  # five times faster than searching for b"\x00"
         partition_key = partition_key.replace(b"\x00", b"\x00\xff")
     prefix = partition << 32 | table
-    return ItemKey(prefix.to_bytes(6, "big") + partition_key + _END + sort_key)
+    return prefix.to_bytes(6, "big") + partition_key + _END + sort_key  # type: ignore[return-value]
 
 
 def escape_key(partition_key: bytes) -> bytes:
@@ -65,12 +65,13 @@ def parse_keys_of_item(key: ItemKey) -> tuple[bytes, bytes]:
     return key[6:end].replace(b"\x00\xff", b"\x00"), key[end + 2 :]
 
 
+# Interpreted, a call of a NewType costs as much as the rest of these hot functions.
 def partition_of_key(key: ItemKey) -> PartitionId:
-    return PartitionId(key[0] << 8 | key[1])
+    return key[0] << 8 | key[1]  # type: ignore[return-value]
 
 
 def table_of_key(key: ItemKey) -> TableId:
-    return TableId(key[2] << 24 | key[3] << 16 | key[4] << 8 | key[5])
+    return key[2] << 24 | key[3] << 16 | key[4] << 8 | key[5]  # type: ignore[return-value]
 
 
 def partition_bounds(partition: PartitionId) -> tuple[ItemKey, ItemKey]:
@@ -91,7 +92,7 @@ def table_bounds(partition: PartitionId, table: TableId) -> tuple[ItemKey, ItemK
 
 def register_key(key: ItemKey) -> ItemKey:
     """Return the key of a strong item's acceptor state."""
-    return ItemKey(_REGISTERS + key)
+    return _REGISTERS + key  # type: ignore[return-value]
 
 
 def is_register_key(key: bytes) -> bool:

@@ -483,7 +483,8 @@ class AcceptorStore(Component):
 
     def _keep(self, key: ItemKey, before: Acceptor, after: Acceptor, token: Hashable) -> None:
         """Log the fence if it must rise, and then the state."""
-        self._promises.raise_fence_over(after.promised)
+        if after.promised >= self._promises.fence:
+            self._promises.raise_fence_over(after.promised)
         self._promises.hand_over(key)
         if self._damaged:  # `before` may stand for a corrupt register, whose hash is unknown
             self._write(key, after, token)

@@ -67,8 +67,8 @@ class WriteWindow:
         """`measure_fill` returns how full the memtable is, from 0 to 1."""
         self._window_bytes = self._free_bytes = window_bytes
         self._measure_fill, self._shared_until_ms = measure_fill, 0.0
-        self._admitted: dict[tuple[Source, int], int] = {}
-        self._queue: dict[tuple[Source, int], _QueuedWrite] = {}
+        self.admitted: dict[tuple[Source, int], int] = {}
+        self.queue: dict[tuple[Source, int], _QueuedWrite] = {}
         self._queued_bytes = 0
         self._forwarded: dict[tuple[Source, int], None] = {}
         """The queued writes that came from peers, oldest first."""
@@ -86,36 +86,38 @@ class WriteWindow:
 
     def is_yielding(self) -> bool:
         """Return whether a queued write may start later without any response making space."""
-        return bool(self._queue) and self._free_bytes > 0
+        return bool(self.queue) and self._free_bytes > 0
+
+    def note_small_request(self, now_ms: float) -> None:
+        """Make large writes yield to a client whose request does not pass through `admit`."""
+        self._shared_until_ms = now_ms + SHARED_MS
 
     def complete(self, effects: list[Effect]) -> None:
         """Free the space of the writes that these effects answer."""
-        if not self._admitted:
-            return
         for effect in effects:
             if type(effect) is Send and effect.message[0] in _RESPONSES:
                 response: Any = effect.message
-                self._free_bytes += self._admitted.pop((effect.to, response.id), 0)
+                self._free_bytes += self.admitted.pop((effect.to, response.id), 0)
 
     def disconnect(self, source: Source) -> None:
         """Forget the writes of a closed connection."""
-        for request in [each for each in self._admitted if each[0] == source]:
-            self._free_bytes += self._admitted.pop(request)
-        for request in [each for each in self._queue if each[0] == source]:
-            self._queued_bytes -= self._queue.pop(request).size
+        for request in [each for each in self.admitted if each[0] == source]:
+            self._free_bytes += self.admitted.pop(request)
+        for request in [each for each in self.queue if each[0] == source]:
+            self._queued_bytes -= self.queue.pop(request).size
             self._forwarded.pop(request, None)
 
     def release(self, now_ms: float) -> Received | None:
         """Admit and return the next queued write, if one may start."""
-        if not self._queue:
+        if not self.queue:
             return None
-        request = next(iter(self._queue))
-        if not self._has_space(now_ms, self._queue[request].yields_until_ms):
-            if not self._forwarded or self._overdraft in self._admitted:
+        request = next(iter(self.queue))
+        if not self._has_space(now_ms, self.queue[request].yields_until_ms):
+            if not self._forwarded or self._overdraft in self.admitted:
                 return None
             request = self._overdraft = next(iter(self._forwarded))
         self._forwarded.pop(request, None)
-        write = self._queue.pop(request)
+        write = self.queue.pop(request)
         self._queued_bytes -= write.size
         self._reserve(request, write.size)
         return Received(request[0], (write.message,), now_ms - write.sent_ms)
@@ -129,15 +131,15 @@ class WriteWindow:
                 admitted.append(message)
                 continue
             request = event.source, message[1]
-            if request in self._admitted or request in self._queue:
+            if request in self.admitted or request in self.queue:
                 continue  # A duplicate: the response to the original answers both.
             sent_ms = now_ms - event.age_ms
             until_ms = sent_ms + _limit_yield_ms(message[0], message[2])
-            if not self._queue and self._has_space(now_ms, until_ms):
+            if not self.queue and self._has_space(now_ms, until_ms):
                 self._reserve(request, size)
                 admitted.append(message)
             elif self._queued_bytes + size <= QUEUED_BYTES_MAX:
-                self._queue[request] = _QueuedWrite(message, size, sent_ms, until_ms)
+                self.queue[request] = _QueuedWrite(message, size, sent_ms, until_ms)
                 self._queued_bytes += size
                 if not isinstance(event.source, int):
                     self._forwarded[request] = None
@@ -152,7 +154,7 @@ class WriteWindow:
         return admitted_bytes < SHARED_WINDOW_BYTES and self._measure_fill() < SHARED_FILL_MAX
 
     def _reserve(self, request: tuple[Source, int], size: int) -> None:
-        self._admitted[request] = size
+        self.admitted[request] = size
         self._free_bytes -= size
 
 

@@ -26,11 +26,7 @@ class RegisterTrees(MerkleTrees):
         hash_register: Callable[[ItemKey, bytes | None], int],
     ) -> None:
         """`tables` are all tables: a revision may add a strong one with any of their placements."""
-        self._hash_register = hash_register
-        super().__init__(RegisterView(store), rings.ring, me, tables, rings.target)
-
-    def hash_item(self, key: ItemKey, record: bytes | None) -> int:
-        return self._hash_register(key, record)
+        super().__init__(RegisterView(store), rings.ring, me, tables, rings.target, hash_register)
 
     def place(self, table: TableConfig) -> int:
         """Exclude the owners that a resize adds, which may still hold collected values."""

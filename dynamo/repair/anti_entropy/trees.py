@@ -123,8 +123,11 @@ class MerkleTrees:
         me: NodeId,
         tables: tuple[TableConfig, ...],
         target: Ring | None = None,
+        hash_item: Callable[[ItemKey, bytes | None], int] = fingerprint,
     ) -> None:
         """Partitions of the `target` ring are hashed too, while they are copied."""
+        self.hash_item = hash_item
+        """Returns an item's share of its leaf; 0 without a record."""
         self._store = store
         self._partitions = ring.partitions
         self.forest: Forest = store.forest
@@ -198,10 +201,6 @@ class MerkleTrees:
     def list_paused(self) -> Collection[TreeName]:
         """Return the trees that repair must not fill now."""
         return ()
-
-    def hash_item(self, key: ItemKey, record: bytes | None) -> int:
-        """Return an item's share of its leaf; 0 without a record."""
-        return fingerprint(key, record)
 
     def place(self, table: TableConfig) -> int:
         """Return the placement whose owners compare a table."""
