@@ -91,9 +91,7 @@ async def test_an_asyncio_get_needs_no_node_and_lets_other_tasks_run(tmp_path: P
             assert has_run.is_set()
 
 
-def test_mistakes_and_closed_clients_raise(
-    db: sync.Database, tmp_path: Path
-) -> None:
+def test_mistakes_and_closed_clients_raise(db: sync.Database, tmp_path: Path) -> None:
     with sync.connect(Embedded(tmp_path)) as other:
         closed = other.table("session"), other.strong("ledger")
         assert not any(table.get("k") for table in closed)
