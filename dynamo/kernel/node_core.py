@@ -446,6 +446,8 @@ class NodeCore:
         )
         kernel = Kernel(self.config, self._identity, self._store, self._metrics, epoch, before)
         self.marks.follow_ring(topology.members, self._list_witnesses(kernel))
+        if departed := self.witness_wait.awaited.difference(topology.members):
+            self.witness_wait.stop_awaiting(departed)  # They are no longer dialed.
         hints, former_owner = kernel.hints, kernel.components.former_owner
         self.reconfiguration.hints = lambda: hints.owed() + former_owner.owed()
         self.reconfiguration.in_sync_since = kernel.components.anti_entropy.in_sync_since

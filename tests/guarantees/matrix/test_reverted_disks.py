@@ -14,6 +14,7 @@ from dynamo.config import Limits
 from dynamo.model.workers import node_of
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.recovery.rebuild import Rebuild
+from dynamo.testing.cluster.links import Links
 from dynamo.testing.cluster.store import Image
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.faults.scheduler import FaultScheduler
@@ -171,6 +172,22 @@ def test_a_node_hears_a_slow_witness_before_it_votes() -> None:
         await table.expect_everywhere(["new"])
 
     run_on_table(Strong, scenario, **SHORT_DAYS)
+
+
+def test_a_node_does_not_wait_for_a_witness_that_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        cluster, members = table.cluster, MemberFaults(table.cluster)
+        await table.kill("n3")
+        members.send_command(cluster.accepting("n1"), "leave", "n4")
+        await table.expect(lambda: len(cluster.topology.members), 3)
+        await table.kill("n4")
+        monkeypatch.setattr(Links, "_check_reachable", lambda *_: None)  # Dialing hangs.
+        table.machines["n3"].start()
+        process = table.machines["n3"].process
+        await table.expect(lambda: process.core and process.core.epoch, cluster.topology.epoch)
+        assert "n4" not in process.core.witness_wait.awaited
+
+    run_on_table(Sibling, scenario, nodes=4)
 
 
 def test_images_of_all_nodes_from_about_the_same_time_start_as_after_a_power_loss() -> None:
