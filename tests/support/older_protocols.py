@@ -15,7 +15,9 @@ import pytest
 from dynamo.membership import upgrade
 from dynamo.messages.downgrade import drop_new_fields
 from dynamo.messages.events import Event, PeerUp
+from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.registry import SPECS
+from dynamo.messages.strong import AWAITS_OLD_OWNERS
 from dynamo.model.workers import node_of
 from dynamo.protocol import PROTOCOL_12, PROTOCOL_MAX
 from dynamo.testing.cluster.network import Connection, Messages
@@ -68,7 +70,7 @@ class Releases(NamedTuple):
                     raise
                 counts[f"messages on older links: protocol {self.protocol}"] += len(sent)
                 if self.protocol < PROTOCOL_12:
-                    sent = tuple(map(drop_new_fields, sent))
+                    sent = tuple(_hide_new_cause(drop_new_fields(each)) for each in sent)
             send(link, side, sent, reliable=reliable)
 
         with pytest.MonkeyPatch.context() as patch:
@@ -83,3 +85,10 @@ class Releases(NamedTuple):
             if _FIRST_PROTOCOL.get(kind, PROTOCOL_MAX) > self.protocol:
                 name = SPECS[kind].message_type.__name__
                 raise Violation(f"{sender} sent {name} ({kind}) over protocol {self.protocol}")
+
+
+def _hide_new_cause(message):
+    """Before protocol 12, a proposer treats a joining node's refusal like any other."""
+    if message[0] == REPLICA_REFUSED and message[2] == AWAITS_OLD_OWNERS:
+        return ReplicaRefused(*message[:2], "is joining")
+    return message

@@ -27,8 +27,8 @@ READS_MAX = 3
 RETRY_MS = 200.0
 """Long enough to reconnect, and for a full store to notice free space."""
 CLIENTS_MAX = 3
-"""Low enough to pass admission control in every configuration. With regions, requests stay open
-for so long that only one does."""
+"""Low enough to pass admission control. Only one client does if a node forwards fewer requests
+than this, or with regions, where requests stay open for long."""
 BEYOND_WINDOW = "back beyond the window"
 """Counts replaced values that a repeated write restored after the deduplication window."""
 REPAIR_MS = 100.0
@@ -45,7 +45,8 @@ class FinalChecks:
         self, cluster: Cluster, clients: list[Client], histories: list[KeyHistory]
     ) -> None:
         self._cluster, self._histories = cluster, histories
-        self._clients = clients[: 1 if cluster.config.regions else CLIENTS_MAX]
+        forwards = min(node.limits.forwards_max for node in cluster.config.nodes)
+        self._clients = clients[: 1 if cluster.config.regions else min(CLIENTS_MAX, forwards)]
         self._world = cluster.world
         self._unresolved: list[Write] = []
         self._stages = self._all_stages()
