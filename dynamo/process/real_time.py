@@ -7,17 +7,18 @@ whole process. Their code therefore imports this module as `time`.
 import asyncio
 import sys
 import time as system
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from threading import local
 from types import BuiltinFunctionType
 from typing import Any
 
 
 class _Skipped(local):
-    ns = 0
+    ns: int = 0
 
 
-_skipped = _Skipped()
+_skipped: _Skipped = _Skipped()
 
 process_time, thread_time = system.process_time, system.thread_time
 
@@ -48,6 +49,17 @@ def time() -> float:
     if type(read) is not BuiltinFunctionType or "time_machine" in sys.modules:
         return float(_read_wall_clock("time")) + _skipped.ns / 1e9
     return read() + _skipped.ns / 1e9
+
+
+@contextmanager
+def read_directly() -> Iterator[None]:
+    """Save a call for each reading, in a process that runs no application code."""
+    guarded = {name: globals()[name] for name in ("monotonic", "perf_counter", "time", "time_ns")}
+    globals().update({name: getattr(system, name) for name in guarded})
+    try:
+        yield
+    finally:
+        globals().update(guarded)
 
 
 def read_suspended_s() -> float:

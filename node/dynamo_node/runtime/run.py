@@ -23,6 +23,7 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.node_core import RejoinRequired
 from dynamo.limits import NodeLimits
 from dynamo.model.workers import index_of
+from dynamo.process import real_time
 from dynamo.process.readiness import ReadinessSocket
 from dynamo.process.streams import protect_standard_streams
 from dynamo.process.workers.cores import WORKER_BYTES, count_workers
@@ -144,7 +145,8 @@ def _serve_once(serving: Coroutine[Any, Any, None]) -> int | None:
     """Return the exit status, or None if the node must restart with an empty store."""
     log = structlog.get_logger()
     try:
-        uvloop.run(serving)
+        with real_time.read_directly():
+            uvloop.run(serving)
     except KeyboardInterrupt:
         return 130
     except Exception as error:
