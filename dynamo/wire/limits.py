@@ -32,7 +32,7 @@ class LinkLimits:
     clients_bytes_max: int = 256 << 20
     """The total of all clients' send and receive buffers. Above it the largest are disconnected at
     each ping interval. Raising it: more memory; lowering it: bursts break connections."""
-    connections_max: int = 8192
+    connections_max: int = 1024
     """Concurrent clients; more are refused with `too many connections`. Peers do not count."""
     handshakes_max: int = 64
     """Room on top of `connections_max` for connections that are not open yet, or are closing. At

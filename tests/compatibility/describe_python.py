@@ -25,6 +25,7 @@ INTERNAL = {
     "only",
     "operations",
     "ready",
+    "refusal",
     "take",
 }
 """Undocumented members that only the client's own modules use."""

@@ -8,7 +8,7 @@ import pickle
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
-from os import PathLike
+from pathlib import PurePath
 from typing import Any, NamedTuple
 
 from asgiref.sync import sync_to_async
@@ -44,15 +44,13 @@ class _Entry(NamedTuple):
 class DynamoCache(BaseCache):  # type: ignore[misc]
     """`LOCATION` is a connection URL or a directory; `OPTIONS` may name a `TABLE`."""
 
-    def __init__(
-        self, location: str | PathLike[str] | Sequence[str], params: dict[str, Any]
-    ) -> None:
+    def __init__(self, location: str | PurePath | Sequence[str], params: dict[str, Any]) -> None:
         super().__init__(params)
         if not location:
             raise ImproperlyConfigured(
                 "set the cache's LOCATION, such as 'dynamo://127.0.0.1:7400'"
             )
-        self._url = location if isinstance(location, str | PathLike) else ",".join(location)
+        self._url = location if isinstance(location, str | PurePath) else ",".join(location)
         self._table_name = params.get("OPTIONS", {}).get("TABLE", DEFAULT_TABLE)
 
     @recreating_table

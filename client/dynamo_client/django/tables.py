@@ -4,7 +4,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from functools import lru_cache, wraps
 from hashlib import sha256
-from os import PathLike
+from pathlib import PurePath
 from typing import ParamSpec, TypeVar
 
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
@@ -21,15 +21,15 @@ CACHED_LOCATIONS = 16
 
 
 @lru_cache(CACHED_LOCATIONS)
-def get_client(url: str | PathLike[str]) -> Client:
+def get_client(url: str | PurePath) -> Client:
     """Django creates backends per thread or request; one client serves the whole process."""
-    if isinstance(url, PathLike) or url.startswith(("/", "./", "../", "~")):
+    if isinstance(url, PurePath) or url.startswith(("/", "./", "../", "~")):
         return Client(load_shared_store(url), timeout_ms=DIRECTORY_TIMEOUT_MS)
     return Client(url)
 
 
 @lru_cache(2 * CACHED_LOCATIONS)
-def open_table(url: str | PathLike[str], name: str) -> StrongTable:
+def open_table(url: str | PurePath, name: str) -> StrongTable:
     """Return a strong table, creating it if it is missing. A failure is not cached."""
     client = get_client(url)
     table = client.strong(name)

@@ -57,7 +57,7 @@ def explain_conflict(
 
     `strong` are the names of the strong tables.
     """
-    theirs = dict(zip((field.name for field in fields(Limits)), peer.limits, strict=False))
+    theirs = dict(zip([field.name for field in fields(Limits)], peer.limits, strict=False))
     for name in _RAISED_ONLY:
         before, after = getattr(last.limits, name), getattr(new.limits, name)
         if after < min(before, theirs.get(name, before)):

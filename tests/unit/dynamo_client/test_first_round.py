@@ -10,6 +10,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from cluster_process import until
 from cluster_thread import ClusterThread, cluster_thread
 from fake_cluster import FakeCluster, FakeNode, hang_up, lost_answer, refuse, reply, silent
 
@@ -108,9 +109,7 @@ def check_steps(
 
 
 async def assert_no_slot_is_held(router: Any) -> None:
-    async with asyncio.timeout(20):
-        while router.calls.in_flight:
-            await asyncio.sleep(0.001)
+    await until(lambda: not router.calls.in_flight, "every call has ended")
     assert [peer.in_flight for peer in router.links.peers.values()] == [0, 0, 0]
     assert router.calls.large_write_bytes == 0
 
