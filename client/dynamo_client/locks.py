@@ -36,7 +36,7 @@ from dynamo_client._cluster.clock import FUTURE_MS
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._cluster.system_clocks import read_suspended_s, read_wall_offset_ms
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
-from dynamo_client._runtime.exit_guard import guard_exit, watch_statement
+from dynamo_client._runtime.exit_guard import find_exit_stack, guard_exit, watch_statement
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import LeaseLost as LeaseLost
 from dynamo_client.errors import OutcomeUnknown
@@ -150,9 +150,18 @@ class Lock:
             raise self._build_loss()
 
     async def __aenter__(self) -> Self:
-        await self._acquire(watch_statement(self))
-        if (task := asyncio.current_task()) is not None:
-            self._block, self._earlier_cancellations = task, task.cancelling()
+        stack = find_exit_stack()
+        try:
+            await self._acquire(watch_statement(self))
+            if stack is not None:
+                stack.callback(self._abandon)
+            if (task := asyncio.current_task()) is not None:
+                self._block, self._earlier_cancellations = task, task.cancelling()
+        except DynamoError:
+            raise
+        except BaseException:  # an interrupt may arrive just after the lock was taken
+            self._abandon()
+            raise
         return self
 
     @guard_exit

@@ -6,7 +6,12 @@ from typing import Self
 
 from dynamo.errors import DynamoError
 from dynamo_client import locks
-from dynamo_client._runtime.exit_guard import guard_exit, watch_statement
+from dynamo_client._runtime.exit_guard import (
+    find_exit_stack,
+    guard_exit,
+    watch_collection,
+    watch_statement,
+)
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.errors import Closed
 
@@ -37,9 +42,12 @@ class Lock:
         self._lock.check()
 
     def __enter__(self) -> Self:
-        has_block_ended = watch_statement(self)
+        stack = find_exit_stack()
+        has_block_ended = watch_statement(self) if stack is None else watch_collection(self)
         try:
             self._caller.wait(lambda: self._lock._acquire(has_block_ended))
+            if stack is not None:
+                stack.callback(self._caller.schedule, self._lock._abandon)
         except DynamoError:
             raise
         except BaseException:  # an interrupt may arrive just after the lock was taken
