@@ -808,9 +808,12 @@ class Database:
             *(self._node_status(name, kind, timeout_ms, body) for name in names)
         )
         return {
-            name: {"address": format_address(*view.addresses[name]), **response}
+            name: {"address": self._describe_address(view.addresses[name]), **response}
             for name, response in zip(names, responses, strict=True)
         }
+
+    def _describe_address(self, address: tuple[str, int]) -> str:
+        return format_address(*address) if self._embedded is None else "embedded"
 
     async def ask(
         self, node: NodeId, kind: int, wanted: int, *body: object, timeout_ms: float | None = None

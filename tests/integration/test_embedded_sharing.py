@@ -282,9 +282,8 @@ def test_the_command_inspects_and_backs_up_a_directory(
 ) -> None:
     def inspect(backups: str) -> None:
         assert "was here" in run_command(data, "get", "ledger", "holder")
-        assert (
-            json.loads(run_command(data, "--json", "status"))["nodes"]["n1"]["state"] == "serving"
-        )
+        node = json.loads(run_command(data, "--json", "status"))["nodes"]["n1"]
+        assert (node["state"], node["address"]) == ("serving", "embedded")
         run_command(data, "backup", "create", str(tmp_path / backups))
 
     data = tmp_path / "data"

@@ -12,7 +12,6 @@ from dynamo.membership.topology import Topology
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened, shorten_name
 from dynamo.model.types import NodeId
-from dynamo.util.addresses import format_address
 from dynamo_client.database import Database
 
 
@@ -21,7 +20,10 @@ async def fetch_cluster(db: Database) -> ClusterReport:
     view = db.view()
     names = [name for name in view.rings.members if name in view.addresses]
     reports = await asyncio.gather(
-        *(fetch_report(partial(db.ask, at), format_address(*view.addresses[at])) for at in names)
+        *(
+            fetch_report(partial(db.ask, at), db._describe_address(view.addresses[at]))
+            for at in names
+        )
     )
     nodes = {str(name): report for name, report in zip(names, reports, strict=True)}
     addresses = {str(name): view.addresses[name][0] for name in names}
