@@ -59,6 +59,7 @@ class Rings:
         "has_workers",
         "is_pending",
         "never_changed",
+        "outsiders",
         "ring",
         "target",
     )
@@ -78,6 +79,10 @@ class Rings:
         self.ring, self.target, self.is_pending = ring, target, is_pending
         self.never_changed = target is None and not (ring.epoch > 1 if moved is None else moved)
         """Whether every partition still has its original owners."""
+        self.outsiders: tuple[tuple[NodeId, ...], ...] = (
+            (leaving(target, ring), leaving(ring, target)) if target else ((), ())
+        )
+        """The members that are not in the old ring, and those that are not in the new."""
         self._moving: dict[Placement, dict[PartitionId, tuple[NodeId, ...]]] = {}
         """The partitions whose owners change, for each placement that was looked up."""
         self._plain: dict[int, OwnerQuorum] = {}

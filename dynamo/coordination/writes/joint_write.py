@@ -3,28 +3,30 @@
     old   n1   n2   n3 ✗            n1 and n2 are W = 2 of the old owners
     new   n1   n4 ✗ n3 ✗            n2 also stores a hint for n4, which makes 2 of the new
 
-Invariant: in each ring, an acknowledged write fills W slots (`fallbacks`) on W different nodes.
+Invariant: in each ring, an acknowledged write fills W slots (`fallbacks`) on W different nodes. At
+least one is a member of that ring, because the change may end or be cancelled without the others.
 
 A node whose copy counts in only one ring is a *stand-in* for an absent owner of the other, once no
-fallback is left. Any W nodes can therefore complete a sloppy write.
+fallback is left. Any W such nodes can therefore complete a sloppy write.
 """
 
 from collections.abc import Collection
 
 from dynamo.model.types import NodeId
-from dynamo.model.workers import node_of, one_per_node
+from dynamo.model.workers import node_of
 from dynamo.ring.quorums import OwnerQuorum
 
 
 class JointWrite:
     """The durable copies of one write, by ring."""
 
-    __slots__ = ("_filled", "_holders", "quorum", "stand_ins")
+    __slots__ = ("_filled", "_holders", "_outsiders", "quorum", "stand_ins")
 
-    def __init__(self, quorum: OwnerQuorum) -> None:
-        self.quorum = quorum
+    def __init__(self, quorum: OwnerQuorum, outsiders: tuple[tuple[NodeId, ...], ...]) -> None:
+        """`outsiders`: see `Rings.outsiders`."""
+        self.quorum, self._outsiders = quorum, outsiders
         self._filled: list[dict[NodeId, NodeId]] = [{} for _ in quorum.sides]
-        """For each ring: the node that fills each owner's slot."""
+        """For each ring: the member that fills each owner's slot."""
         self._holders: list[NodeId] = []
         """The members that have a copy and have not refused to stand in."""
         self.stand_ins: dict[int, tuple[NodeId, NodeId]] = {}
@@ -34,10 +36,10 @@ class JointWrite:
         """Count a member's durable copy: its own record, or a hint for `owner`."""
         if member not in self._holders:
             self._holders.append(member)
-        node = node_of(member)
-        for (owners, _), filled in zip(self.quorum.sides, self._filled, strict=True):
-            if owner in owners and owner not in filled and node not in filled.values():
-                filled[owner] = node
+        for side, filled in enumerate(self._filled):
+            is_open = owner in self.quorum.sides[side][0] and owner not in filled
+            if is_open and self._may_count(side, member, list(filled.values())):
+                filled[owner] = member
 
     def finish_stand_in(self, id: int, *, is_stored: bool) -> None:
         """Count a stand-in's hint, or else stop using that member as a stand-in."""
@@ -67,10 +69,12 @@ class JointWrite:
         leaving node's hint for it delays nothing.
         """
         sides, pairs = self.quorum.sides, list[tuple[NodeId, NodeId]]()
-        holders = one_per_node([member for member in self._holders if member in up])
         staying = set(sides[0][0]).intersection(sides[-1][0])
-        for (owners, needed), filled in zip(sides, self._filled, strict=True):
-            free = [at for at in holders if node_of(at) not in filled.values()]
+        for side, (owners, needed) in enumerate(sides):
+            filled, free = self._filled[side], list[NodeId]()
+            for member in self._holders:
+                if member in up and self._may_count(side, member, [*filled.values(), *free]):
+                    free.append(member)
             absent = [at for at in owners if at not in filled and at not in irreplaceable]
             absent.sort(key=staying.__contains__)
             missing = needed - len(filled)
@@ -78,3 +82,10 @@ class JointWrite:
                 return []
             pairs += [(free[at], absent[at]) for at in range(missing)]
         return pairs
+
+    def _may_count(self, side: int, member: NodeId, counted: list[NodeId]) -> bool:
+        """Return whether a member's copy counts in a ring beside the `counted` ones."""
+        if node_of(member) in [node_of(at) for at in counted]:
+            return False
+        outside = [at for at in (*counted, member) if at in self._outsiders[side]]
+        return len(outside) < self.quorum.sides[side][1]

@@ -85,7 +85,7 @@ class _PendingPut:
         self,
         source: Source,
         request_id: int,
-        quorum: OwnerQuorum,
+        needed: int,
         key: ItemKey,
         build_record: BuiltRecord,
         now_ms: float,
@@ -93,8 +93,8 @@ class _PendingPut:
     ) -> None:
         """`sloppy`: whether fallbacks may replace owners."""
         self.source, self.request_id, self.key = source, request_id, key
-        self.needed = quorum.needed
-        self.joint: JointWrite | None = JointWrite(quorum) if quorum.sides else None
+        self.needed = needed
+        self.joint: JointWrite | None = None
         self.sloppy = sloppy
         self.built, self.started_ms = build_record, now_ms
         self.pending: list[NodeId] = []
@@ -322,7 +322,9 @@ class PutCoordinator(Component):
         if isinstance(built, Failure):
             state.admission.leave(source)
             return built
-        put = _PendingPut(source, request.id, quorum, key, built, now.monotonic_ms, sloppy)
+        put = _PendingPut(source, request.id, quorum.needed, key, built, now.monotonic_ms, sloppy)
+        if quorum.sides:
+            put.joint = JointWrite(quorum, state.rings.outsiders)
         put.pending, put.asked, put.fallbacks = list(owners), present, fallbacks
         for owner in absent:
             put.pending.remove(owner)
@@ -343,6 +345,8 @@ class PutCoordinator(Component):
         if candidates < quorum.needed:
             return Failure(Code.QUORUM_NOT_REACHED, "", quorum.needed, 0, candidates, causes)
         no_owner = Failure(Code.NOT_SERVING, NO_OWNER, causes=causes)
+        if any(me in at and count_nodes(at) >= quorum.needed for at in state.rings.outsiders):
+            return no_owner  # Every copy could be on a node that the end of the change removes.
         state.fenced.begin(now.wall_ms)
         if state.fenced.may_cover(key, request.operation, skew_ms):
             return no_owner
@@ -361,7 +365,9 @@ class PutCoordinator(Component):
             return no_owner._replace(message=f"{no_owner.message}; this node: {cause}")
         if (full := state.admission.enter(source)) is not None:
             return full
-        put = _PendingPut(source, request.id, quorum, key, built, now.monotonic_ms, True)
+        put = _PendingPut(source, request.id, quorum.needed, key, built, now.monotonic_ms, True)
+        if quorum.sides:
+            put.joint = JointWrite(quorum, state.rings.outsiders)
         put.pending, put.asked, put.fallbacks, put.causes = [me], 1, fallbacks, list(causes)
         state.identity.note_hinted_dot(partition)
         state.metrics.fallback_coordinations += 1
