@@ -6,7 +6,6 @@ from dynamo.membership.reconfiguration.change import Quorum, RingChange, list_ta
 from dynamo.model.placements import count_owners
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node
-from dynamo.ring.joint import leaving
 
 NAMES_SHOWN = 5
 
@@ -39,13 +38,12 @@ def _find_awaited(
     change: RingChange, quorum: Quorum, copies: int, up: Collection[NodeId]
 ) -> Iterator[list[NodeId]]:
     """Yield the unreachable old owners of each partition that cannot move without them."""
-    topology = change.topology
-    leavers, lost = leaving(topology.ring, topology.target), topology.lost
+    topology, lost = change.topology, change.topology.lost
     for partition in change.moving():
         old, new = topology.owners(partition, quorum.n)
         down = [node for node in old if node not in up and node not in lost]
         unfenced = [node for node in down if not change.has_epoch(node)]
-        is_needed = len(down) >= copies or quorum.count_unfenced(unfenced, leavers) > 0
+        is_needed = len(down) >= copies or len(unfenced) >= quorum.min_quorum
         if is_needed and {*old} != {*new} and change.partition_status(partition).phase != "ready":
             yield down
 

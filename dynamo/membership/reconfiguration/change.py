@@ -4,8 +4,7 @@ Invariant: the final epoch is proposed only when, for every moving partition and
 
   1. N - min(R, W) + 1 old owners have persisted the joint epoch, so the old owners alone cannot
      form a quorum. If R + W <= N, N - W + 1 suffice: such reads may be stale anyway, and one
-     R = 1 table must not block the replacement of a dead node. The same goes for the reads of a
-     sloppy table at a leaving member that stays unreachable.
+     R = 1 table must not block the replacement of a dead node.
   2. Every new owner has then copied N - W + 1 old owners, so it has all acknowledged writes.
      If the number of owners changes, the remaining owners copy too (`ring.joint.must_copy`).
   3. No leaving member has a hint, which may be one of a write's W copies. A leaving member that
@@ -41,9 +40,6 @@ Phase: TypeAlias = Literal["holding", "copying", "ready"]
 LEAVER_TIMEOUT_MS = 30_000.0
 """How long to wait for a disconnected leaving member that has hints. Raising it lets a dead node
 block the change longer; lowering it lets a mere restart cost writes one copy."""
-PRESUMED_DEAD_MS = 10_000.0
-"""How long the reads of a sloppy table keep a change waiting for an unreachable leaving member.
-Raising it delays a replacement; lowering it lets a brief partition cause stale reads."""
 
 
 class Quorum(NamedTuple):
@@ -52,7 +48,6 @@ class Quorum(NamedTuple):
     w: int
     n_after: Placement = 0
     """The new placement of a table that is being resized."""
-    sloppy: bool = False
 
     @property
     def is_recopy(self) -> bool:
@@ -63,14 +58,6 @@ class Quorum(NamedTuple):
     def min_quorum(self) -> int:
         """The smallest quorum of old owners that the barrier must rule out."""
         return min(self.r, self.w) if self.r + self.w > count_owners(self.n) else self.w
-
-    def count_unfenced(self, lagging: Collection[NodeId], dead: Collection[NodeId]) -> int:
-        """Return how many of the old owners without the joint epoch must still persist it.
-
-        Those presumed `dead` serve no sloppy reads, but may have the only copies of a write.
-        """
-        readers = [node for node in lagging if not (self.sloppy and node in dead)]
-        return max(len(lagging) - self.w + 1, len(readers) - self.min_quorum + 1, 0)
 
 
 def list_quorums(topology: Topology) -> list[Quorum]:
@@ -89,8 +76,7 @@ def list_quorums(topology: Topology) -> list[Quorum]:
 def list_table_quorums(table: TableConfig) -> list[Quorum]:
     """Return a table's quorums in a ring change: one for each region if it is local."""
     r, w = count_needed(table, table.r), count_needed(table, table.w)
-    sloppy = table.sloppy and not table.is_strong
-    return [Quorum(group, r, w, sloppy=sloppy) for group in table.quorum_groups]
+    return [Quorum(group, r, w) for group in table.quorum_groups]
 
 
 class ProgressReport(NamedTuple):
@@ -124,7 +110,7 @@ class ForcedChange(NamedTuple):
 class RingChange:
     """The progress of one joint epoch."""
 
-    __slots__ = ("_absent_ms", "_dead", "_leaving", "_moving", "_quorums", "_reports", "topology")
+    __slots__ = ("_absent_ms", "_leaving", "_moving", "_quorums", "_reports", "topology")
 
     def __init__(self, topology: Topology, quorums: Sequence[Quorum]) -> None:
         assert topology.is_joint, "no change is under way"
@@ -132,8 +118,6 @@ class RingChange:
         self._quorums = tuple(sorted(set(quorums)))
         self._reports: dict[NodeId, ProgressReport] = {}
         self._absent_ms: dict[NodeId, float] = {}
-        self._dead: set[NodeId] = set()
-        """The leaving members that are presumed dead."""
         self._leaving = leaving(topology.ring, topology.target)
         self._moving = tuple(
             PartitionId(partition)
@@ -147,10 +131,9 @@ class RingChange:
         self._absent_ms.pop(node, None)
 
     def expire_absent_leavers(self, up: Collection[NodeId], now_ms: float) -> None:
-        """Stop waiting for leaving members that have been unreachable too long."""
+        """Stop waiting for the hints of leaving members that have been unreachable too long."""
         absent = [node for node in self._leaving if node not in up]
         self._absent_ms = {node: self._absent_ms.get(node, now_ms) for node in absent}
-        self._dead = {node for node in absent if now_ms - self._absent_ms[node] >= PRESUMED_DEAD_MS}
         for node, _ in list(self._undelivered_hints()):
             if now_ms - self._absent_ms.get(node, now_ms) >= LEAVER_TIMEOUT_MS:
                 self._reports[node] = self._reports[node]._replace(hints=0)
@@ -252,7 +235,7 @@ class RingChange:
     def _barrier_blocker(self, old: frozenset[NodeId], quorum: Quorum) -> str | None:
         """Return why the old owners alone could still form a quorum, or None."""
         missing = sorted(node for node in old - self.topology.lost if not self.has_epoch(node))
-        short = max(quorum.count_unfenced(missing, self._dead), len(missing) - len(old) + 1)
+        short = len(missing) - min(quorum.min_quorum, len(old)) + 1
         if short <= 0:
             return None
         return f"{short} more of {', '.join(missing)} must hold epoch {self.topology.epoch}"

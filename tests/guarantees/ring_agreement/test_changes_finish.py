@@ -10,13 +10,12 @@ import pytest
 from membership_cluster import KEYS, N1, N3, N5, MembershipCluster, address_of
 
 from dynamo.config import builtin
-from dynamo.membership.reconfiguration.change import PRESUMED_DEAD_MS
 from dynamo_client.cli import member_change
 
 pytestmark = pytest.mark.slow
 
 COMMANDS = {"replace": (N3, N5, "", "", 1.0, *address_of(N5)), "leave": (N3,)}
-QUICK = {(3, 1, 3, True), (3, 1, 3, False), (3, 3, 1, True), (1, 1, 1, True)}
+QUICK = {(3, 1, 3, True), (3, 2, 3, False), (3, 3, 1, True), (1, 1, 1, True)}
 CASES = [
     pytest.param(
         action, *table, marks=() if action == "replace" and (*table,) in QUICK else pytest.mark.long
@@ -45,8 +44,8 @@ def get_change(cluster):
 def test_removing_a_dead_node(monkeypatch, action, n, r, w, sloppy):
     cluster = remove_dead_node(monkeypatch, action, n, r, w, sloppy)
     announced = get_change(cluster).get("blockers")
-    cluster.pass_ms(PRESUMED_DEAD_MS + 2000, 500)
-    if w == 1 or (r == 1 and w == n and not sloppy):
+    cluster.pass_ms(12_000, 500)
+    if w == 1 or (r == 1 and w == n):
         assert get_change(cluster)["blockers"] == announced
         assert f"table cart (N={n}, R={r}, W={w}) until n3" in announced[0]
         assert ("may lose" in announced[0]) == (w == 1)
