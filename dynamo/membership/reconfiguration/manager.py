@@ -133,6 +133,8 @@ class ReconfigurationManager(Component):
         self.admit: Callable[[Source, AdminRequest, Topology], bool] = lambda *_: True
         """The runtime's check of a planned command, which raises as planning does. After False, the
         runtime delivers the command again later."""
+        self.unresponsive: frozenset[NodeId] = frozenset()
+        """The nodes that did not answer the check of the command last admitted."""
         self.awaited_witnesses: Collection[NodeId] = ()
         """Peers that may yet report this disk as rolled back. NodeCore updates it in place."""
         self._hints_ended_ms: float | None = None
@@ -337,7 +339,7 @@ class ReconfigurationManager(Component):
         topology, schema = self.topology, self.topology.schema
         self._change = self._transition = self._hints_ended_ms = None
         self._in_sync, self._report_ms = False, 0.0
-        self._newcomers = Newcomers(topology)
+        self._newcomers = Newcomers(topology, self._newcomers)
         if topology.is_joint:
             self._change = RingChange(topology, list_quorums(topology))
         elif schema.before:
@@ -485,7 +487,7 @@ class ReconfigurationManager(Component):
         if plan.epoch >= self.topology.epoch + FORCED_STEP:
             return self._apply(self._epochs.force(ticket, plan))
         if self._supports_pending() and not {*plan.members} <= {*self.topology.members}:
-            plan = await_newcomers(plan, self._up | {self._me.node})
+            plan = await_newcomers(plan, self._up | {self._me.node}, self.unresponsive)
         return self._apply(self._epochs.propose(ticket, plan, now_ms + PROPOSAL_MS, now_ms))
 
     def _build_context(self) -> CommandContext:

@@ -26,15 +26,18 @@ URGENT_MS = 1000.0
 class Newcomers:
     """Decides when one ring change becomes pending, and when it continues."""
 
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: Topology, previous: "Newcomers | None" = None) -> None:
         self._topology, self._joining = topology, _find_joining(topology)
         self._answered: set[NodeId] = set()
+        self._heard: set[NodeId] = previous._heard & self._joining if previous else set()
+        """Includes earlier epochs, or a node that adopts each one slowly would never join."""
         self._absent_since_ms: float | None = None
 
     def record_report(self, node: NodeId, epoch: int) -> None:
         """Note that a member has persisted an epoch."""
         if epoch == self._topology.epoch:
             self._answered.add(node)
+            self._heard.add(node)
 
     def plan(self, up: AbstractSet[NodeId], now_ms: float) -> Topology | None:
         """Return the next epoch if one is due. `up` includes this node."""
@@ -49,14 +52,20 @@ class Newcomers:
         if not absent or self._absent_since_ms is None:
             self._absent_since_ms = now_ms if absent else None
             return False
-        is_unheard, is_needed = not absent <= self._answered, _lacks_spare(self._topology, up)
+        is_unheard, is_needed = not absent <= self._heard, _lacks_spare(self._topology, up)
         limit_ms = URGENT_MS if is_unheard and is_needed else ABSENT_MS
         return (is_unheard or is_needed) and now_ms - self._absent_since_ms >= limit_ms
 
 
-def await_newcomers(planned: Topology, up: AbstractSet[NodeId]) -> Topology:
-    """Have a change begin as pending if quorums may depend on an absent joining node."""
-    if _find_joining(planned) - up and _lacks_spare(planned, up):
+def await_newcomers(
+    planned: Topology, up: AbstractSet[NodeId], unresponsive: AbstractSet[NodeId]
+) -> Topology:
+    """Have a change begin as pending if a joining node is known to be `unresponsive`.
+
+    One that merely has no link yet is awaited only if quorums may depend on it.
+    """
+    unlinked = _find_joining(planned) - up
+    if unlinked & unresponsive or (unlinked and _lacks_spare(planned, up)):
         return with_pending(planned, planned.epoch, is_pending=True)
     return planned
 

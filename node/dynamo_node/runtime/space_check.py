@@ -3,7 +3,8 @@
     planned command ─▶ the disks ─▶ in doubt, the tables' sizes ─▶ the command is planned again
 
 The node asks as a client, because a joining node has no links yet. A node that does not respond is
-not checked; its copying pauses if it runs short of space.
+not checked; its copying pauses if it runs short of space. If it is joining, the change begins as
+pending (`dynamo.membership.reconfiguration.newcomers`).
 """
 
 import asyncio
@@ -28,7 +29,7 @@ from dynamo.operations.load.space import (
     fetch_partition_bytes,
     list_moves,
 )
-from dynamo.ring.space import NodeSpace, TableMove, estimate_space
+from dynamo.ring.space import Disk, NodeSpace, TableMove, estimate_space
 from dynamo.util.addresses import format_address
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.join import ask
@@ -47,6 +48,7 @@ class _Verdict(NamedTuple):
     command: AdminRequest
     error: DynamoError | None
     used: asyncio.Event
+    unresponsive: frozenset[NodeId]
 
 
 class SpaceCheck:
@@ -69,11 +71,14 @@ class SpaceCheck:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _admit(self, source: Source, command: AdminRequest, plan: Topology) -> bool:
+        manager = self._node.core.reconfiguration
+        manager.unresponsive = frozenset()
         verdict = self._verdicts.get((source, command.id))
         if verdict is not None and verdict.command == command:
             verdict.used.set()
             if verdict.error is not None:
                 raise verdict.error
+            manager.unresponsive = verdict.unresponsive
             return True
         if command.action not in CHECKED_ACTIONS:
             return True
@@ -94,7 +99,11 @@ class SpaceCheck:
     async def _check(
         self, source: Source, command: AdminRequest, plan: Topology, moves: dict[str, TableMove]
     ) -> None:
-        verdict = _Verdict(command, await self._find_error(plan, moves), asyncio.Event())
+        members = self._list_reachable(plan)
+        disks = await fetch_disks(members)
+        holders = [members[at] for at in disks if at in plan.ring.names]
+        error = await self._find_error(moves, disks, holders)
+        verdict = _Verdict(command, error, asyncio.Event(), frozenset(members).difference(disks))
         self._verdicts[source, command.id] = verdict
         try:
             self._node.feed(Received(source, (tuple(command),)))
@@ -103,12 +112,11 @@ class SpaceCheck:
         finally:
             self._verdicts.pop((source, command.id), None)
 
-    async def _find_error(self, plan: Topology, moves: dict[str, TableMove]) -> DynamoError | None:
-        members = self._list_reachable(plan)
-        disks = await fetch_disks(members)
+    async def _find_error(
+        self, moves: dict[str, TableMove], disks: dict[NodeId, Disk], holders: list[Ask]
+    ) -> DynamoError | None:
         if not _list_doubtful(estimate_space(moves, disks, {})):
             return None
-        holders = [members[at] for at in disks if at in plan.ring.names]
         spaces = estimate_space(moves, disks, await fetch_partition_bytes(holders, COUNT_WAIT_S))
         if shortage := describe_shortage(spaces):
             return InvalidRequest(shortage)

@@ -196,3 +196,44 @@ def test_no_change_is_pending_beside_an_earlier_release():
     cluster.pass_ms(2 * URGENT_MS, 250)
     assert not topology(cluster).is_pending
     cluster.put_ok(N1, find_key(cluster, leaving=N2), b"v")
+
+
+@pytest.mark.parametrize(("change", "node"), [("join", N5), ("leave", N4), ("replace", N3)])
+def test_no_write_is_acknowledged_that_only_a_departing_node_has(change, node):
+    """The others cancel the join, or finish the removal, without hearing from that node."""
+    cluster = begin(change)
+    cluster.partition_network(node)
+    cluster.now_ms += 2000
+    for key in one_key_per_partition(cluster):
+        assert cluster.ask(node, cluster.put_message(key, b"v")._replace(w=1)).kind == FAILED
+    cluster.partition_network(), cluster.partition_network(N1)
+    for key in one_key_per_partition(cluster):
+        assert cluster.ask(N1, cluster.put_message(key, b"v")._replace(w=1)).kind == PUT_RESPONSE
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize(("change", "node"), [("join", N5), ("leave", N4)])
+def test_the_hints_of_joining_and_leaving_nodes_reach_the_owners(change, node, is_cancelled):
+    cluster = begin(change)
+    keys = one_key_per_partition(cluster)
+    cluster.partition_network(N1, node)
+    cluster.now_ms += 2000
+    for key in keys:
+        cluster.put_ok(N1, key, b"v")
+    assert cluster.cores[node].kernel.hints.count()
+    cluster.partition_network()
+    if is_cancelled:
+        assert cluster.admin(N1, "cancel").verdict == "won"
+    cluster.pass_ms(3000, 100)
+    assert not topology(cluster).is_joint
+    assert not any(cluster.cores[at].kernel.hints.count() for at in topology(cluster).members)
+    assert all(count_copies(cluster, key, sides(cluster, key)[0]) >= 2 for key in keys)
+
+
+def test_a_slow_newcomer_does_not_make_its_change_pending_again():
+    cluster = MembershipCluster(3, 8)
+    cluster.stop(N3), cluster.add(N4)
+    cluster.join(N1, N4)
+    cluster.hold(N4)  # It has reported the pending epoch, and is slow to adopt the next.
+    cluster.pass_ms(2 * URGENT_MS, 100)
+    assert (topology(cluster).epoch, topology(cluster).is_pending) == (3, False)
