@@ -177,10 +177,14 @@ def test_a_node_hears_a_slow_witness_before_it_votes() -> None:
 def test_a_node_does_not_wait_for_a_witness_that_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(table: SimulatedTable) -> None:
         cluster, members = table.cluster, MemberFaults(table.cluster)
-        await table.kill("n3")
         members.send_command(cluster.accepting("n1"), "leave", "n4")
+        while not table.machines["n3"].process.core.topology.is_joint:
+            await table.simulation.passing(1)
+        images = take_images(table, "n3")
         await table.expect(lambda: len(cluster.topology.members), 3)
         await table.kill("n4")
+        cluster.compares_marks = False
+        revert(table, images)  # As if n3 had stopped before the change ended.
         monkeypatch.setattr(Links, "_check_reachable", lambda *_: None)  # Dialing hangs.
         table.machines["n3"].start()
         process = table.machines["n3"].process
