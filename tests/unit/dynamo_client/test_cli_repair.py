@@ -39,7 +39,7 @@ async def test_repair_waits_until_all_owners_agree(db: Database) -> None:
     assert head.split() == ["node", "state", "co-owner", "equal"]
     assert len(rows) == 6
     assert all(row.endswith("256 of 256") for row in rows)
-    assert progress
+    assert "1,536 of 1,536" in progress[-1]
     assert all("1,536" in line for line in progress)
     json.dumps(answer.json)
 

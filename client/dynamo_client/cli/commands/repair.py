@@ -53,6 +53,9 @@ async def repair(db: Database, wait_ms: float, report: Callable[[str], None]) ->
             await db.repair()  # a node came back and missed the first request
         silent_since = {name: silent_since.get(name, loop.time()) for name in silent}
         equal, trees = _count_trees(nodes, silent)
+        if (equal, trees) != reported:
+            report(f"compared and equal: {equal:,} of {trees:,} Merkle trees")
+            reported = equal, trees
         agreed = equal == trees and all("in_sync" in nodes[name] for name in nodes.keys() - silent)
         if agreed and not silent:
             return CommandResult(
@@ -66,9 +69,6 @@ async def repair(db: Database, wait_ms: float, report: Callable[[str], None]) ->
                 _format_table(nodes),
                 (*_explain_failure(silent, agreed), *_list_omissions(nodes)),
             )
-        if (equal, trees) != reported:
-            report(f"compared and equal: {equal:,} of {trees:,} Merkle trees")
-            reported = equal, trees
         await asyncio.sleep(POLL_S)
 
 
