@@ -111,7 +111,8 @@ class Hello(NamedTuple):
     """To a node, once protocol 13 is active: the `Limits` that the fingerprint covers."""
     limits: tuple[int, ...] = ()
     authorization: str = ""
-    """These two let a starting node compare its settings with those of a running one."""
+    layout: str = ""
+    """These three let a starting node compare its settings with those of a running one."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"
@@ -247,6 +248,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         founding_limits=_read_optional(fields, "founding_limits", tuple[int, ...]),
         limits=_read_optional(fields, "limits", tuple[int, ...]),
         authorization=_read_optional(fields, "authorization", _Text),
+        layout=_read_optional(fields, "layout", _Text),
         traces=fields.get("traces") is True,
         access_key=_read_optional(fields, "access_key", _Text),
         relayed_user=(

@@ -1,6 +1,8 @@
 """Every setting of cluster.yml either rolls out under load, or stops the first node."""
 
 import asyncio
+import re
+import shlex
 import shutil
 import socket
 from collections.abc import AsyncIterator
@@ -15,6 +17,7 @@ import structlog
 from cluster_process import pause, until
 from doctor_checks import Doctor
 from structlog.testing import capture_logs
+from typer.testing import CliRunner
 
 from dynamo.config import (
     ClusterConfig,
@@ -22,6 +25,7 @@ from dynamo.config import (
     Limits,
     NodeLimits,
     SecurityConfig,
+    TableConfig,
     Timing,
     TlsConfig,
     builtin,
@@ -29,8 +33,10 @@ from dynamo.config import (
 from dynamo.errors import DynamoError
 from dynamo.limits import MIB, WAN
 from dynamo.membership.upgrade import UpgradeManager
+from dynamo.model.types import TableId
 from dynamo.process.ports import reserve_port
 from dynamo_client import Database, connect
+from dynamo_client.cli import app
 from dynamo_node import LocalCluster
 from dynamo_node.config.loader import parse, render
 from dynamo_node.runtime.changed_settings import LAST_START
@@ -81,12 +87,16 @@ ROLLING: dict[str, Changes] = {
     "port": {"nodes.port": lambda _: reserve_port()},
     "directory": {"nodes.data": lambda old: f"{old}-new", **LARGER_VALUES},
 }
-FIRST_START_ONLY: Changes = {
-    "nodes.host": lambda old: f"host-{old}",
+BY_COMMAND: Changes = {
+    "nodes.host": lambda old: "db3" if old == "n3" else old,
     "nodes.zone": "a",
     "nodes.weight": 2,
     "nodes.region": "eu",
-    "tables": lambda old: tuple(replace(each, id=each.id + 1, n=1, r=1, w=1) for each in old[1:]),
+    "tables": lambda old: (
+        replace(old[0], r=1, ttl="60m", sloppy=False, compression="zstd", siblings_max=9),
+        *old[1:],
+        TableConfig("added", TableId(20), conflict_rule="strong", codec="json"),
+    ),
 }
 REFUSED = {
     "partitions": (32, "Get more partitions"),
@@ -174,7 +184,7 @@ async def roll(cluster: LocalCluster, db: Database, config: ClusterConfig) -> No
                 await pause()
 
 
-async def require_refusal(cluster: LocalCluster, changes: Changes, message: str) -> None:
+async def require_refusal(cluster: LocalCluster, changes: Changes, message: str) -> str:
     """The first node refuses the change, and starts again once that is undone."""
 
     async def start_changed() -> None:
@@ -183,14 +193,15 @@ async def require_refusal(cluster: LocalCluster, changes: Changes, message: str)
 
     before = cluster.config
     await cluster.stop("n3")
-    with pytest.raises((CannotStart, ConfigError, DynamoError), match=message):
+    with pytest.raises((CannotStart, ConfigError, DynamoError), match=message) as refusal:
         await start_changed()
     cluster.config = before
     await cluster.start("n3")
+    return str(refusal.value)
 
 
 def test_every_setting_has_a_case() -> None:
-    cases = (*ROLLING.values(), FIRST_START_ONLY, REFUSED, SECURED, TESTED_SEPARATELY)
+    cases = (*ROLLING.values(), BY_COMMAND, REFUSED, SECURED, TESTED_SEPARATELY)
     settings = list_settings(replace(CONFIG, security=SecurityConfig(TlsConfig())))
     assert settings - {path for case in cases for path in case} == set()
 
@@ -206,16 +217,55 @@ async def test_a_change_rolls_out(tmp_path: Path, case: str) -> None:
             assert later.view().limits == config.limits
 
 
-async def test_members_and_tables_stay_and_the_log_names_their_commands(tmp_path: Path) -> None:
-    async with LocalCluster(path=tmp_path, config=CONFIG) as cluster, under_load(cluster) as db:
+@pytest.mark.parametrize("path", BY_COMMAND)
+async def test_an_edited_layout_is_refused_until_its_commands_have_run(
+    tmp_path: Path, path: str
+) -> None:
+    changes = {path: BY_COMMAND[path]}
+    async with LocalCluster(path=tmp_path, config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        refusal = await require_refusal(cluster, changes, path.replace(".", ".n3."))
+        for command in dict.fromkeys(re.findall("`dynamo (.*?)`", refusal)):
+            words = ["--seeds", cluster.seeds, *shlex.split(command)]
+            with capture_logs():
+                result = await asyncio.to_thread(CliRunner().invoke, app, words)
+            assert result.exit_code == 0, result.output
+        await roll(cluster, db, change(cluster.config, changes))
+
+
+async def test_an_outdated_layout_and_an_edit_that_the_cluster_has_are_accepted(
+    tmp_path: Path,
+) -> None:
+    async with LocalCluster(path=tmp_path, config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        await require_refusal(cluster, {"tables.conflict_rule": "lww"}, "cart.conflict_rule: ")
+        await db.drop_table("catalog")
+        await db.alter_table("cart", siblings_max=9)
+        await cluster.stop("n3")
+        await db.alter_table("cart", ttl="1h")
+        cart, _, *others = CONFIG.tables
+        cluster.config = replace(cluster.config, tables=(replace(cart, ttl="60m"), *others))
+        await cluster.start("n3")
+        assert "session" in await db.tables()
+
+
+@pytest.mark.parametrize("stopped", [["n3"], ["n2", "n3"], ["n1", "n2", "n3"]])
+async def test_an_edited_layout_does_not_prolong_an_outage_or_stop_an_upgrade(
+    tmp_path: Path, stopped: list[str]
+) -> None:
+    async with LocalCluster(path=tmp_path, config=CONFIG) as cluster:
         before = cluster.node("n1").core.topology
+        for name in stopped:
+            await cluster.stop(name)
+        if stopped == ["n3"]:
+            (tmp_path / "n3" / LAST_START).unlink()  # as an earlier release leaves it
+        cluster.config = change(cluster.config, BY_COMMAND)
         structlog.reset_defaults()
         with capture_logs() as logs:
-            await roll(cluster, db, change(cluster.config, FIRST_START_ONLY))
-        after = cluster.node("n1").core.topology
+            for name in stopped:
+                await cluster.start(name)
+        after = cluster.node("n3").core.topology
     assert (after.ring.members, after.schema) == (before.ring.members, before.schema)
     for command in "member", "table", "region":
-        assert sum(f"use `dynamo {command}`" in each["event"] for each in logs) == 3
+        assert sum(f"use `dynamo {command}`" in each["event"] for each in logs) == len(stopped)
 
 
 async def test_the_first_node_refuses_an_unsafe_change(

@@ -8,6 +8,7 @@ from msgspec import Struct
 from dynamo.health.loss_summary import name_tables
 from dynamo.limits import Limits
 from dynamo.wire import Hello
+from dynamo_node.config.layout import Layout
 
 FIXED_PARTITIONS = (
     "it cannot change. Restore that value, or move the data to a new cluster "
@@ -32,6 +33,15 @@ class StartSettings(Struct, frozen=True):
     authorization: str
     tls: str
     """A digest of the mode and the certificates; empty without TLS."""
+    layout: Layout | None = None
+
+
+def explain_layout_edits(edits: Sequence[str]) -> str:
+    """Return the refusal of the edits that only a command can apply."""
+    return (
+        f"a restart cannot apply these edits of cluster.yml. {'; '.join(edits)}. Restore the "
+        "previous values and start this node; then follow those steps, and edit the file last"
+    )
 
 
 def explain_other_fingerprint(last: StartSettings | None, new: StartSettings, peer: Hello) -> str:

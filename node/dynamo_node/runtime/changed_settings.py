@@ -28,10 +28,11 @@ from dynamo.util.addresses import format_address
 from dynamo.wire import Hello
 from dynamo.wire.tls.errors import TLS_REQUIRED
 from dynamo_node.config import rollout
+from dynamo_node.config.layout import Layout, describe_layout, list_unapplied_edits
 from dynamo_node.config.rollout import StartSettings
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.directory import CannotStart
-from dynamo_node.runtime.join import JOINING, greet
+from dynamo_node.runtime.join import JOINING, fetch_topology, greet
 
 LAST_START = "settings.json"
 """In a node's directory, so that it outlasts a quarantine and `durability: memory`."""
@@ -45,7 +46,9 @@ def announce_settings(
         if theirs.name != JOINING:
             return ours
         ours = ours._replace(
-            limits=astuple(config.limits), authorization=config.security.authorization
+            limits=astuple(config.limits),
+            authorization=config.security.authorization,
+            layout=describe_layout(config).compute_digest(),
         )
     if protocol < PROTOCOL_13:
         return ours
@@ -75,7 +78,8 @@ class SettingsCheck:
             raise ConfigError("cluster.partitions", f"{problem}, and {rollout.FIXED_PARTITIONS}")
         if not (self._is_recorded and self._file.parent.is_dir()):
             return
-        last, is_empty = self._read_last(), store.get_meta(EPOCH_STATE) is None
+        recorded, is_empty = self._read_last(), store.get_meta(EPOCH_STATE) is None
+        last = msgspec.structs.replace(recorded, layout=None) if recorded else None
         # After a rollback, an earlier release would hash the limits of cluster.yml.
         is_final = int(store.get_meta(ACTIVE_PROTOCOL) or 0) >= PROTOCOL_13
         if last and not is_founder and (is_final or last.limits == self.config.limits):
@@ -83,11 +87,14 @@ class SettingsCheck:
         # A node that has yet to rebuild may have met no peer, and have a wrong fingerprint.
         is_settled = last == self._describe() and not (is_empty or store.get_meta(MISSING))
         if not is_settled and (last or not is_founder):
-            peers, failures = await self._survey(topology, seeds)
+            by_seed, failures = await self._survey(topology, seeds)
+            peers = [*by_seed.values()]
             self._learn(peers)
             if last != self._describe() and (last or not is_empty):
                 await self._refuse_conflicts(last, topology, peers, failures)
-        self._record(last)
+        if recorded and recorded.layout and not is_empty:
+            await self._refuse_layout_edits(recorded.layout, topology)
+        self._record(recorded)
 
     def _describe(self) -> StartSettings:
         config, me, digest = self.config, self._me, ""
@@ -105,8 +112,9 @@ class SettingsCheck:
             return None
 
     def _record(self, last: StartSettings | None) -> None:
+        new = msgspec.structs.replace(self._describe(), layout=describe_layout(self.config))
         try:
-            if (new := self._describe()) != last:
+            if new != last:
                 write_atomically(self._file, f"{msgspec.json.encode(new).decode()}\n")
         except OSError as error:
             if error.errno not in NO_ROOM:  # A full node must start, and asks its peers again.
@@ -131,12 +139,12 @@ class SettingsCheck:
 
     async def _survey(
         self, topology: Topology, seeds: Sequence[str]
-    ) -> tuple[list[Hello], list[str]]:
-        """Return the handshakes of the running members, and the TLS failures."""
+    ) -> tuple[dict[str, Hello], list[str]]:
+        """Return the handshakes of the running members by address, and the TLS failures."""
         addresses = [(name, (host, port)) for name, host, port in topology.addresses]
         addresses += self.config.addresses().items()
         others = {at for at in topology.members if at != self._me.name and not index_of(at)}
-        peers, failures = dict[str, Hello](), list[str]()
+        peers, failures = dict[str, tuple[str, Hello]](), list[str]()
 
         async def visit(seed: str) -> None:
             try:
@@ -147,11 +155,29 @@ class SettingsCheck:
                     failures.append(f"security.tls: {problem}. {rollout.TLS_PROCEDURE}")
             else:
                 if hello.incarnation and hello.name in others:
-                    peers[hello.name] = hello
+                    peers[hello.name] = seed, hello
 
         listed = [format_address(*at) for name, at in addresses if name in others]
         await asyncio.gather(*map(visit, {*seeds, *listed}))
-        return [*peers.values()], failures
+        return dict(peers.values()), failures
+
+    async def _refuse_layout_edits(self, last: Layout, stored: Topology) -> None:
+        """Such an edit is harmless, so refuse it only as the first node while all others run."""
+        new = describe_layout(self.config)
+        if not any(list_unapplied_edits(last, new, stored)):
+            return
+        peers, _ = await self._survey(stored, ())
+        if not peers or new.compute_digest() in {peer.layout for peer in peers.values()}:
+            return
+        try:  # The command may have run while this node was stopped.
+            newest = max(peers, key=lambda seed: peers[seed].epoch)
+            current = await fetch_topology(newest, self.config, self._tls)
+        except CannotStart:
+            return
+        running = {peer.name for peer in peers.values()}
+        absent = {at for at in current.members if not index_of(at)} - running
+        if absent == {self._me.name} and (edits := [*list_unapplied_edits(last, new, current)]):
+            raise CannotStart(rollout.explain_layout_edits(edits))
 
     async def _refuse_conflicts(
         self,

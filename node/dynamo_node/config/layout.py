@@ -1,0 +1,130 @@
+"""The layout: the tables, and each node's place in the ring (decision 363).
+
+cluster.yml sets it at the founding, and commands change it afterwards. The file may therefore be
+out of date. Only a value that was edited since a node's last start must agree with the cluster.
+"""
+
+import shlex
+from collections.abc import Iterable, Iterator
+from hashlib import sha256
+
+import msgspec
+
+from dynamo.config import ClusterConfig, TableConfig, format_regions
+from dynamo.membership.topology import Topology
+from dynamo.model.effective_tables import get_settings
+from dynamo.ring.ring import Member
+from dynamo.ring.workers import merge_workers
+from dynamo.util.durations import duration_ms
+
+Settings = dict[str, str]
+"""Values by field, as a command takes them."""
+
+
+class Layout(msgspec.Struct, frozen=True):
+    """Settings by the name of the table or node. A storage format."""
+
+    tables: dict[str, Settings]
+    nodes: dict[str, Settings]
+
+    def compute_digest(self) -> str:
+        """Omits the nodes without settings, because a joining node adds itself to the list."""
+        plain = {"host": "", "zone": "", "weight": "1"}.items()
+        nodes = {name: each for name, each in self.nodes.items() if not plain <= each.items()}
+        regions = sorted({each["region"] for each in self.nodes.values()})
+        encoded = msgspec.json.encode((self.tables, nodes, regions), order="sorted")
+        return sha256(encoded).hexdigest()[:16]
+
+
+def describe_layout(config: ClusterConfig) -> Layout:
+    """Return the layout that cluster.yml states."""
+    nodes: dict[str, Settings] = {
+        at.name: _describe_node(Member(at.name, at.configured_host, at.zone, at.weight), at.region)
+        for at in config.nodes
+    }
+    return Layout(_describe_tables(config.tables), nodes)
+
+
+def list_unapplied_edits(last: Layout, new: Layout, cluster: Topology) -> Iterator[str]:
+    """Yield each edit that the cluster does not have, with the procedure that applies it.
+
+    The file need not list every table and member, so a deleted entry is no edit.
+    """
+    tables = _describe_tables(cluster.schema.tables)
+    for name, settings in new.tables.items():
+        edits = _find_edits(last.tables.get(name, {}), settings, tables.get(name, {}))
+        if edits and name not in tables:
+            command = f"dynamo table create {name} {_format_fields(settings, omit='null')}"
+            yield f"tables.{name}: run `{command}`"
+        elif "conflict_rule" in edits:
+            yield f"tables.{name}.conflict_rule: create another table and copy the data"
+        elif edits:
+            paths = ", ".join(f"tables.{name}.{field}" for field in edits)
+            yield f"{paths}: run `dynamo table alter {name} {_format_fields(edits)} --wait`"
+    for member in merge_workers((cluster.target or cluster.ring).members):
+        if member.node in last.nodes and member.node in new.nodes:
+            actual = _describe_node(member, cluster.region_of(member.node))
+            edits = _find_edits(last.nodes[member.node], new.nodes[member.node], actual)
+            yield from _explain_node_edits(member.node, edits, actual)
+
+
+def _explain_node_edits(name: str, edits: Settings, actual: Settings) -> Iterator[str]:
+    path, wanted = f"nodes.{name}", actual | edits
+    if "weight" in edits:
+        yield f"{path}.weight: run `dynamo member commit weight {name} {edits['weight']} --wait`"
+    if paths := ", ".join(f"{path}.{field}" for field in ("host", "zone") if field in edits):
+        zone = f"{wanted['zone']}/" if "zone" in edits else ""
+        location = shlex.quote(f"{name}={zone}{wanted['host']}")
+        yield f"{paths}: run `dynamo member commit hosts {location} --wait`"
+    if "region" in edits and actual["region"]:
+        yield f"{path}.region: remove the node, and add an empty one in {edits['region']}"
+    elif "region" in edits:
+        yield f"{path}.region: run `dynamo region init {edits['region']}`"
+
+
+def _find_edits(last: Settings, new: Settings, actual: Settings) -> Settings:
+    """An empty value leaves the choice to the cluster."""
+    return {
+        field: value
+        for field, value in new.items()
+        if value and not any(_is_equal(field, value, at.get(field, "")) for at in (last, actual))
+    }
+
+
+def _is_equal(field: str, one: str, other: str) -> bool:
+    if field == "ttl" and not {one, other} & {"", "null"}:
+        return duration_ms(one) == duration_ms(other)
+    return one == other
+
+
+def _describe_node(member: Member, region: str) -> Settings:
+    weight = f"{member.weight:.12g}"
+    return {"host": member.host, "zone": member.zone, "weight": weight, "region": region}
+
+
+def _describe_tables(tables: Iterable[TableConfig]) -> dict[str, Settings]:
+    return {table.name: _describe_table(table) for table in tables}
+
+
+def _describe_table(table: TableConfig) -> Settings:
+    """Omit what the table ignores, and its id, which by default is its position in the file."""
+    omitted = {"name", "id"}
+    if table.is_global:
+        omitted |= {"r", "w", "sloppy"}
+    if table.is_strong:
+        omitted.add("quorum")
+    values = get_settings(table) | {"regions": format_regions(table.regions)}
+    return {
+        field: value if isinstance(value, str) else msgspec.json.encode(value).decode()
+        for field, value in values.items()
+        if field not in omitted
+    }
+
+
+def _format_fields(settings: Settings, omit: str = "") -> str:
+    derived = "n" if settings.get("regions") else ""
+    return shlex.join(
+        f"{field}={value}"
+        for field, value in settings.items()
+        if value not in ("", omit) and field != derived
+    )
