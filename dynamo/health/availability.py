@@ -115,17 +115,29 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
     down = [*stopped, *stalled]
     steps = {"Start": stopped, "Repair the disk of": stalled}.items()
     remedy = " ".join(f"{step} {', '.join(group_by_node(at))}." for step, at in steps if at)
-    if stopped and cluster.blocks_changes(stopped) and not cluster.regions:
-        remedy += (
-            " If their hosts are gone for good, run "
-            f"`dynamo member force {' '.join(group_by_node(stopped))}`, and then replace each."
-        )
+    if not cluster.regions:
+        remedy += _describe_replacement(cluster, stopped)
     yield from check_tables(cluster, [Obstacle(down, remedy), abstaining])
     if down and cluster.blocks_changes(down):
         voters = cluster.list_voters()
         up = f"{len(set(voters).difference(down))} of {len(voters)} members with a vote are up"
         up += ", not enough in a majority of the regions" if cluster.regions else ""
         yield Finding("critical", f"Only {up}: ring and table changes fail", remedy)
+
+
+def _describe_replacement(cluster: ClusterReport, stopped: list[str]) -> str:
+    """Return the steps that remain if the stopped members cannot be started."""
+    target = cluster.rings.target or cluster.rings.ring
+    staying = [name for name in group_by_node(stopped) if name in target.names]
+    steps = []
+    if stopped and cluster.blocks_changes(stopped):
+        steps.append(f"run `dynamo member force {' '.join(group_by_node(stopped))}`")
+    if staying:
+        commands = (
+            f"`dynamo member commit replace {at} NEW --address HOST:PORT`" for at in staying
+        )
+        steps.append(f"start a new node for each with `--join` and run {', '.join(commands)}")
+    return f" If their hosts are gone for good, {'; then '.join(steps)}." if steps else ""
 
 
 def check_replication(cluster: ClusterReport) -> Iterator[Finding]:

@@ -213,3 +213,30 @@ async def test_concurrent_checks_are_bounded(site: Site, monkeypatch: pytest.Mon
         monkeypatch.setattr(space_check, "CHECKS_MAX", 0)
         response = await db.change_members("weight", "n1", 2.0, epoch=db.ring().epoch)
         assert response.verdict == "busy"
+
+
+@pytest.mark.parametrize("change", ["none", "leave", "raise N"])
+async def test_space_can_be_freed_while_every_disk_is_full(site: Site, change: str) -> None:
+    async with site.running(4) as db:
+        await db.transactions.create_table("orders")
+        tables = db.table("cart"), db.strong("ledger"), db.transactions.table("orders")
+        for table in tables:
+            await fill(table, 1)
+        for name in site.cluster.names:
+            await site.leave_room(name, -0.5)
+        site.skip_checks()
+        if change == "leave":
+            assert (await db.change_members("leave", "n4")).verdict == "won"
+        elif change == "raise N":
+            await db.alter_table("ledger", n=4)
+        for name in site.cluster.names:
+            await site.leave_room(name, -3)
+            assert site.read_disk(name)["full"]
+        assert site.cluster.node("n1").core.topology.is_joint == (change != "none")
+        for key in "k0", "k1", "k2", "k3":
+            await tables[0].delete(key, context=(await tables[0].get(key)).context)
+            await tables[1].delete(key)
+            await tables[2].delete(key)
+        for name in "orders", "cart", "ledger":
+            await db.drop_table(name, timeout_ms=15_000)
+        assert not {"tx.orders", "cart", "ledger"} & (await db.tables()).keys()

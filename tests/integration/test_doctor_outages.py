@@ -12,6 +12,7 @@ from doctor_checks import Doctor
 
 from dynamo.config import NodeLimits, builtin
 from dynamo_client import Unavailable, connect
+from dynamo_client.cli import member_change
 from dynamo_client.cli.commands import doctor
 from dynamo_node import LocalCluster
 from dynamo_node.network.discovery import Discovery
@@ -92,6 +93,20 @@ async def test_a_rebuilding_node_beside_a_stopped_one(tmp_path: Path) -> None:
             await cluster.start("n2")
             await until(n3.is_serving, "n3 has rebuilt", 60)
             await require_agreement(cluster, set())
+
+
+async def test_each_step_after_the_loss_of_two_hosts_names_the_next(tmp_path: Path) -> None:
+    failing = WRITES | STRONG | {("session", "reads")}
+    async with LocalCluster(path=tmp_path, config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        await require_agreement(cluster, set())
+        await cluster.stop("n2")
+        await cluster.stop("n3")
+        undecided = await member_change.commit(db, "weight", ("n1", 2.0), None, wait=True)
+        assert "n2 at" in undecided.notes[1]
+        assert "dynamo doctor" in undecided.notes[-1]
+        await require_agreement(cluster, failing, "member force n2 n3`; then start a new node")
+        await member_change.force(db, ["n2", "n3"], yes=True)
+        await require_agreement(cluster, failing, "for good, start a new node")
 
 
 async def test_nodes_that_cannot_reach_each_other(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,5 +1,6 @@
 """After most hosts are lost, `force` and `replace` end with all that the survivors had."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -127,6 +128,9 @@ def test_the_losses_are_listed_by_table() -> None:
         f"single: {emptied} of 16 partitions lose every item",
     ]
     assert describe_table_losses(ring, TABLES[:2], ["n2"]) == []
+    stored = [replace(TABLES[1], name=name) for name in ("tx.orders", "tx-catalog", "tx-log")]
+    (line,) = describe_table_losses(ring, stored, ["n2", "n3"])
+    assert line.startswith("orders, the transactional tables' metadata: 16 of 16")
 
 
 @pytest.mark.parametrize("name", ["plain", "ledger"])

@@ -33,7 +33,9 @@ async def commit(
     response = await _submit(db, action, fields, epoch, wait)
     report = {"verdict": response.verdict, "epoch": response.epoch, "text": response.text}
     if response.verdict != "won":
-        return CommandResult(NOT_APPLIED, report, [], (f"{response.verdict}: {response.text}",))
+        causes = await _explain_undecided(db) if response.verdict == "open" else []
+        verdict = f"{response.verdict}: {response.text}"
+        return CommandResult(NOT_APPLIED, report, [], (verdict, *causes))
     if wait:
         await wait_for_completion(db)
         report["epoch"] = db.ring().epoch
@@ -42,6 +44,15 @@ async def commit(
     if action in REBALANCING_ACTIONS:
         notes.append("data is moving; follow it with `dynamo transfers --wait`")
     return CommandResult(DONE, report, [response.text], tuple(notes))
+
+
+async def _explain_undecided(db: Database) -> list[str]:
+    try:
+        lines = _format_unreachable(await _fetch_nodes(db))
+    except DynamoError:  # must not hide that the change may still be decided
+        return []
+    remedy = "a change needs a majority of the members; `dynamo doctor` says how to restore it"
+    return [*lines, remedy] if lines else []
 
 
 async def _submit(
