@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -51,6 +52,7 @@ class Cluster:
         self._node_limits = node_limits or {}
         self._process: ChildProcess | None = None
         self._details: dict[str, Any] = {}
+        self._has_killed = False
 
     async def __aenter__(self) -> "Cluster":
         self._path = Path(tempfile.mkdtemp(prefix="dynamo-bench-", dir=self._parent))
@@ -106,11 +108,17 @@ class Cluster:
     async def stop(self) -> None:
         """Stop all nodes cleanly. Raises CannotMeasure if that failed."""
         assert self._process is not None, "the cluster was never started"
-        if status := await self._process.stop(STOP_TIMEOUT_S):
+        expected, self._has_killed = int(self._has_killed), False  # `up` reports a dead node with 1
+        if (status := await self._process.stop(STOP_TIMEOUT_S)) != expected:
             raise CannotMeasure(
                 f"the cluster did not stop cleanly ({describe_exit(status)}):\n"
                 + self._process.output_tail()
             )
+
+    def kill_first_node(self) -> None:
+        """Send SIGKILL to the first seed, which stays down."""
+        os.kill(self.pids[0], signal.SIGKILL)
+        self._has_killed = True
 
     def anonymous_bytes(self) -> dict[str, int]:
         """Return each node's resident memory, excluding file pages (RssAnon)."""

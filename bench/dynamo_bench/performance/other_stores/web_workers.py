@@ -19,6 +19,7 @@ from dynamo_bench.harness.rounds import run_rounds
 from dynamo_bench.harness.security import client_environment
 from dynamo_bench.performance.other_stores import web_worker
 from dynamo_bench.performance.other_stores.adapter import StoreUnavailable, import_client
+from dynamo_bench.performance.other_stores.servers.group import ServerGroup
 from dynamo_bench.performance.other_stores.servers.redis import start_redis
 from dynamo_bench.performance.other_stores.web_worker import REDIS
 
@@ -53,19 +54,27 @@ def compare_web_workers(plan: WebPlan, directory: Path | None, as_json: bool) ->
     output.show_result(as_json, document, table, *map(Text, absent.values()))
 
 
+async def start_stores(
+    stack: AsyncExitStack, plan: WebPlan, directory: Path | None, absent: dict[str, str]
+) -> tuple[Path, Cluster, ServerGroup | None]:
+    """Return a scratch directory, the nodes and Redis. If Redis is missing, `absent` says why."""
+    scratch = Path(stack.enter_context(TemporaryDirectory(None, "dynamo-bench-", directory)))
+    cluster = await stack.enter_async_context(Cluster(scratch, authorizes=plan.is_secure))
+    tls = issue_client(cluster.certificates, "root") if plan.is_secure else None
+    stack.enter_context(client_environment(tls.environment() if tls else {}))
+    try:
+        import_client("redis")
+        redis = await start_redis(stack, scratch)
+    except StoreUnavailable as error:
+        redis, absent[REDIS] = None, str(error)
+    return scratch, cluster, redis
+
+
 async def _measure(
     plan: WebPlan, directory: Path | None, absent: dict[str, str]
 ) -> dict[str, list[Sample]]:
     async with AsyncExitStack() as stack:
-        scratch = Path(stack.enter_context(TemporaryDirectory(None, "dynamo-bench-", directory)))
-        cluster = await stack.enter_async_context(Cluster(scratch, authorizes=plan.is_secure))
-        tls = issue_client(cluster.certificates, "root") if plan.is_secure else None
-        stack.enter_context(client_environment(tls.environment() if tls else {}))
-        try:
-            import_client("redis")
-            redis = await start_redis(stack, scratch)
-        except StoreUnavailable as error:
-            redis, absent[REDIS] = None, str(error)
+        scratch, cluster, redis = await start_stores(stack, plan, directory, absent)
         spec = {"seeds": cluster.seeds, "redis": redis and redis.addresses[0]}
         workers = ClientProcesses(web_worker.__name__, spec, plan.processes, scratch)
         await stack.enter_async_context(workers)

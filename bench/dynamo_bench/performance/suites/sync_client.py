@@ -28,6 +28,7 @@ from dynamo_bench.harness.measure import LatencyStats, closed_loop, compute_stat
 from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
+from dynamo_bench.performance.other_stores.django_site.comparison import compare_django_sites
 from dynamo_bench.performance.other_stores.embedded import compare_embedded
 from dynamo_bench.performance.other_stores.web_workers import WebPlan, compare_web_workers
 from dynamo_client import RAW, connect, sync
@@ -51,6 +52,12 @@ WebWorkers = Annotated[
 ]
 Secure = Annotated[
     bool, typer.Option("--secure", help="With --web-workers, use TLS and authorization.")
+]
+Django = Annotated[
+    bool,
+    typer.Option(
+        "--django", help="With --web-workers, measure a Django site on gunicorn, and kill a node."
+    ),
 ]
 
 
@@ -76,14 +83,18 @@ def sync_client(
     embedded: Embedded = False,
     web_workers: WebWorkers = None,
     secure: Secure = False,
+    django: Django = False,
 ) -> None:
     """Compare the blocking client's gets with the asyncio client's, at 1 and 16 threads."""
     if embedded and web_workers:
         raise typer.BadParameter("pass --embedded or --web-workers, not both")
     if secure and not web_workers:
         raise typer.BadParameter("--secure needs --web-workers")
+    if django and not web_workers:
+        raise typer.BadParameter("--django needs --web-workers")
     if web_workers:
-        compare_web_workers(WebPlan(web_workers, rounds, seconds, secure), directory, as_json)
+        compare = compare_django_sites if django else compare_web_workers
+        compare(WebPlan(web_workers, rounds, seconds, secure), directory, as_json)
         return
     if embedded:
         compare_embedded(rounds, seconds, directory, as_json)

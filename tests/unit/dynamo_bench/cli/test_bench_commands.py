@@ -79,6 +79,18 @@ async def test_sync_compares_embedded_stores(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+async def test_a_django_site_fails_no_page_while_a_node_is_killed(tmp_path: Path) -> None:
+    options = ("--web-workers", "4", "--django", "--rounds", "1", "--seconds", "1")
+    status, document, errors = await bench("sync", *options, "--dir", str(tmp_path))
+    assert status == 0, errors
+    assert document["cases"].keys() >= {"dynamo-kv", "dynamo-kv, a node killed"}
+    for case in document["cases"].values():
+        assert case["pages"] > case["failed"] == 0
+    assert (document["ratio"] is None) == bool(document["absent"])
+    assert os.listdir(tmp_path) == []
+
+
+@pytest.mark.long
 async def test_sync_measures_web_workers(tmp_path: Path) -> None:
     options = ("--web-workers", "2", "--secure", "--rounds", "1", "--seconds", "0.1")
     status, document, errors = await bench("sync", *options, "--dir", str(tmp_path))
