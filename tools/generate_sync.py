@@ -141,7 +141,8 @@ def _render_wrapper(function: Function, target: Target) -> str:
     preamble = ""
     if target.delegate == "self._table" and function.name in TASKLESS:
         preamble = "connection, table = self._binding.resolve()\n"
-        preamble += _render_local_get(function.args) if function.name == "get" else ""
+        if function.name == "get":
+            preamble += _render_local_get(function.args) + _render_blocking_get(function.args)
         call = f"connection.run({call.removeprefix('self._')})"
     elif class_name == "Coroutine" or isinstance(function, ast.AsyncFunctionDef):
         call = f"{'self._connector' if target.classes else 'db'}.wait(lambda: {call})"
@@ -174,6 +175,19 @@ def _render_local_get(parameters: ast.arguments) -> str:
     found = "(item := table._get_locally(key, sort_key, timeout_ms)) is not None"
     conditions = "table._is_embedded", *defaults, "not unsupported", found
     return f"if {' and '.join(conditions)}:\n    return item\n"
+
+
+def _render_blocking_get(parameters: ast.arguments) -> str:
+    """A get from a cluster needs no coroutine either, unless its first round fails."""
+    arguments, conditions = ["key"], ["table._get_blocking is not None", "not unsupported"]
+    for parameter, default in zip(parameters.kwonlyargs, parameters.kw_defaults, strict=True):
+        if parameter.arg in ("sort_key", "r") or default is None:
+            arguments.append(parameter.arg)
+        else:
+            conditions.append(f"{parameter.arg} is {ast.unparse(default)}")
+    call = f"connection.try_round(table._get_blocking, {', '.join(arguments)})"
+    body = f"item = {call}\nif item is not None:\n    return item\n"
+    return f"if {' and '.join(conditions)}:\n{indent(body, '    ')}"
 
 
 def _forward_arguments(parameters: ast.arguments) -> str:

@@ -155,6 +155,7 @@ class StrongTable(Generic[V, MaybeV]):
         self.name, self.codec = name, codec
         self._operations, self._id, self._timeout_ms = operations, id, timeout_ms
         self._is_embedded = operations.local_reads is not None
+        self._get_blocking = self._bind_blocking_get()
 
     async def get(
         self,
@@ -682,6 +683,13 @@ class StrongTable(Generic[V, MaybeV]):
         """Return what `get` would, in the calling thread; None if that needs the event loop."""
         found = self._operations.get_locally(self._id, self.codec, key, sort_key, timeout_ms)
         return None if found is None else self._item(*found)
+
+    def _bind_blocking_get(self) -> Callable[..., StrongItem[V, MaybeV]] | None:
+        """Return a function for `Dispatcher.try_round`, if `get` adds nothing to a direct read."""
+        if self._is_embedded or not self._operations.has_direct_reads:
+            return None
+        build = partial(_decode_item, self.codec)
+        return partial(self._operations.get_register_blocking, self._id, build, self._timeout_ms)
 
     async def _get(self, place: ItemLocation, deadline_ms: float) -> StrongItem:
         return self._item(*await self._operations.get_register(place, deadline_ms))

@@ -27,7 +27,13 @@ from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.codec_checks import begin_update
 from dynamo_client._requests.expiry import build_unread_error
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
-from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
+from dynamo_client._requests.operations import (
+    REMOVED,
+    Operations,
+    RangeSelection,
+    TableHandle,
+    TimeLimit,
+)
 from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import RAW, Codec, decode_values
@@ -85,6 +91,7 @@ class Table(Generic[V, Current]):
 
             self._handle = TableHandle(id, READ_ONLY, strict)
             self._decode = partial(plain_value, codec)
+        self._get_blocking = self._bind_blocking_get()
 
     def get(
         self,
@@ -638,6 +645,15 @@ class Table(Generic[V, Current]):
         )
         needs_merge = self._merge is not None and item is not None and len(item.values) > 1
         return None if needs_merge else item
+
+    def _bind_blocking_get(self) -> Callable[..., Item[V]] | None:
+        """Return a function for `Dispatcher.try_round`, if `get` adds nothing to a direct read."""
+        operations = self._operations
+        if self._is_embedded or self._documents or self._merge is not None:
+            return None
+        if not (isinstance(operations, Operations) and operations.has_direct_reads):
+            return None
+        return partial(operations.get_blocking, self._handle, self._default_time_limit.timeout_ms)
 
     def _time_limit(self, timeout_ms: float | None) -> TimeLimit:
         return self._default_time_limit if timeout_ms is None else TimeLimit(timeout_ms)

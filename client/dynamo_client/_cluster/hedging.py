@@ -36,4 +36,4 @@ class Hedging:
         elif estimate > QUANTILE_MS_MIN:
             estimate -= STEP * (1 - QUANTILE) * estimate
         self._quantile_ms = estimate
-        self.delay_ms = min(max(estimate, DELAY_MS_MIN), DELAY_MS_MAX)
+        self.delay_ms = DELAY_MS_MIN if estimate < DELAY_MS_MIN else min(estimate, DELAY_MS_MAX)

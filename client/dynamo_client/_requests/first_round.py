@@ -17,7 +17,7 @@ from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTE
 from dynamo.messages.registry import parse
 from dynamo.model.placements import count_owners
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import ItemKey, PartitionId
+from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import PROTOCOL_12
 from dynamo.util.outliers import SLOW_MS_MIN
@@ -30,12 +30,14 @@ from dynamo_client._requests.coordinated import CoordinatedCall, record_success
 from dynamo_client._requests.quorum_read import SILENT_MS, ReplicaRead, rank_owners
 from dynamo_client._requests.register_read import RegisterRead, compare_ballots
 
-READS_PER_RANKING: Final = 8
+READS_PER_RANKING: Final = 16
 """So many consecutive reads may share one choice of owners, and one sample of their latencies.
 Raising it saves CPU time; lowering it leaves an owner that is slightly slower sooner."""
 
 NOT_SENT: Final = object()
 """The result of a request that its state machine must begin."""
+
+_VOTES_TYPES: Final[tuple[type, ...]] = (int, int, tuple, tuple, tuple, tuple)
 
 
 class FirstRound:
@@ -46,7 +48,8 @@ class FirstRound:
         self._id = 0
         self._peers: list[Peer] = []
         self._received: list[list[Message]] = []
-        self._took_ms: list[float] = []
+        self._took_ms: dict[int, float] = {}
+        """By position, the latencies of the peers that answered before the last one."""
         self._sent_ms = self._hedge_ms = self._slowest_ms = self._rtt_ms = 0.0
         self._links: list[Link] = []
         self._ranked_for: tuple[object, ...] = ()
@@ -66,9 +69,9 @@ class FirstRound:
         if len(response) == 3 and response[0] == REPLICA_RECORD:
             record = response[2]
             if record is None or type(record) is bytes:
-                confirmation = [(REPLICA_DIGEST, self._id, compute_digest(record))]
                 for messages in self._received[1:]:
-                    if messages != confirmation and messages != [response]:
+                    confirmation = REPLICA_DIGEST, self._id, compute_digest(record)
+                    if messages != [confirmation] and messages != [response]:
                         break
                 else:
                     self._finish_read()
@@ -86,11 +89,11 @@ class FirstRound:
             return NOT_SENT
         first = REGISTER_GETS, self._id, VALUES, (key,), epoch, timeout_ms
         others = REGISTER_GETS, self._id, BALLOTS, (key,), epoch, timeout_ms
-        votes = _parse(self._exchange(first, others, self._hedge_ms))
-        if votes is not None and votes[0] == REGISTER_VOTES and len(votes.payloads) == 1:
-            confirmation = [(REGISTER_VOTES, self._id, votes.ballots, (), (), ())]
-            if self._received.count(confirmation) == len(self._peers) - 1:
-                found = compare_ballots(votes, [votes.ballots])[0]
+        votes = self._exchange(first, others, self._hedge_ms)
+        if _is_single_vote(votes):
+            confirmation = [(REGISTER_VOTES, self._id, votes[2], (), (), ())]
+            if self._received.count(confirmation) == r - 1:
+                found = compare_ballots(votes, [votes[2]])[0]
                 if found is not None:
                     self._finish_read()
                     return found
@@ -138,12 +141,13 @@ class FirstRound:
     ) -> int:
         """Choose the owners. Return the timeout to send them, or 0 unless they are all healthy."""
         router, calls, now_ms = self._router, self._calls, self._calls.now_ms()
-        if now_ms >= deadline_ms:
+        if now_ms >= deadline_ms or table.extra:  # while N changes, R owners are no quorum
             return 0
-        ranked_for = calls.changes, table.id, r, router.owner_set(partition, table.serving)
+        n, partial_table = table.serving, table.id if r + table.w <= table.n else None
+        ranked_for = calls.changes, n, r, partial_table, router.owner_set(partition, n)
         if not self._reads_left or ranked_for != self._ranked_for:
             self._reads_left = 0
-            if not self._choose_owners(partition, table, r, now_ms):
+            if not self._choose_owners(partition, n, r, partial_table, now_ms):
                 return 0
             self._ranked_for, self._reads_left = ranked_for, READS_PER_RANKING
         self._id, self._sent_ms, hedging = calls.reserve_id(), now_ms, calls.hedging
@@ -154,14 +158,13 @@ class FirstRound:
         return int(deadline_ms - now_ms) + 1
 
     def _choose_owners(
-        self, partition: PartitionId, table: TableConfig, r: int, now_ms: float
+        self, partition: PartitionId, n: int, r: int, partial_table: TableId | None, now_ms: float
     ) -> bool:
-        router, n = self._router, table.serving
-        if router.view.rings.target is not None or table.extra:  # otherwise any R are a quorum
+        router = self._router
+        if router.view.rings.target is not None:  # otherwise any R are a quorum
             return False
         if len(router.owners(partition, n)) != count_owners(n):
             return False
-        partial_table = table.id if r + table.w <= table.n else None
         best = rank_owners(router, partition, n, [], now_ms, partial_table)
         self._peers, self._links, self._rtt_ms = best[:r], [], 0.0
         for peer in self._peers:
@@ -180,14 +183,12 @@ class FirstRound:
         """
         links, sent_ms, stamp = self._links, self._sent_ms, stamp_of(self._sent_ms)
         received: list[list[Message]] = []
-        took_ms: list[float] = []
-        self._received, self._took_ms = received, took_ms
+        self._received, self._took_ms = received, {}
         try:
             for link in links:
                 messages: list[Message] = []
                 link.collected = messages
                 received.append(messages)
-                took_ms.append(-1.0)
                 link.send_now(request, stamp)
                 request = others
             while True:
@@ -197,8 +198,8 @@ class FirstRound:
                 if all(received):
                     break
                 for at, messages in enumerate(received):
-                    if messages and took_ms[at] < 0:
-                        took_ms[at] = now_ms - sent_ms
+                    if messages:
+                        self._took_ms.setdefault(at, now_ms - sent_ms)
         except BaseException:  # from a signal handler; outside the wait, the links are also reset
             self._deliver()
             raise
@@ -214,7 +215,7 @@ class FirstRound:
         if self._reads_left == READS_PER_RANKING or slowest_ms > SLOW_MS_MIN:
             for at, peer in enumerate(self._peers):
                 peer.in_flight += 1
-                peer.record_response(slowest_ms if self._took_ms[at] < 0 else self._took_ms[at])
+                peer.record_response(self._took_ms.get(at, slowest_ms))
         self._reads_left -= 1
         self._calls.hedging.record_response(slowest_ms - self._rtt_ms)
 
@@ -227,9 +228,9 @@ class FirstRound:
     def _continue_read(self, read: ReplicaRead) -> ReplicaRead:
         now_ms = self._calls.now_ms()
         sent_ms = dict.fromkeys(self._peers, self._sent_ms)
-        for peer, messages, took_ms in zip(self._peers, self._received, self._took_ms, strict=True):
-            if took_ms >= 0 and messages[0][1:2] == (self._id,):
-                sent_ms[peer] = now_ms - took_ms  # the wait for the others is not its latency
+        for at, took_ms in self._took_ms.items():
+            if self._received[at][0][1:2] == (self._id,):
+                sent_ms[self._peers[at]] = now_ms - took_ms  # less the wait for the others
         self._adopt(read)
         read.continue_sent(sent_ms, self._hedge_ms)
         self._deliver()
@@ -240,6 +241,17 @@ class FirstRound:
         for peer, messages in zip(self._peers, self._received, strict=False):
             if messages:
                 self._calls.on_messages(peer, messages)
+
+
+def _is_single_vote(response: Message) -> bool:
+    """Return whether this is a `RegisterVotes` with one value, at a quarter of `parse`'s cost."""
+    if tuple(map(type, response)) != _VOTES_TYPES or response[0] != REGISTER_VOTES:
+        return False
+    try:
+        _, _, (_,), (changes,), (payload,), (expiry_ms,) = response
+    except ValueError:
+        return False
+    return type(changes) is type(expiry_ms) is int and (type(payload) is bytes or payload is None)
 
 
 def _parse(response: Message) -> Any:

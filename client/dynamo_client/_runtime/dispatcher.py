@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any, Final, cast
 
 from dynamo.errors import DynamoError
@@ -110,13 +111,45 @@ class Dispatcher:
         """Return whether the calling thread has borrowed the loop."""
         return self.is_held_by_caller() and _get_ident() != self._own_id
 
-    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        """Return the result of a coroutine that needs no task. An interrupt cancels it."""
-        context, outer_loop = copy_context(), _get_running_loop()
+    def try_round(self, begin: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+        """Return `begin(*arguments)`, called on the borrowed loop, or None if the loop is in use.
+
+        If it has not finished, `begin` returns a `partial` that creates a coroutine for the rest.
+        """
+        if self._callers or self.is_held_by_caller():
+            return None
+        outer_loop = _get_running_loop()
+        try:
+            if not self._try_borrow():
+                return None
+            try:
+                result = begin(*arguments)
+            except DynamoError:
+                self._give_back(outer_loop)
+                raise
+            if type(result) is partial:
+                return self.run(result(), True, outer_loop)
+            self._give_back(outer_loop)
+        except BaseException:
+            if self.is_held_by_caller():
+                self._end_borrowing(None, outer_loop)
+            raise
+        return result
+
+    def run(
+        self, coroutine: Coroutine[Any, Any, Any], is_borrowed: bool = False, outer_loop: Any = None
+    ) -> Any:
+        """Return the result of a coroutine that needs no task. An interrupt cancels it.
+
+        The other arguments take over from `try_round`.
+        """
+        context = copy_context()
+        if not is_borrowed:
+            outer_loop = _get_running_loop()
         request: BlockingRequest | None = None
         try:
             self._callers.add(coroutine)
-            if len(self._callers) == 1 and self._try_borrow():
+            if is_borrowed or (len(self._callers) == 1 and self._try_borrow()):
                 try:
                     awaited = context.run(coroutine.send, None)
                 except StopIteration as returned:  # usual, because a `FirstRound` awaits nothing
@@ -254,13 +287,17 @@ class Dispatcher:
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(request.cancel)
             return
+        self._end_borrowing(request, outer_loop)
+
+    def _end_borrowing(self, request: BlockingRequest | None, outer_loop: Any) -> None:
         assert self._router is not None, "only an open connection is lent"
         self.is_stepping = True
         if not self._is_polling:
             self._router.calls.reset()
             self._router.links.reset()
         self._is_polling, self.interrupt = False, None
-        request.cancel()
+        if request is not None:
+            request.cancel()
         self._give_back(outer_loop)
 
     # The side of the loop's thread

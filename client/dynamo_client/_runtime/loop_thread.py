@@ -85,6 +85,11 @@ class LoopThread:
             or find_green_selector_module()
         )
 
+    def try_round(self, begin: Callable[..., T], *arguments: object) -> T | None:
+        """Return the result of a `Dispatcher.try_round`, or None if the request needs `run`."""
+        dispatcher = self._background.dispatcher
+        return None if dispatcher is None else dispatcher.try_round(begin, arguments)
+
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `wait` for a coroutine that needs no task, in the calling thread if possible."""
         dispatcher = self._background.dispatcher

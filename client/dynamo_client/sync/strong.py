@@ -95,6 +95,10 @@ class StrongTable(Generic[V, MaybeV]):
             and (item := table._get_locally(key, sort_key, timeout_ms)) is not None
         ):
             return item
+        if table._get_blocking is not None and not unsupported and timeout_ms is None:
+            item = connection.try_round(table._get_blocking, key, sort_key)
+            if item is not None:
+                return item
         return connection.run(
             table.get(key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported)
         )

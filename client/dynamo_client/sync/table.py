@@ -198,6 +198,16 @@ class Table(Generic[V, Current]):
             and (item := table._get_locally(key, sort_key, timeout_ms)) is not None
         ):
             return item
+        if (
+            table._get_blocking is not None
+            and not unsupported
+            and timeout_ms is None
+            and blocking_repair is False
+            and session is None
+        ):
+            item = connection.try_round(table._get_blocking, key, sort_key, r)
+            if item is not None:
+                return item
         return connection.run(
             table.get(
                 key,

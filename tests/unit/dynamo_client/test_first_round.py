@@ -30,7 +30,7 @@ from dynamo.messages.strong import STRONG_PUT
 from dynamo.wire import Link
 from dynamo.wire.link import KIND_PING
 from dynamo_client._cluster.calls import Calls
-from dynamo_client.sync import RAW, Database, PermissionDenied, connect
+from dynamo_client.sync import RAW, Database, InvalidRequest, PermissionDenied, connect
 from dynamo_node import ThreadedCluster
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="borrowing needs epoll")
@@ -174,6 +174,32 @@ def test_a_first_round_sends_what_the_state_machine_sends(
         run_until_short(counts, lambda: [cluster.do(take_messages), request(table)])
         cluster.do(take_messages)
     assert len(sent & expected) >= (1 if is_write else 2)
+
+
+def test_a_get_without_a_coroutine_equals_one_with_it(
+    cluster: ClusterThread, counts: Counter[str]
+) -> None:
+    def compare(table: Any, key: str) -> None:
+        items = table.get(key, sort_key="s"), table.get(key, sort_key="s", timeout_ms=20_000)
+        assert len({(repr(item), item.found and item.expires_at) for item in items}) == 1
+        assert items[0].found == (key == "live")
+        with pytest.raises(InvalidRequest):
+            table.get(7)
+
+    with connect(cluster.seeds) as db:
+        for table in (db.table("session"), db.strong("ledger")):
+            for key in ("live", "deleted"):
+                table.put(key, 1, sort_key="s", ttl="1h")
+            table.delete("deleted", sort_key="s")
+            for key in ("live", "deleted", "missing"):
+                run_until_short(counts, partial(compare, table, key))
+
+
+def test_a_get_checks_the_connections_timeout(cluster: ClusterThread) -> None:
+    with connect(cluster.seeds, timeout_ms=float("inf")) as db:
+        for table in [db.table("session"), db.strong("ledger")] * 20:
+            with pytest.raises(InvalidRequest):
+                table.get("k")
 
 
 @pytest.mark.slow

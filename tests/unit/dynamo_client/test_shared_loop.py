@@ -250,6 +250,34 @@ def test_an_interrupt_anywhere_leaves_no_item_locked(
     gc.collect()
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("explicit_collections")
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("stride", [17, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("is_late", [False, True])
+def test_an_interrupted_get_never_answers_the_next(
+    cluster: ClusterThread, monkeypatch: pytest.MonkeyPatch, is_late: bool, stride: int
+) -> None:
+    """A late first round is continued by its state machine."""
+    slack_ms = -1000.0 if is_late else 1000.0
+    monkeypatch.setattr("dynamo_client._requests.first_round.TIMER_RESOLUTION_MS", slack_ms)
+    with connect(cluster.seeds) as db:
+        table = db.table("session", RAW)
+        for key in (b"interrupted", b"next"):
+            table.put(key, key, w=3)
+        point = misses = 0
+        while misses < 10:
+            put_until_borrowed(db, lambda: None)
+            if interrupt_at(point, KeyboardInterrupt(), lambda: table.get("interrupted")):
+                point, misses = point + stride, 0
+            else:
+                misses += 1
+            assert asyncio._get_running_loop() is None
+            assert table.get("next").value == b"next"
+        assert point > 10
+    gc.collect()
+
+
 def test_a_lock_whose_exit_is_skipped_is_released(db: Database) -> None:
     def interrupt_exit(frame: Any, event: str, _: object) -> None:
         if event == "call" and frame.f_code.co_name == "__exit__":
