@@ -29,7 +29,7 @@ from dynamo.model import system_tables
 from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import RangeScan, build_scan_range
 from dynamo.model.restores import Restores
-from dynamo.model.system_tables import CATALOG, COMMITS, ITEMS_PREFIX, SHARED
+from dynamo.model.system_tables import CATALOG, COMMITS, INDEX_PREFIX, ITEMS_PREFIX, SHARED
 from dynamo.model.transactional_regions import find_targets, holds_items
 from dynamo.model.types import Instant, ItemKey, NodeId, TableId
 from dynamo.strong.register import ANY_VERSION
@@ -99,7 +99,8 @@ class TableProtection(Component):
             return None
         name = _parse_name(key)
         suffix = system_tables.shorten_name(name)
-        regions = dict(find_targets(self._state.tables.values()).get(suffix, ()))
+        own = map(self._state.config.table, (ITEMS_PREFIX + suffix, INDEX_PREFIX + suffix))
+        regions = dict(find_targets(filter(None, own)).get(suffix, ()))
         restore = self._restores.find(ITEMS_PREFIX + suffix)
         is_restoring = restore is not None and bool(restore.created)
         try:

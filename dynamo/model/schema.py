@@ -216,6 +216,10 @@ class Schema(NamedTuple):
         ids = {table.id for table in self.tables if table.name == items}
         return self._replace(shadowed=tuple(sorted({*self.shadowed, *ids})))
 
+    def __hash__(self) -> int:
+        """The cache of encoded topologies hashes it for each message, so this avoids the tables."""
+        return hash((self.version, self.next_id))
+
     def has_same_quorums(self, other: "Schema") -> bool:
         """Return whether both use the same placements, and common tables the same quorums."""
         own = {table.id: table for table in self.tables}

@@ -51,4 +51,4 @@ class TableHistory:
 
 
 def _is_same(one: TableConfig, other: TableConfig) -> bool:
-    return (one.name, one.conflict_rule) == (other.name, other.conflict_rule)
+    return one is other or (one.name, one.conflict_rule) == (other.name, other.conflict_rule)

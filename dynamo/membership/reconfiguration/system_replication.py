@@ -180,6 +180,8 @@ def _list_shared_regions(topology: Topology) -> set[str]:
 
 def _list_shortfalls(schema: Schema, holders: int) -> list[tuple[TableConfig, int]]:
     """Return each table whose N is too low, with the required one."""
+    if all(table.n >= holders for table in schema.tables):
+        return []
     required = find_required_sizes(schema, holders)
     return [
         (table, n)

@@ -1,5 +1,6 @@
 """The commands and options of `dynamo-node`."""
 
+import os
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -314,7 +315,10 @@ def _choose_config(
 ) -> ClusterConfig:
     if config is None:
         names = () if regions is None else parse_region_names("--regions", regions)
-        return builtin(nodes or 3, str(data), port or 7400, regions=names)
+        chosen = builtin(nodes or 3, str(data), port or 7400, regions=names)
+        if os.path.isfile(saved := data / "cluster.yml"):  # Q is fixed at creation.
+            return replace(chosen, partitions=load(saved).partitions)
+        return chosen
     if (nodes, regions, port) != (None, None, None):
         raise typer.BadParameter(
             "cannot be combined with --nodes, --regions or --port; set those in the file",

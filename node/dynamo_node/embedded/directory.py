@@ -25,15 +25,17 @@ _OWN_NAMES = (LOCK, SOCKET, CLUSTER_ID, "founding", "n1", "lost+found")
 
 @contextmanager
 def open_directory(
-    path: Path, *, is_locked: bool
+    path: Path, *, is_locked: bool, partitions: int
 ) -> Iterator[tuple[ClusterDirectory, ClusterConfig]]:
-    """Create, protect and lock the directory. Raises InvalidRequest, StorageFailed, OSError."""
+    """Create, protect and lock the directory. `partitions` applies to a new store.
+
+    Raises InvalidRequest, StorageFailed, OSError.
+    """
     directory = ClusterDirectory(path)
     make_private(directory)
     with nullcontext() if is_locked else hold_lock(path / LOCK):
-        requested = (
-            load(directory.config_file) if directory.config_file.exists() else _build_config()
-        )
+        file = directory.config_file
+        requested = load(file) if file.exists() else _build_config(partitions)
         _require_embeddable(path, requested)
         config = directory.adopt(requested)
         me = config.nodes[0]
@@ -70,9 +72,9 @@ def hold_lock(file: Path) -> Iterator[None]:
         yield
 
 
-def _build_config() -> ClusterConfig:
+def _build_config(partitions: int) -> ClusterConfig:
     config = builtin(1)
-    return replace(config, nodes=(replace(config.nodes[0], limits=LIMITS),))
+    return replace(config, partitions=partitions, nodes=(replace(config.nodes[0], limits=LIMITS),))
 
 
 def make_private(directory: ClusterDirectory) -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 import structlog
 from structlog.typing import EventDict
 
-from dynamo.config import ConfigError, NodeConfig
+from dynamo.config import ClusterConfig, ConfigError, NodeConfig
 from dynamo.errors import Closed, CorruptData, InvalidRequest, StorageFailed
 from dynamo.ports import DISK_FULL
 from dynamo.process import real_time as time
@@ -49,11 +49,17 @@ class NodeThread:
     """Serves a directory from its creation until `stop` or a fatal error."""
 
     def __init__(
-        self, directory: Path, *, after: "NodeThread | None", listener: Listener | None = None
+        self,
+        directory: Path,
+        *,
+        after: "NodeThread | None",
+        listener: Listener | None = None,
+        partitions: int = ClusterConfig.partitions,
     ) -> None:
         """`after` had the directory before, and may still be stopping. A shared store passes the
         `listener` that has locked the directory, and this thread closes it."""
         self._listener, self._turn = listener, threading.Lock()
+        self._partitions = partitions
         self._reader: NodeReader | None = None
         """Set while the node serves."""
         self._paused: Node | None = None
@@ -191,7 +197,8 @@ class NodeThread:
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
         is_locked = self._listener is not None
-        with open_directory(self._directory, is_locked=is_locked) as (directory, config):
+        opening = open_directory(self._directory, is_locked=is_locked, partitions=self._partitions)
+        with opening as (directory, config):
             me, lock_status = config.nodes[0], (self._directory / LOCK).stat()
             async with running_node(
                 config,

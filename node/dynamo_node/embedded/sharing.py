@@ -73,8 +73,8 @@ def is_inherited(directory: Path) -> bool:
 class SharedAttachment:
     """One connection's use of a shared store. A process's last one stops its node, if it has it."""
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path, partitions: int) -> None:
+        self._directory, self._partitions = directory, partitions
 
     async def __aenter__(self) -> Attachment:
         if _PROCESS.pid != os.getpid():  # A fork made from C skips Python's fork hooks.
@@ -170,7 +170,9 @@ class SharedAttachment:
             if is_inherited(directory):  # Closing it any earlier would disturb the holder.
                 _PROCESS.inherited[directory]()
                 del _PROCESS.inherited[directory]
-            node = _PROCESS.nodes[directory] = NodeThread(directory, after=None, listener=listener)
+            node = _PROCESS.nodes[directory] = NodeThread(
+                directory, after=None, listener=listener, partitions=self._partitions
+            )
             stack.pop_all()
             return node
 

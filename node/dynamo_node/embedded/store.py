@@ -6,7 +6,9 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from threading import RLock
 
+from dynamo.config import ClusterConfig
 from dynamo.errors import InvalidRequest
+from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
 from dynamo.storage.files import DirectoryInUse
 from dynamo.wire.in_process import Attachment, InProcessNode
 from dynamo_node.embedded.node_thread import NodeThread
@@ -21,12 +23,27 @@ class Embedded(InProcessNode):
     if it cannot hold an embedded store, CorruptData if the data is damaged, and StorageFailed.
     """
 
-    def __init__(self, directory: str | os.PathLike[str], *, shared: bool = False) -> None:
+    def __init__(
+        self,
+        directory: str | os.PathLike[str],
+        *,
+        shared: bool = False,
+        initial_partitions: int = ClusterConfig.partitions,
+    ) -> None:
         """Opening creates `directory` if it is missing, and makes it private to this user.
 
         With `shared`, any number of this user's processes can open it. One of them runs the store,
         and another takes over when that one closes it, exits or is killed.
+
+        `initial_partitions` is the Q that a new store gets and keeps. Fewer make scans and table
+        changes cheaper, but a cluster that grows from the store should have four per node.
         """
+        if type(initial_partitions) is not int or not partitions_are_legal(initial_partitions):
+            raise InvalidRequest(
+                f"initial_partitions must be a power of two up to {PARTITIONS_MAX}, "
+                f"not {initial_partitions!r}"
+            )
+        self._partitions = initial_partitions
         if type(shared) is not bool:
             raise InvalidRequest(f"shared must be True or False, not {shared!r}")
         name = os.fspath(directory) if isinstance(directory, str | os.PathLike) else None
@@ -48,7 +65,9 @@ class Embedded(InProcessNode):
                 f"{directory} was open when this process was forked; to share it, pass shared=True "
                 "to every `Embedded`"
             )
-        return SharedAttachment(directory) if self.shared else _ExclusiveAttachment(directory)
+        if self.shared:
+            return SharedAttachment(directory, self._partitions)
+        return _ExclusiveAttachment(directory, self._partitions)
 
     def __repr__(self) -> str:
         return f"Embedded({str(self.directory)!r}{', shared=True' if self.shared else ''})"
@@ -73,12 +92,14 @@ class _Registry:
             self.disown()
         return directory in self._inherited
 
-    def acquire(self, directory: Path) -> NodeThread:
+    def acquire(self, directory: Path, partitions: int) -> NodeThread:
         with self._lock:
             if (node := self._latest.get(directory)) is not None:
                 node.fail_if_displaced()
             if node is None or node not in self._users or node.has_failed:
-                node = self._latest[directory] = NodeThread(directory, after=node)
+                node = self._latest[directory] = NodeThread(
+                    directory, after=node, partitions=partitions
+                )
                 node.stopped.add_done_callback(lambda _: self._forget(directory))
             self._users[node] = self._users.get(node, 0) + 1
             return node
@@ -103,11 +124,11 @@ os.register_at_fork(after_in_child=_REGISTRY.disown)
 
 
 class _ExclusiveAttachment:
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path, partitions: int) -> None:
+        self._directory, self._partitions = directory, partitions
 
     async def __aenter__(self) -> Attachment:
-        self._node = _REGISTRY.acquire(self._directory)
+        self._node = _REGISTRY.acquire(self._directory, self._partitions)
         try:
             await asyncio.wrap_future(self._node.started)
         except BaseException:

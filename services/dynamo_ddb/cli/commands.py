@@ -30,6 +30,8 @@ from dynamo_ddb.workers.roles import FirstWorker, Worker
 DEFAULT_SEEDS = "127.0.0.1:7400"
 LOCAL_BACKUPS = "dynamodb-backups"
 """Where `dynamo-node up` keeps them too, so that it can take over the directory."""
+LOCAL_PARTITIONS = 16
+"""Of a new store for `--data`. Each scan, new table and drop visits all; four nodes need these."""
 
 Seeds = Annotated[
     str, typer.Option(envvar="DYNAMO_SEEDS", help="Nodes to connect to, as HOST:PORT[,...].")
@@ -300,7 +302,8 @@ def _refuse_cluster_options(context: typer.Context) -> None:
 def _open_directory(directory: Path) -> Database:
     from dynamo_node import Embedded  # slow to import
 
-    return connect(Embedded(directory, shared=True), timeout_ms=TIMEOUT_MS)
+    store = Embedded(directory, shared=True, initial_partitions=LOCAL_PARTITIONS)
+    return connect(store, timeout_ms=TIMEOUT_MS)
 
 
 def _count_workers(text: str) -> int:
