@@ -66,7 +66,7 @@ from dynamo.model.types import ItemKey, TableId
 PERIOD_MS: Final = 2000.0
 SAMPLES_PER_PERIOD: Final = 2000
 """Raising it: keys with a smaller share are measured to within 10 %; lowering it: less CPU."""
-CHECKS_PER_PERIOD: Final = 40
+CHECKS_PER_PERIOD: Final = 30
 READS_PER_CHECK_MIN: Final = 10
 """Reads that are checked for staleness, in all tables together. More checks narrow the interval of
 the estimate; each costs about as much as a coordinated get."""
@@ -140,6 +140,8 @@ class _TableMeter:
         self.latency_ms: dict[str, Distribution] = {}
         self.value_bytes: Distribution = {}
         self.staleness: StaleCounts | None = None
+        self.reads_per_check = float(READS_PER_CHECK_MIN)
+        """It only rises, so a draw that its last value rejects needs no new one."""
         self.keys: dict[bytes, tuple[float, float]] = {}
         """Count and variance, by item key without partition and table."""
 
@@ -360,7 +362,9 @@ class LoadMeter:
             meter.planned += distance
             total += count
             if kind in _PLAIN_READS:
-                self._choose_check(meter.id, raw, index, count, source)
+                self._check_sequence = self._check_sequence * 48271 % 2147483647
+                if self._check_sequence * meter.reads_per_check < count * 2147483647:
+                    self._choose_check(meter, raw, index, count, source)
             if kind in (REPLICA_GETS, REGISTER_GETS):
                 self._add_key(meter, raw[3][index][6:], count, weight)
             elif kind in (REPLICA_GET, ACCEPTOR_STATE_REQUEST):
@@ -373,14 +377,16 @@ class LoadMeter:
         if _OPERATIONS[kind] == REPLICA_READ:
             meter.add_latency(REPLICA_READ, took_ms, total)
 
-    def _choose_check(self, id: int, raw: Any, index: int, count: float, source: Source) -> None:
+    def _choose_check(
+        self, meter: _TableMeter, raw: Any, index: int, count: float, source: Source
+    ) -> None:
         """Pass on a sample of `count` reads at random, so that each table gets its share."""
-        reads = self._reads[id] = self._reads.get(id, 0.0) + count
+        reads = self._reads[meter.id] = sum([meter.counts[kind] for kind in _PLAIN_READS], 0.0)
         tables = max(len(self._reads), len(self._reads_before))
-        expected = max(reads, self._reads_before.get(id, 0.0)) * tables
-        weight = max(expected / CHECKS_PER_PERIOD, float(READS_PER_CHECK_MIN), count)
-        self._check_sequence = self._check_sequence * 48271 % 2147483647
-        if self._check_sequence / 2147483647 * weight >= count:
+        expected = max(reads, self._reads_before.get(meter.id, 0.0)) * tables
+        meter.reads_per_check = max(expected / CHECKS_PER_PERIOD, meter.reads_per_check)
+        weight = max(meter.reads_per_check, count)
+        if self._check_sequence * weight >= count * 2147483647:
             return
         if (item := find_item(raw, index)) is not None:
             is_direct = _OPERATIONS[raw[0]] == REPLICA_READ
