@@ -69,17 +69,18 @@ def explain_probes(best: Candidate, limit: StalenessLimit | None) -> Iterator[st
     if limit is None or best.choice.probed is None or has_overlap(best.config):
         return
     stale, probes = best.choice.probed
+    quorums = f"at R={best.config.r} W={best.config.w}"
     if not probes or compute_interval(0.0, probes)[1] > limit.share:
         needed = f"{ceil(CLEAN_SAMPLES / limit.share):,}" if limit.share else ""
         yield (
-            f"The trial has too few reads to test a limit of {format_share(limit.share)}: it made "
-            f"{probes:,} right after a write"
+            f"The trial has too few reads to test a limit of {format_share(limit.share)} "
+            f"{quorums}: it made {probes:,} right after a write"
             + (f", and needs {needed}. Raise --rate or --seconds." if needed else ".")
         )
     elif compute_interval(stale / probes, probes)[1] > limit.share:
         yield (
-            f"The trial does not confirm the staleness limit: {stale:,} of {probes:,} reads right "
-            "after a write missed it, and later reads are only modelled."
+            f"The trial does not confirm the staleness limit {quorums}: {stale:,} of {probes:,} "
+            "reads right after a write missed it, and later reads are only modelled."
         )
 
 

@@ -27,10 +27,8 @@ def render_handout(table: str, parts: Iterable[str]) -> str:
     return render_page(f"Settings for {table}", parts)
 
 
-def render_verdict(
-    present: Side | None, proposed: Side | None, command: str | None
-) -> Iterator[str]:
-    """Yield the recommendation, with what it gains and what it gives up."""
+def render_verdict(proposed: Side | None, other: Side | None, command: str | None) -> Iterator[str]:
+    """Yield the recommendation, with what it gains and what it gives up against `other`."""
     if proposed is None:
         yield render_heading("No configuration meets all requirements")
         yield render_paragraph("The list of candidates shows what each lacks.")
@@ -39,8 +37,10 @@ def render_verdict(
     yield render_heading(f"Recommendation: {'use' if command else 'keep'} {settings}")
     keep = "The present settings meet the requirements, and no others are measurably faster."
     yield render_paragraph(f"`{command}`" if command else keep)
-    if present and command:
-        gains, costs = _list_advantages(proposed, present), _list_advantages(present, proposed)
+    if other:
+        settings = format_settings(other.candidate.config)
+        yield render_paragraph(f"Compared with the {other.title} settings, {settings}:")
+        gains, costs = _list_advantages(proposed, other), _list_advantages(other, proposed)
         lines = ("Gains:", "; ".join(gains)), ("Gives up:", "; ".join(costs))
         yield render_list((lead, f"{text or 'nothing measurable'}.") for lead, text in lines)
 
@@ -61,12 +61,10 @@ def render_evidence(sides: Sequence[Side], ranking: Ranking, notes: Sequence[str
     yield from (render_paragraph(note, muted=True) for note in notes)
     yield render_heading("Candidates")
     listed = {each.config: each for each in (*ranking.candidates, ranking.present)}
-    titles = {side.candidate.config: side.title for side in reversed(sides)}
-    shown = [
-        each
-        for at, each in enumerate(listed.values())
-        if at < CANDIDATES_SHOWN or each.config in titles
-    ]
+    titles = {side.candidate.config: side.title for side in sides}
+    order = {"proposed": 0, "present": 1, "alternative": 2, "": 3}
+    ordered = sorted(listed.values(), key=lambda each: order[titles.get(each.config, "")])
+    shown = ordered[:CANDIDATES_SHOWN]
     labels = [f"#{at} {titles.get(each.config, '')}".strip() for at, each in enumerate(shown, 1)]
     for name, share in ("Read", 1.0), ("Write", 0.0):
         yield from _render_chart(name, share, shown, labels)

@@ -64,10 +64,13 @@ class Recommendation(NamedTuple):
     """Those of the notes that say when the promises hold."""
     setting: Sequence[tuple[str, str]] = ()
     """The cluster, the time and the requirements, each after its label."""
+    alternative: Side | None = None
+    """If the present settings stay, the best other quorums that qualify."""
 
     @property
     def sides(self) -> list[Side]:
-        return [side for side in (self.present, self.proposed) if side]
+        other = self.proposed if self.command else self.alternative
+        return [side for side in (self.present, other) if side]
 
     @property
     def verdict(self) -> str:
@@ -115,7 +118,7 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         if best and _has_regions(live):  # this client cannot measure for other regions' users
             present, left = await _try(db, present, [best], question, question.trial)
             rivals = rivals if left and left[0].config == best.config else []
-            best = next(iter(left), None)
+            best, qualified = next(iter(left), None), left
         else:
             present, qualified = await _try(db, present, qualified, question, question.trial)
             best, rivals = _choose(present, qualified, question)
@@ -132,7 +135,9 @@ async def recommend(db: Database, question: Question) -> Recommendation:
     notes = [*_explain(live, question, analysis.impaired), *_explain_ties(best, rivals, question)]
     notes += _explain_medians(best)
     notes += evidence.explain_measurements(present.config, measured, limit) if present else ()
-    notes += evidence.explain_probes(best, limit) if best else ()
+    other = next(iter(_list_others(qualified, best)), None) if best and not command else None
+    probed = other if best and evidence.has_overlap(best.config) else best
+    notes += evidence.explain_probes(probed, limit) if probed else ()
     conditions = [*evidence.list_conditions(best.config, question.requirements)] if best else []
     sides = describe("present", present), describe("proposed", best)
     return Recommendation(
@@ -145,6 +150,7 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         question.demand,
         conditions,
         _describe_setting(live, question),
+        describe("alternative", other),
     )
 
 
@@ -166,8 +172,9 @@ def show(advice: Recommendation, table: str, report: Path | None, *, as_json: bo
         from dynamo_bench.tuning.live import handout  # it loads matplotlib
 
         notes = [note for note in advice.notes if note not in advice.conditions]
+        other = advice.present if advice.command else advice.alternative
         parts = [
-            *handout.render_verdict(advice.present, advice.proposed, advice.command),
+            *handout.render_verdict(advice.proposed, other, advice.command),
             *handout.render_context(advice.setting, advice.conditions),
             *handout.render_evidence(advice.sides, advice.ranking, notes),
         ]
@@ -227,9 +234,8 @@ def _choose(
 ) -> tuple[Candidate | None, list[Candidate]]:
     """Return the proposal and its rivals. A change must be measurably better than the present."""
     own = [present] if present and not present.lacks else []
-    if own:  # the same quorums with another `sloppy` are no faster
-        quorums = replace(own[0].config, sloppy=False)
-        qualified = [*(at for at in qualified if replace(at.config, sloppy=False) != quorums), *own]
+    if own:
+        qualified = [*_list_others(qualified, own[0]), *own]
     qualified = _drop_risky(qualified, question.requirements)
     if not qualified:
         return None, []
@@ -240,6 +246,12 @@ def _choose(
         best = best if is_faster and not is_too_close(before, after, share) else own[0]
     others = [each for each in qualified if each is not best]
     return best, [each for each in others if is_too_close(best.ranked, each.ranked, share)]
+
+
+def _list_others(candidates: Sequence[Candidate], own: Candidate) -> list[Candidate]:
+    """Leave out the same quorums with another `sloppy`, which are no faster."""
+    quorums = replace(own.config, sloppy=False)
+    return [each for each in candidates if replace(each.config, sloppy=False) != quorums]
 
 
 def _drop_risky(qualified: Sequence[Candidate], requirements: Requirements) -> list[Candidate]:

@@ -271,6 +271,15 @@ async def test_the_report_leads_with_the_recommendation(tmp_path: Path) -> None:
     assert sorted(parts, key=page.index) == parts
 
 
+async def test_settings_that_stay_are_compared_with_the_alternative(tmp_path: Path) -> None:
+    near = {node: [1.0] * 300 for node in ("n1", "n2", "n3")}
+    advice = await advise(build_live("abc", CART)._replace(round_trips_ms=near))
+    assert [side.candidate.config.r for side in advice.sides] == [2, 1]
+    show(advice, "cart", tmp_path / "cart.html", as_json=True)
+    parts = ["keep n=3 r=2", "n=3 r=1", "Gains", "own writes", "Gives up", "#1 present"]
+    assert sorted(parts, key=(tmp_path / "cart.html").read_text().index) == parts
+
+
 def test_a_write_pays_for_the_way_to_its_own_coordinator() -> None:
     """n3 is 20 ms from the other nodes and from the client, so its writes cross twice."""
     live, far = build_live("aab", CART), {0.00999: 0.0, 0.01: 500.0, inf: 500.0}
