@@ -62,6 +62,7 @@ from dynamo.model.load import (
 from dynamo.model.placements import count_majority
 from dynamo.model.stale_reads import StaleCounts
 from dynamo.model.types import ItemKey, TableId
+from dynamo.protocol import PROTOCOL_13, PROTOCOL_MAX
 
 PERIOD_MS: Final = 2000.0
 SAMPLES_PER_PERIOD: Final = 2000
@@ -120,9 +121,8 @@ class SampledRead(NamedTuple):
     sort_key: bytes
     weight: float
     """The number of reads that it stands for."""
-    source: Source
-    is_direct: bool
-    """Whether the client reads the replicas itself."""
+    ignores_notices: bool
+    """Whether the client reads the replicas itself, even those that are catching up."""
 
 
 class _TableMeter:
@@ -175,6 +175,8 @@ class LoadMeter:
         self.slow: deque[SlowEntry] = deque(maxlen=SLOW_REQUESTS_MAX)
         self.find_caller: Callable[[Source, int], Caller] = lambda source, id: Caller()
         """Takes a request's source and id."""
+        self.find_version: Callable[[Source], int] = lambda source: PROTOCOL_MAX
+        """Returns a client's protocol version."""
         self.on_slow: Callable[[SlowEntry], None] = lambda entry: None
         self.on_read: Callable[[SampledRead], None] = lambda read: None
         self.staleness: dict[int, StaleCounts] = {}
@@ -390,7 +392,8 @@ class LoadMeter:
             return
         if (item := find_item(raw, index)) is not None:
             is_direct = _OPERATIONS[raw[0]] == REPLICA_READ
-            self.on_read(SampledRead(item[0], item[1], item[2], weight, source, is_direct))
+            ignores_notices = is_direct and self.find_version(source) < PROTOCOL_13
+            self.on_read(SampledRead(item[0], item[1], item[2], weight, ignores_notices))
 
     def _add_key(self, meter: _TableMeter, name: bytes, count: float, weight: float) -> None:
         if (known := meter.keys.get(name)) is not None:

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 from simulated_loop import CLIENT, Simulation
+from simulated_regions import RegionSimulation
 from stale_reads import (
     CATALOG,
     KEYS,
@@ -70,6 +71,53 @@ def test_no_read_misses_a_write_that_is_a_second_old(fault: Fault) -> None:
 )
 def test_other_quorums_and_cluster_sizes(table: TableConfig, nodes: int, r: int | None) -> None:
     truth = read_during(restart, table, nodes, r)
+    assert (list_stale_paths(truth), truth.failures) == ([], 0)
+
+
+@LONG
+@pytest.mark.parametrize("writes_in", ["eu", "us"])
+def test_a_restart_in_one_of_two_regions(writes_in: str) -> None:
+    async def restart_each(simulation: RegionSimulation) -> None:
+        for machine in simulation.regions.list_machines("eu"):
+            await restart(simulation, machine.name)
+            await simulation.passing(500)
+
+    async def scenario(simulation: RegionSimulation, _: Database) -> Truth:
+        db, writer = await simulation.connect_in("eu"), await simulation.connect_in(writes_in)
+        truth = Truth(simulation, writer.table("catalog").put)
+        await truth.run(restart_each, list_readers(db), 100)
+        return truth
+
+    table = replace(CATALOG, regions=(("eu", 3), ("us", 3)))
+    truth = build_simulation(table, nodes=6).run(scenario)
+    assert (list_stale_paths(truth), truth.failures) == ([], 0)
+
+
+async def replace_disk(simulation: Simulation) -> None:
+    await simulation.passing(1500)
+    machine = simulation.cluster.machines["n3"]
+    machine.die()
+    await simulation.passing(2000)
+    machine.is_dead = False
+    machine.start()
+    await simulation.until(machine.is_serving)
+
+
+async def restart_while_another_leaves(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    async with connect(cluster.config.nodes[0].seed) as db:
+        restarting = asyncio.create_task(restart(simulation))
+        await simulation.passing(1500)
+        assert (await db.change_members("leave", "n4")).verdict == "won"
+        await restarting
+    assert "n4" in cluster.topology.members
+    await simulation.until(lambda: "n4" not in cluster.topology.members)
+
+
+@LONG
+@pytest.mark.parametrize("fault", [replace_disk, restart_while_another_leaves])
+def test_an_owner_that_is_receiving_partitions(fault: Fault) -> None:
+    truth = read_during(fault, nodes=4)
     assert (list_stale_paths(truth), truth.failures) == ([], 0)
 
 

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 
 from simulated_loop import Simulation
+from simulated_regions import RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.limits import Timing
@@ -24,13 +25,15 @@ Fault = Callable[[Simulation], Awaitable[None]]
 def build_simulation(*tables: TableConfig, nodes: int = 3, seed: int = 1) -> Simulation:
     """The timing is that of production."""
     shape = ScenarioConfig(nodes=nodes, spares=0, tables=tables, partitions=8, timing=Timing())
+    if regions := tuple(name for name, _ in tables[0].regions):
+        return RegionSimulation(seed, shape._replace(regions=regions))
     return Simulation(seed, shape)
 
 
 def list_behind(simulation: Simulation) -> list[str]:
     return [
-        name
-        for name, machine in simulation.cluster.machines.items()
+        machine.name
+        for machine in simulation.cluster.members()
         if machine.process is None
         or machine.process.kernel is None
         or machine.process.kernel.components.catch_up.find_tables(machine.clock.instant()[0])

@@ -63,9 +63,8 @@ class StalenessSampler(Component):
         owners = state.owners(partition, table)
         if len(owners) == 1:
             return
-        ignores = read.is_direct and read.source not in state.freshness.watchers
         peers = [node for node in owners if node in state.peers.up]
-        sample = _Sample(key, table, read.weight, now, set(), ignores, {}, peers)
+        sample = _Sample(key, table, read.weight, now, set(), read.ignores_notices, {}, peers)
         if state.me in owners and partition in self._ready:
             try:
                 sample.answers[state.me] = state.store.get(key)

@@ -37,3 +37,31 @@ async def test_not_even_the_first_get_uses_such_a_node(monkeypatch: pytest.Monke
     async with LocalCluster(3) as cluster:
         assert await asyncio.to_thread(get_all, cluster.seeds) == [7] * 30
     assert len(asked) < 10
+
+
+async def test_a_notice_ends_a_reused_choice_of_owners(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whichever node serves every third read is catching up from then on, in place of the last."""
+    read, served = ReplicaService._read, []
+
+    def read_nothing_if_behind(self, source, message):
+        state = self._state
+        if isinstance(source, int):
+            if state.me in state.freshness.behind:
+                return ReplicaRecord(REPLICA_RECORD, message.id, None)
+            served.append(state.me)
+        return read(self, source, message)
+
+    def find_tables(self, now_ms):
+        return frozenset(self._state.tables if self._state.me in served[2::3][-1:] else ())
+
+    def get_repeatedly(seeds: str) -> list[int]:
+        with connect(seeds, timeout_ms=30_000) as db:
+            db.table("session").put("k", 7, w=3)
+            return [db.table("session").get("k", r=1).get(0) for _ in range(30)]
+
+    monkeypatch.setattr("dynamo.coordination.reads.freshness.CHECK_INTERVAL_MS", 0.0)
+    monkeypatch.setattr(ReplicaService, "_read", read_nothing_if_behind)
+    monkeypatch.setattr(CatchUpMonitor, "find_tables", find_tables)
+    async with LocalCluster(3) as cluster:
+        assert await asyncio.to_thread(get_repeatedly, cluster.seeds) == [7] * 30
+    assert len(set(served)) > 1
