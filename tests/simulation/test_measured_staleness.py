@@ -21,6 +21,8 @@ from stale_reads import (
 from dynamo.coordination import load_meter
 from dynamo.coordination.reads import sampler
 from dynamo.kernel.catch_up import CatchUpMonitor
+from dynamo.messages.batch import BATCH_GET, BatchGet
+from dynamo.model.load import Caller
 from dynamo.model.stale_reads import StaleCounts, compute_interval
 from dynamo.protocol import PROTOCOL_12, PROTOCOL_13
 from dynamo_client import Database, connect
@@ -170,6 +172,17 @@ def test_open_samples_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         assert early.estimate(early.stale)[0].high > early.unverified / early.reads > 0
 
     build_simulation(CATALOG).run(scenario)
+
+
+@pytest.mark.parametrize("batch", [5, 500])
+def test_the_rate_of_checks_does_not_grow_with_the_load(batch: int) -> None:
+    meter, checks = load_meter.LoadMeter("n1"), []
+    meter.on_read = checks.append
+    request = BatchGet(BATCH_GET, 1, 1000, 0, CATALOG.id, ((b"k", b""),) * batch, 1)
+    for now_ms in range(0, 60_000, 10):
+        meter.count(Caller(), [request], {CATALOG.id: CATALOG}, 0.0, float(now_ms))
+    assert 13 < len(checks) / 60 < 19
+    assert sum(each.weight for each in checks) == pytest.approx(6000 * batch, rel=0.1)
 
 
 def test_the_interval_is_wilsons() -> None:
