@@ -47,6 +47,8 @@ KIND_QUICKEST: Final = 3
 """Sent between nodes at each ping interval, with `TransitTimes.quickest_us`."""
 KIND_TIME: Final = 4
 """Protocol 13. Without a field it subscribes to the peer's time; with one it reports that in ms."""
+TIME_CHECK_S: Final = 0.01
+"""How far the wall clock moves before a busy link reads the cluster time again."""
 TIME_REPORT_MS: Final = 250
 """A report precedes the next responses once the time has changed by this much. Raising it: a client
 notices a short pause later; lowering it: more reports."""
@@ -105,6 +107,7 @@ class Link(Sender):
         "_requests_at_beat",
         "_sent_at_beat",
         "_silent_ms",
+        "_time_checked_s",
         "_transit_times",
         "age_ms",
         "bytes_in",
@@ -135,6 +138,7 @@ class Link(Sender):
         self._hello_decoder = HelloDecoder()
         self._decoder = FrameDecoder(limits.frame_bytes_max)
         self._transit_times = TransitTimes()
+        self._time_checked_s = 0.0
         self._reported_ms: int | None = None
         """The time that the peer was last sent; None unless it has subscribed."""
         self.age_ms = 0
@@ -286,8 +290,9 @@ class Link(Sender):
         # Responses to this read leave when it has been handled, which saves a turn of the loop.
         is_scheduled, self._flushing = self._flushing, True
         try:
-            if self._reported_ms is not None:
-                self._report_time(self._reported_ms)
+            reported_ms = self._reported_ms
+            if reported_ms is not None and abs(time.time() - self._time_checked_s) >= TIME_CHECK_S:
+                self._report_time(reported_ms)
             if self.age_ms >= OLD_MS and self._decoder.cuts:
                 self._receive_per_frame(messages, self._decoder.cuts, now_ms, is_backlog)
             elif self._decoder.has_control:
@@ -436,6 +441,7 @@ class Link(Sender):
 
     def _report_time(self, reported_ms: int) -> None:
         time_ms = self._callbacks.read_time_ms()
+        self._time_checked_s = time.time() if time_ms else 0.0
         if time_ms and abs(time_ms - reported_ms) >= TIME_REPORT_MS:
             self._reported_ms = time_ms
             self.send((KIND_TIME, time_ms))

@@ -33,6 +33,7 @@ from dynamo.wire import (
 from dynamo_node.network.discovery import Discovery
 from dynamo_node.observability.tracing import NodeTracer
 from dynamo_node.runtime.assembly import Origin, _open_core, build_initial_ring
+from dynamo_node.runtime.changed_settings import SettingsCheck
 from dynamo_node.runtime.engines import open_store
 from dynamo_node.runtime.node import Node, RolledBack
 
@@ -111,7 +112,8 @@ async def _serve(reads: list[bytes], *, is_guarded: bool) -> None:
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
     config, me, metrics = _GUARDED if is_guarded else CONFIG, CONFIG.node("n2"), Metrics()
     opener = partial(open_store, me)
-    store, boot, core, _ = await _open_core(config, me, True, opener, _find_origin, metrics)
+    check = SettingsCheck(config, me.name, None, is_recorded=False)
+    store, boot, core, _ = await _open_core(config, me, True, opener, _find_origin, check, metrics)
     node = Node(config, core, store, boot, me.name, metrics)
     callbacks = Discovery(node).wrap(Callbacks(node.hello, node.opened, node.received, node.lost))
     if is_guarded:
