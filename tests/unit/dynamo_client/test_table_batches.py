@@ -27,6 +27,7 @@ from dynamo.messages.batch import (
     REPLICA_GETS,
     REPLICA_RECORDS,
 )
+from dynamo.messages.catch_up import CATCH_UP_WATCH
 from dynamo.messages.kv import GET, PUT, REPLICA_GET
 from dynamo.operations.capacity import Capacity
 from dynamo_client import (
@@ -311,7 +312,8 @@ async def test_items_beyond_the_coordinator_limit_are_not_retried(
 
 
 async def test_a_session_reads_its_own_batches(db: Database, cluster: FakeCluster) -> None:
-    """The preferred replica has missed the writes."""
+    """The preferred replica has missed the writes, and does not say so."""
+    cluster["n1"].rule(CATCH_UP_WATCH, silent)
     await cluster["n1"].stop()
     cart = db.session().table("cart")
     assert all_written(await cart.batch_put([(key, key) for key in KEYS], timeout_ms=3000))
