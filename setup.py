@@ -37,6 +37,7 @@ HOT_MODULES = [
     "dynamo/coordination/request_ids.py",
     "dynamo/coordination/forwarding.py",
     "dynamo/coordination/admission.py",
+    "dynamo/coordination/contention.py",
     "dynamo/coordination/reads/freshness.py",
     "dynamo/coordination/reads/get.py",
     "dynamo/coordination/reads/grouped.py",

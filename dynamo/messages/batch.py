@@ -127,6 +127,16 @@ class BatchResponse(NamedTuple):
 BATCH_RESPONSE = declare(BatchResponse, 82, check=_check_response)
 
 
+class ContentionNotice(NamedTuple):
+    """Asks a client to pace its bulk work, because others use the node. `id` is 0. Protocol 13."""
+
+    kind: int
+    id: int
+
+
+CONTENTION_NOTICE = declare(ContentionNotice, 487)
+
+
 class ReplicaGets(NamedTuple):
     """Request digests for the first `brief` keys and records for the rest."""
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgpack
 
+from dynamo.messages.batch import CONTENTION_NOTICE
 from dynamo.messages.kv import (
     CLUSTER_REQUEST,
     GET,
@@ -106,11 +107,11 @@ class FramesClient:
         return live_payloads(decode_record(answer.record), "siblings") if answer.record else ()
 
     async def next(self) -> Message | None:
-        """Return the next message other than a ping or pong, or None once closed."""
+        """Return the next message other than a ping, pong or notice, or None once closed."""
         while (raw := await self.next_raw()) is not None:
             if raw[0] == KIND_PING:
                 self.send((KIND_PONG,))
-            elif raw[0] != KIND_PONG:
+            elif raw[0] not in (KIND_PONG, CONTENTION_NOTICE):
                 return None if raw[0] == KIND_GOODBYE else parse(raw)
         return None
 

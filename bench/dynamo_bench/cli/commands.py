@@ -50,7 +50,13 @@ from dynamo_bench.performance.retail.ownership import choose_tables, holds_only_
 from dynamo_bench.performance.retail.regions import show_regional_replay
 from dynamo_bench.performance.retail.replay import CartComparison, Replayer, show_comparison
 from dynamo_bench.performance.suites import batches as batches_suite
-from dynamo_bench.performance.suites import catch_up, release_load, scale, strong_catch_up
+from dynamo_bench.performance.suites import (
+    bulk_jobs,
+    catch_up,
+    release_load,
+    scale,
+    strong_catch_up,
+)
 from dynamo_bench.performance.suites import cpu as cpu_suite
 from dynamo_bench.performance.suites import strong as strong_suite
 from dynamo_bench.performance.suites.dynamodb.commands import dynamodb, dynamodb_retail
@@ -329,9 +335,23 @@ def batches(
     value_bytes: ValueBytes = 1024,
     directory: Directory = None,
     as_json: Json = False,
+    beside: Annotated[
+        bool,
+        typer.Option(
+            "--beside",
+            help="Instead, measure batches of 500 beside 200 other requests a second.",
+        ),
+    ] = False,
 ) -> None:
     """Compare batches (100 items, 8 in flight) with single operations (64 in flight)."""
     facts, console = machine_facts(), output.create_console(stderr=as_json)
+    if beside:
+        plan, log = batches_suite.BatchPlan(rounds, seconds), create_step_logger()
+        bulk = uvloop.run(bulk_jobs.measure_rounds(directory, plan, keys, value_bytes, log))
+        checks = bulk_jobs.build_checks(bulk)
+        output.show_checks(console, checks)
+        output.show_result(as_json, bulk_jobs.as_json(bulk), bulk_jobs.build_table(bulk))
+        raise typer.Exit(0 if all(check.holds for check in checks) else 1)
 
     async def measure() -> batches_suite.Rounds:
         async with (

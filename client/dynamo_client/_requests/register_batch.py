@@ -1,5 +1,6 @@
 """Direct reads of many strong items, with one message per owner and group (decision 324)."""
 
+from functools import partial
 from typing import Final
 
 from dynamo.messages.batch import BATCH_BYTES_MAX, ITEMS_AT_ONCE_MAX
@@ -82,6 +83,33 @@ class RegisterBatch:
                 calls.begin(read, now_ms, is_retry=is_repeat)
                 sent.append((read, chunk))
         return sent
+
+
+async def read_in_slices(
+    router: Router, table: TableId, keys: list[ItemKey], deadline_ms: float
+) -> list[Outcome]:
+    """Like `RegisterBatch.collect`, but a large batch yields to other requests."""
+    bulk = router.calls.bulk
+    if len(keys) <= bulk.reads.minimum:
+        return await RegisterBatch(router, table, keys, deadline_ms).collect()
+    read = partial(_read_slice, router, table, keys, deadline_ms, [])
+    return await bulk.run(bulk.reads, [1] * len(keys), deadline_ms, read)
+
+
+async def _read_slice(
+    router: Router,
+    table: TableId,
+    keys: list[ItemKey],
+    deadline_ms: float,
+    sizes: list[int],
+    start: int,
+    end: int,
+) -> list[Outcome]:
+    if sum(sizes) > BATCH_BYTES_MAX:
+        return [None] * (end - start)
+    outcomes = await RegisterBatch(router, table, keys[start:end], deadline_ms).collect()
+    sizes.append(_measure(outcomes))
+    return outcomes
 
 
 def _measure(outcomes: list[Outcome]) -> int:

@@ -23,6 +23,7 @@ from dynamo.messages.batch import (
     split_into_messages,
 )
 from dynamo.messages.kv import Failed, failed, failure_of
+from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.capacity import Capacity
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up_batch
@@ -87,15 +88,10 @@ class BatchService:
         if session is not None:
             checks = [SessionReadCheck(session, (table.id, *key), table, r) for key in keys]
         r = encode_quorum("r", choose_batch_r(checks, r), table)
-        messages = [
-            BatchGet(
-                BATCH_GET, 0, timeout_ms, 0, table.id, tuple(keys[start:end]), r, strict, repair
-            )
-            for start, end in split_into_messages([0] * len(keys))
-        ]
+        batch = BatchGet(BATCH_GET, 0, timeout_ms, 0, table.id, tuple(keys), r, strict, repair)
         budget = ResponseBudget()
         results: list[StoredItem | DynamoError] = []
-        for index, response in enumerate(await self._send_all(messages, left_ms)):
+        for index, response in enumerate(await self._send_all(batch, [0] * len(keys), left_ms)):
             try:
                 if isinstance(response, Failed):
                     raise to_error(failure_of(response))
@@ -137,13 +133,8 @@ class BatchService:
             except InvalidRequest as error:
                 results[index] = error
         rows = tuple(_encode_write(writes[index], write_id) for index, write_id in ids.items())
-        messages = [
-            BatchPut(BATCH_PUT, 0, timeout_ms, 0, table.id, rows[start:end], w, options.strict)
-            for start, end in split_into_messages(
-                [len(writes[index].payload or b"") for index in ids]
-            )
-        ]
-        responses = await self._send_all(messages, left_ms)
+        batch = BatchPut(BATCH_PUT, 0, timeout_ms, 0, table.id, rows, w, options.strict)
+        responses = await self._send_all(batch, [len(row[3] or b"") for row in rows], left_ms)
         too_old: list[int] = []
         for index, response in zip(ids, responses, strict=True):
             if isinstance(response, Failed):
@@ -171,14 +162,21 @@ class BatchService:
         return [results[index] for index in range(len(writes))]
 
     async def _send_all(
-        self, messages: Sequence[BatchGet | BatchPut], left_ms: Callable[[], int]
+        self, batch: BatchGet | BatchPut, sizes: list[int], left_ms: Callable[[], int]
     ) -> list[Any]:
         """Return the node's response to each item, in order, after observing their timestamps."""
-        if len(messages) == 1:
-            parts = [await self._send(messages[0], left_ms)]
-        else:
-            parts = await asyncio.gather(*[self._send(message, left_ms) for message in messages])
-        responses = list(chain.from_iterable(parts))
+
+        async def send_slice(start: int, end: int) -> list[Any]:
+            sends = [
+                self._send(_select_items(batch, start + first, start + last), left_ms)
+                for first, last in split_into_messages(sizes[start:end])
+            ]
+            parts = [await sends[0]] if len(sends) == 1 else await asyncio.gather(*sends)
+            return list(chain.from_iterable(parts))
+
+        pacer, deadline_ms = self._api.prepare_pacer(), ASYNCIO.now_ms() + left_ms()
+        size = pacer.reads if isinstance(batch, BatchGet) else pacer.writes
+        responses = await pacer.run(size, [*map(weigh, sizes)], deadline_ms, send_slice)
         stamps = [each.stamp for each in responses if not isinstance(each, Failed)]
         self._api.ids.observe_all(stamps)
         return responses
@@ -196,14 +194,15 @@ class BatchService:
         if failure.code != Code.PERMISSION_DENIED or failure.unknown or count == 1:
             return [failed(0, failure)] * count
         # One forbidden key denies a whole message, but each item has a result of its own.
-        singles = [
-            message._replace(items=(row,))
-            if isinstance(message, BatchGet)
-            else message._replace(writes=(row,))
-            for row in rows
-        ]
+        singles = [_select_items(message, at, at + 1) for at in range(count)]
         parts = await asyncio.gather(*[self._send(single, left_ms) for single in singles])
         return list(chain.from_iterable(parts))
+
+
+def _select_items(batch: BatchGet | BatchPut, start: int, end: int) -> BatchGet | BatchPut:
+    if isinstance(batch, BatchGet):
+        return batch._replace(items=batch.items[start:end])
+    return batch._replace(writes=batch.writes[start:end])
 
 
 def check_item_count(count: int) -> None:

@@ -105,6 +105,14 @@ class ServedNode(NodeApi, Protocol):
 
 
 @runtime_checkable
+class SharedNode(Protocol):
+    """A node that has other clients than its API."""
+
+    def has_native_requests(self) -> bool:
+        """Return whether a native client has just sent a small request."""
+
+
+@runtime_checkable
 class TransactionalNode(Protocol):
     """A node that serves transactional tables."""
 

@@ -7,6 +7,7 @@ matches any ring. Sessions travel in tokens, so consecutive calls may go to diff
 
 import asyncio
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import NamedTuple, TypeVar
 
 from dynamo.config import TableConfig
@@ -29,10 +30,11 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
 from dynamo.messages.query import QueryResponse
-from dynamo.messages.strong import StrongPut
+from dynamo.messages.strong import StrongGet, StrongPut
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch, TouchResponse
 from dynamo.model.keys import item_key
 from dynamo.model.system_tables import CATALOG, describe_direct_write, holds_rows
+from dynamo.operations.bulk_pacer import BulkPacer
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up
 from dynamo.records.operation_token import OperationToken, decode_operation
@@ -40,8 +42,9 @@ from dynamo.records.restamping import compute_value_stamp, raise_stamp
 from dynamo.records.sessions import SessionReadCheck, SessionState
 from dynamo.ring import partition_of, token_of
 from dynamo.security.guard import Guard
+from dynamo_node.api.callers import CURRENT_CALLER
 from dynamo_node.api.errors import RequestFailed, to_error, to_failure
-from dynamo_node.api.node_api import NodeApi, Request
+from dynamo_node.api.node_api import NodeApi, Request, SharedNode
 from dynamo_node.api.operation_ids import OperationIds, WriteId
 from dynamo_node.api.status import StatusSource
 
@@ -55,6 +58,9 @@ RETRY_AFTER_MS = 50
 STOPPING = Failure(Code.NOT_SERVING, "the node is stopping; retry at another node")
 
 _STAMPED = (GetResponse, PutResponse, QueryResponse)
+
+IS_BATCH_ITEM: ContextVar[bool] = ContextVar("is_batch_item", default=False)
+"""Set in a task whose single request belongs to a batch, which need not yield to it."""
 
 T = TypeVar("T")
 
@@ -129,6 +135,8 @@ class ApiService:
         self._is_internal = is_internal
         self.node, self.guard, self.status = node, guard, status
         self.ids = ids
+        self._bulk = BulkPacer(ASYNCIO.now_ms)
+        self._shared_node = node if isinstance(node, SharedNode) else None
         self.is_stopping = False
         self.on_stop: set[Callable[[], object]] = set()
         """Callbacks with which `drain` ends the calls that have no deadline."""
@@ -136,6 +144,14 @@ class ApiService:
         self._open_calls = 0
         self._idle = asyncio.Event()
         self._idle.set()
+
+    def prepare_pacer(self) -> BulkPacer:
+        """Return the pacer of all callers' bulk work, after telling it of the native clients."""
+        if self._is_internal and CURRENT_CALLER.get() is None:
+            return BulkPacer(ASYNCIO.now_ms)  # upkeep must keep pace, so it does not yield
+        if self._shared_node is not None and self._shared_node.has_native_requests():
+            self._bulk.note_other_request()
+        return self._bulk
 
     def begin_call(self) -> bool:
         """Count a call as open. If this returns True, call `end_call` after its last byte."""
@@ -204,6 +220,10 @@ class ApiService:
         if timeout_ms <= 0:
             reason = "the deadline passed before the request could start; use a longer deadline"
             raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason))
+        if self._bulk.running:
+            pacer = self.prepare_pacer()
+            if isinstance(message, Get | Put | StrongGet | StrongPut) and not IS_BATCH_ITEM.get():
+                pacer.note_other_request()
         try:
             async with asyncio.timeout((timeout_ms + NODE_GRACE_MS) / 1000):
                 response = await self.node.call(message, timeout_ms)

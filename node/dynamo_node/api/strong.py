@@ -15,10 +15,12 @@ from dynamo.messages.strong import (
     StrongResponse,
     StrongTouch,
 )
+from dynamo.operations.bulk_pacer import WRITE_SLICE_MIN, SliceSize, weigh
+from dynamo.operations.scheduler import ASYNCIO
 from dynamo.records.operation_token import OperationToken
 from dynamo.strong.register import ANY_VERSION, NEVER, Verdict
 from dynamo_node.api.batches import ResponseBudget, check_item_count, check_writes
-from dynamo_node.api.service import ApiService, encode_ttl, start_countdown
+from dynamo_node.api.service import IS_BATCH_ITEM, ApiService, encode_ttl, start_countdown
 
 BATCH_CONCURRENCY = 128
 """Batch items in flight for all callers together; more wait. Raising it: faster batches when
@@ -51,6 +53,8 @@ class StrongService:
     def __init__(self, api: ApiService) -> None:
         self._api = api
         self._slots = asyncio.Semaphore(BATCH_CONCURRENCY)
+        # Each item is a request of its own here, so a read costs about as much as a write.
+        self._read_size, self._write_size = SliceSize(WRITE_SLICE_MIN), SliceSize(WRITE_SLICE_MIN)
 
     async def get(self, name: ItemName, timeout_ms: int) -> StrongResponse:
         """Read an item linearizably."""
@@ -120,25 +124,37 @@ class StrongService:
             budget.charge(index, [response.payload or b""])
             return response
 
-        return await self._run_all([partial(get, index) for index in range(len(names))], timeout_ms)
+        gets = [partial(get, index) for index in range(len(names))]
+        return await self._run_all(gets, self._read_size, [1] * len(gets), timeout_ms)
 
     async def put_batch(
         self, writes: Sequence[StrongWrite], timeout_ms: int
     ) -> list[tuple[StrongResponse, str] | DynamoError]:
         """Write the items concurrently. The batch is not a transaction."""
         check_writes([(write.item, write.payload) for write in writes])
-        return await self._run_all([partial(self.put, write) for write in writes], timeout_ms)
+        puts = [partial(self.put, write) for write in writes]
+        weights = [weigh(len(write.payload or b"")) for write in writes]
+        return await self._run_all(puts, self._write_size, weights, timeout_ms)
 
     async def _run_all(
-        self, requests: Sequence[Callable[[int], Awaitable[T]]], timeout_ms: int
+        self,
+        requests: Sequence[Callable[[int], Awaitable[T]]],
+        size: SliceSize,
+        weights: Sequence[int],
+        timeout_ms: int,
     ) -> list[T | DynamoError]:
         left_ms = start_countdown(timeout_ms)
 
         async def run(request: Callable[[int], Awaitable[T]]) -> T | DynamoError:
+            IS_BATCH_ITEM.set(True)
             try:
                 async with self._slots:
                     return await request(left_ms())
             except DynamoError as error:
                 return error.with_traceback(None)  # its frames would retain a rejected value
 
-        return await asyncio.gather(*map(run, requests))
+        async def run_slice(start: int, end: int) -> list[T | DynamoError]:
+            return await asyncio.gather(*map(run, requests[start:end]))
+
+        deadline_ms = ASYNCIO.now_ms() + timeout_ms
+        return await self._api.prepare_pacer().run(size, weights, deadline_ms, run_slice)

@@ -33,6 +33,9 @@ class TrustedNode:
     def config(self) -> ClusterConfig:
         return self._node.core.config
 
+    def has_native_requests(self) -> bool:
+        return self._node.has_native_requests()
+
     async def call(self, message: Request, deadline_ms: int) -> Response:
         return await self._node.call(message, deadline_ms, is_trusted=True)
 

@@ -679,7 +679,7 @@ STORE: tuple[Bound, ...] = (
 
 CLIENT: tuple[Bound, ...] = (
     Bound(
-        "requests that an overloaded client rejects in one turn of its event loop without yielding",
+        "consecutive requests of one task that an overloaded client rejects without yielding",
         ("dynamo_client._cluster.calls:EARLY_REJECTIONS_MAX",),
         "further ones fail on the next turn",
         "",

@@ -198,3 +198,21 @@ def test_a_caller_that_retries_early_rejections_at_once_cannot_block_the_loop() 
         assert not calls.early_rejections
 
     run_virtually(scenario())
+
+
+def test_any_number_of_tasks_in_one_turn_are_rejected_early() -> None:
+    async def scenario() -> list[object]:
+        server = Server()
+        calls = server.calls
+
+        async def request() -> None:
+            if calls.early_rejections:
+                calls.reject_early(calls.now_ms() + TIMEOUT_MS)
+
+        await server.offer(3, 1500)
+        for _ in range(200):
+            server.send()
+        requests = [request() for _ in range(3 * EARLY_REJECTIONS_MAX)]
+        return await asyncio.gather(*requests, return_exceptions=True)
+
+    assert {type(each) for each in run_virtually(scenario())} == {Overloaded}

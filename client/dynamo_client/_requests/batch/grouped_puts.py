@@ -49,6 +49,8 @@ class PutCoalescer:
     ) -> Future | None:
         """Return the future of the put's `FirstOutcome`, or None if it should be sent alone."""
         calls = self._calls
+        if calls.bulk.running:
+            calls.bulk.note_other_request()
         if not self._count:
             is_idle = not (self._was_busy or calls.in_flight)
             # A blocked caller runs no further iteration, and a span belongs to one caller.

@@ -7,6 +7,7 @@ operation id.
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dynamo.errors import (
@@ -33,6 +34,7 @@ from dynamo.messages.batch import (
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
 from dynamo.messages.registry import parse
 from dynamo.model.types import TableId
+from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.capacity import Capacity
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS, keep_open, mark_retry
@@ -57,7 +59,7 @@ from dynamo_client._requests.operations import (
     write_error,
 )
 from dynamo_client._requests.partial_decode import decode_sole_value
-from dynamo_client._requests.register_batch import RegisterBatch
+from dynamo_client._requests.register_batch import read_in_slices
 from dynamo_client._requests.register_read import Outcome
 from dynamo_client._requests.stale_reads import DecidedBallots
 from dynamo_client._requests.ttl import parse_reported_ms, parse_ttl_ms
@@ -122,9 +124,8 @@ class BatchOperations(Operations):
             repair = as_flag("blocking_repair", handle.blocking_repair)
             await self._read_via_coordinators(batch, 0 if r is None else quorum, repair)
         else:
-            pending = [*range(len(keys))]
-            while pending and batch.failures < FAILED_ROUNDS:
-                pending = await self._read_replicas(batch, pending)
+            read = partial(self._read_slice, batch)
+            await self._bulk.run(self._bulk.reads, [1] * len(keys), deadline_ms, read)
         self._clock.observe_all(batch.stamps, self._calls.now_ms())
         unresolved = [index for index, found in enumerate(batch.found) if found is None]
         if unresolved:
@@ -148,7 +149,8 @@ class BatchOperations(Operations):
         slots = max(len(writes), sum(puts.sizes) * IN_FLIGHT_ITEMS_MAX // BATCH_BYTES_MAX)
         await self._acquire_slots(slots, deadline_ms)
         try:
-            results = await self._send_puts(puts)
+            weights, send = [weigh(size) for size in puts.sizes], partial(self._send_puts, puts)
+            results = await self._bulk.run(self._bulk.writes, weights, deadline_ms, send)
         finally:
             self._in_flight.release(slots)
         failed = [index for index, response in enumerate(results) if type(response) is not bytes]
@@ -175,9 +177,20 @@ class BatchOperations(Operations):
         router, id = self._router, places.table.id
         if allow_stale:
             return await self._decided.read(router, id, places.item_keys(), deadline_ms)
-        return await RegisterBatch(router, id, places.item_keys(), deadline_ms).collect()
+        return await read_in_slices(router, id, places.item_keys(), deadline_ms)
 
     # reading
+
+    async def _read_slice(self, batch: BatchRead, start: int, end: int) -> list[int]:
+        """Return the items that are still unread after FAILED_ROUNDS."""
+        pending = [*range(start, end)]
+        while pending and batch.failures < FAILED_ROUNDS:
+            pending = await self._read_replicas(batch, pending)
+        return pending
+
+    async def _coordinate_slice(self, gets: _BatchRequest, start: int, end: int) -> list[Any]:
+        results = await self._coordinate(gets, [*range(start, end)])
+        return results[start:end]
 
     async def _read_replicas(self, batch: BatchRead, pending: list[int]) -> list[int]:
         """Read the replicas once; return the items that failed or did not fit a response."""
@@ -282,7 +295,8 @@ class BatchOperations(Operations):
         )
         await self._acquire_slots(len(items), batch.deadline_ms)
         try:
-            results = await self._coordinate(gets, [*range(len(items))])
+            bulk, read = self._bulk, partial(self._coordinate_slice, gets)
+            results = await bulk.run(bulk.reads, [1] * len(items), batch.deadline_ms, read)
         finally:
             self._in_flight.release(len(items))
         for index, raw in enumerate(results):
@@ -339,9 +353,9 @@ class BatchOperations(Operations):
         options = 0 if w is None else as_quorum("W", w, places.table), handle.strict
         return _BatchRequest(BATCH_PUT, places, items, sizes, options, deadline_ms)
 
-    async def _send_puts(self, puts: _BatchRequest) -> list[Any]:
-        """Return a context or failure per write, after at most one failover."""
-        indexes = [*range(len(puts.items))]
+    async def _send_puts(self, puts: _BatchRequest, start: int, end: int) -> list[Any]:
+        """Return a context or failure per write of a slice, after at most one failover."""
+        indexes = [*range(start, end)]
         results = await self._coordinate(puts, indexes)
         failed = self._take_contexts(puts, indexes, results)
         lost = [at for at in failed if self._can_fail_over(puts.places.at(at), results[at])]
@@ -352,7 +366,7 @@ class BatchOperations(Operations):
             self._take_contexts(puts, lost, later)
             for at in lost:
                 results[at] = keep_open(later[at], results[at].unknown)
-        return results
+        return results[start:end]
 
     def _can_fail_over(self, place: ItemLocation, failure: Failure) -> bool:
         """Whether a coordinator was lost or silent, or is full while another one may have room."""

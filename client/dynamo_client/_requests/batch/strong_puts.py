@@ -22,6 +22,7 @@ from dynamo.messages.strong import (
     StrongResponse,
 )
 from dynamo.model.types import OperationId
+from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import PROTOCOL_12
 from dynamo.strong.register import Verdict
@@ -197,10 +198,23 @@ async def put_in_batches(
     makes the nodes exchange the item's old value, and too many would overflow their links.
     """
     check_count(len(writes))
-    results: list[Any] = [None] * len(writes)
     in_turn = partial(_finish_in_turn, asyncio.Semaphore(CONCURRENCY), finish)
-    await _put_from(router, writes, 0, [], deadline_ms, in_turn, results)
-    return results
+    bulk, weights = router.calls.bulk, [weigh(len(write.payload or b"")) for write in writes]
+    send = partial(_put_slice, router, writes, deadline_ms, in_turn)
+    return await bulk.run(bulk.strong_writes, weights, deadline_ms, send)
+
+
+async def _put_slice(
+    router: Router,
+    writes: Sequence[RegisterWrite],
+    deadline_ms: float,
+    finish: Finish,
+    start: int,
+    end: int,
+) -> list[Any]:
+    results: list[Any] = [None] * end
+    await _put_from(router, writes[:end], start, [], deadline_ms, finish, results)
+    return results[start:]
 
 
 async def _put_from(

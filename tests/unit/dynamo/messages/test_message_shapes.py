@@ -102,6 +102,7 @@ SAMPLES: list[Any] = [
     x.AntiEntropyRequest(x.ANTI_ENTROPY_REQUEST, 23),
     b.BatchPut(b.BATCH_PUT, 1, 9, 1, 1, ((b"k", b"", None, b"v", b"o", False, 0),), 0),  # type: ignore[arg-type]
     b.BatchGet(b.BATCH_GET, 1, 9, 1, 1, ((b"k", b""),), 0),  # type: ignore[arg-type]
+    b.ContentionNotice(b.CONTENTION_NOTICE, 0),
     b.BatchResponse(b.BATCH_RESPONSE, 1, ((m.PUT_RESPONSE, 1, b"c", 5, 0),)),
     b.ReplicaGets(b.REPLICA_GETS, 1, 1, (KEY, KEY)),  # type: ignore[arg-type]
     b.ReplicaPuts(b.REPLICA_PUTS, 1, ((KEY, b"record", b""),)),  # type: ignore[arg-type]

@@ -1,0 +1,80 @@
+"""Decides which clients to tell that their bulk work delays other clients (decision 071).
+
+Invariant: a client is told only of other connections' small requests. It knows better than the
+node whether its own are waiting. Probes, watches and administrative requests do not count.
+"""
+
+from math import inf
+from typing import Any, Final
+
+from dynamo.coordination.item_requests import BATCHES, MALFORMED, count_items
+from dynamo.limits import LARGE_WRITE_BYTES
+from dynamo.messages.batch import BATCH_PUT
+from dynamo.messages.events import Source
+from dynamo.messages.kv import CLUSTER_REQUEST, GET, PUT, REPLICA_GET
+from dynamo.messages.query import QUERY, QUERY_KEYS
+from dynamo.messages.strong import STRONG_COUNT, STRONG_GET, STRONG_PUT, STRONG_PUTS, STRONG_TOUCH
+from dynamo.messages.ttl import TOUCH
+
+RECENT_MS: Final = 250.0
+"""How long a request counts. Raising it protects rarer requests; lowering it lets bulk work return
+to its full rate sooner."""
+NOTICE_INTERVAL_MS: Final = 100.0
+SMALL_READ_ITEMS: Final = 32
+"""Clients send up to this many concurrent gets in one message."""
+
+_SINGLES: Final = frozenset((GET, REPLICA_GET, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_TOUCH))
+_PUTS: Final = frozenset((PUT, STRONG_PUT))
+
+
+class Contention:
+    """The recent requests of one node's clients."""
+
+    def __init__(self) -> None:
+        self._latest: Source = -1
+        self._latest_ms = self._other_ms = -inf
+        """When `_latest`, and any other client, last sent a small request."""
+        self._bulk_ms: dict[Source, float] = {}
+        self._notified_ms: dict[Source, float] = {}
+
+    def record(self, source: Source, raw: Any, now_ms: float) -> bool:
+        """Note an unparsed request. Return whether to send its client a `ContentionNotice`."""
+        try:
+            kind = raw[0]
+            if kind in _SINGLES or (kind in _PUTS and len(raw[8] or b"") < LARGE_WRITE_BYTES):
+                self._record_small(source, now_ms)
+                return False
+            if kind in BATCHES:
+                items = count_items(raw)
+                is_bulk = items > SMALL_READ_ITEMS or kind in (BATCH_PUT, STRONG_PUTS)
+            elif kind in (QUERY, QUERY_KEYS):
+                is_bulk = raw[4][:6] != raw[5][:6]
+                items = 1
+            else:  # a new client learns of the others before its first batch
+                return kind == CLUSTER_REQUEST and self.has_others(source, now_ms)
+        except MALFORMED:
+            return False  # the kernel has closed the connection
+        if is_bulk:
+            self._bulk_ms[source] = now_ms
+        elif now_ms - self._bulk_ms.get(source, -inf) > RECENT_MS:  # else the end of a batch
+            self._record_small(source, now_ms)
+        if (items == 1 and not is_bulk) or not self.has_others(source, now_ms):
+            return False
+        if now_ms - self._notified_ms.get(source, -inf) < NOTICE_INTERVAL_MS:
+            return False
+        self._notified_ms[source] = now_ms
+        return True
+
+    def has_others(self, source: Source, now_ms: float) -> bool:
+        """Return whether a client other than `source` has just sent a small request."""
+        return now_ms - (self._other_ms if source == self._latest else self._latest_ms) < RECENT_MS
+
+    def disconnect(self, source: Source) -> None:
+        """Forget a closed connection."""
+        self._bulk_ms.pop(source, None)
+        self._notified_ms.pop(source, None)
+
+    def _record_small(self, source: Source, now_ms: float) -> None:
+        if source != self._latest:
+            self._latest, self._other_ms = source, self._latest_ms
+        self._latest_ms = now_ms

@@ -1,0 +1,204 @@
+"""Sends batches and scans in slices while other requests use the nodes (decision 071).
+
+A slice takes a fixed time, for its round trips and its sync, plus a time per item. An occasional
+slice of one item measures the fixed time, and the others are sized to take a small multiple of it.
+Other requests then wait for a few times their usual latency, and most of a slice's time is still
+spent on its items, however slow the disks or the network are.
+
+Invariant: every item is sent exactly once. What remains after YIELD_SHARE of its timeout is sent
+without pacing, as is everything while there are no other requests.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from math import ceil
+from typing import Final, TypeVar
+
+from dynamo.messages.query import QueryResponse
+from dynamo.model.ranges import KeyRange
+from dynamo.operations.capacity import Capacity
+
+LATENCY_FACTOR: Final = 3.0
+"""A slice's target latency, as a multiple of one item's. Raising it speeds up bulk work; lowering
+it speeds up the other requests. Below 2, bulk work loses over half of its rate."""
+WRITE_SLICE_MIN: Final = 32
+READ_SLICE_MIN: Final = 128
+PAGE_SLICE_MIN: Final = 64
+"""The smallest slices, in items. A batch or page of that size is not bulk work, and never waits."""
+ITEM_BYTES: Final = 4096
+"""A value counts as one more item for each such part of it."""
+SLOTS: Final = 1024
+"""The parts into which concurrent slices divide their turn, and the items of the largest slice."""
+PROBE_INTERVAL: Final = 16
+PROBES_KEPT: Final = 5
+"""The full slices between two slices of one item, and how many of those the estimate covers."""
+SHARED_WORK_MS: Final = 300.0
+"""How much bulk work is paced after the last sign of other requests. Idle time does not count,
+so the first batch after a pause is paced too."""
+YIELD_SHARE: Final = 1 / 3
+STALL_MS: Final = 500.0
+"""A slice that takes longer is probably waiting for a failed node, and gives up its turn."""
+
+T = TypeVar("T")
+
+
+def weigh(value_bytes: int) -> int:
+    """Return how many items a value counts as."""
+    return 1 + value_bytes // ITEM_BYTES
+
+
+class SliceSize:
+    """The number of items that one kind of bulk work may have in flight."""
+
+    def __init__(self, minimum: int) -> None:
+        self.minimum, self._items = minimum, float(minimum)
+        self._probes_ms: deque[float] = deque(maxlen=PROBES_KEPT)
+        self._until_probe = 0.0
+
+    @property
+    def fixed_ms(self) -> float:
+        """The median latency of one item; 0 until it has been measured."""
+        probes_ms = sorted(self._probes_ms)
+        return probes_ms[(len(probes_ms) - 1) // 2] if probes_ms else 0.0
+
+    def choose(self) -> int:
+        """Return the size of the next slice, which is 1 for a probe."""
+        if self._until_probe > 0:
+            return int(self._items)
+        self._until_probe = PROBE_INTERVAL if len(self._probes_ms) > 1 else 1
+        return 1
+
+    def record(self, chosen: int, share: float, took_ms: float) -> None:
+        """Adapt to the latency of a slice that had `share` of the `chosen` size."""
+        if chosen == 1:
+            self._probes_ms.append(took_ms)
+            return
+        self._until_probe -= share
+        ratio = LATENCY_FACTOR * self.fixed_ms / took_ms if took_ms else 1.0
+        items = self._items * min(max(ratio, 0.5), LATENCY_FACTOR) ** (share / 2)
+        self._items = min(max(items, self.minimum), SLOTS)
+
+
+class BulkPacer:
+    """The bulk work of one client, or of all API callers of one node."""
+
+    def __init__(self, now_ms: Callable[[], float]) -> None:
+        self._now_ms, self._turns = now_ms, Capacity(SLOTS)
+        self.writes, self.strong_writes = SliceSize(WRITE_SLICE_MIN), SliceSize(WRITE_SLICE_MIN)
+        self.reads, self._pages = SliceSize(READ_SLICE_MIN), SliceSize(PAGE_SLICE_MIN)
+        self.running = 0
+        """The large batches and pages in progress."""
+        self._shared_ms = 0.0
+        self._page_weight, self._item_weight = 0, 1
+        """The weight of recent pages, which decays, and of the last page's first item."""
+
+    def note_other_request(self) -> None:
+        """Pace the next SHARED_WORK_MS of bulk work."""
+        self._shared_ms = SHARED_WORK_MS
+
+    async def run(
+        self,
+        size: SliceSize,
+        weights: Sequence[int],
+        deadline_ms: float,
+        send: Callable[[int, int], Awaitable[list[T]]],
+    ) -> list[T]:
+        """Call `send(start, end)` for consecutive ranges of a batch, and join its results."""
+        if sum(weights) <= size.minimum:
+            return await send(0, len(weights))
+        self.running += 1
+        try:
+            if self._shared_ms <= 0:
+                return await send(0, len(weights))
+            return await self._send_slices(size, weights, self._limit_yield(deadline_ms), send)
+        finally:
+            self.running -= 1
+
+    async def read_page(
+        self,
+        span: KeyRange,
+        limit: int,
+        deadline_ms: float,
+        read: Callable[[int], Awaitable[QueryResponse]],
+    ) -> QueryResponse:
+        """Return `read(limit)`. A large scan may wait for its turn, and get a shorter page."""
+        size, is_query = self._pages, span.after[:6] == span.until[:6]
+        if is_query or limit <= size.minimum:
+            return await read(limit)
+        self.running += 1
+        try:
+            reading = None
+            if self._shared_ms > 0 and self._page_weight >= size.minimum // 2:
+                chosen, until_ms = size.choose(), self._limit_yield(deadline_ms)
+                most = min(limit, ceil(chosen / self._item_weight))
+                weight = min(most * self._item_weight, 2 * self._page_weight)
+                reading = await self._take_turn(size, chosen, weight, until_ms, lambda: read(most))
+            page = await (read(limit) if reading is None else reading)
+        finally:
+            self.running -= 1
+        if page.items:
+            self._item_weight = weigh(sum(map(len, page.items[0][1])))
+        self._page_weight = max(len(page.items) * self._item_weight, self._page_weight * 7 // 8)
+        return page
+
+    def _limit_yield(self, deadline_ms: float) -> float:
+        now_ms = self._now_ms()
+        return now_ms + YIELD_SHARE * (deadline_ms - now_ms)
+
+    async def _send_slices(
+        self,
+        size: SliceSize,
+        weights: Sequence[int],
+        until_ms: float,
+        send: Callable[[int, int], Awaitable[list[T]]],
+    ) -> list[T]:
+        slices: list[asyncio.Future[list[T]]] = []
+        start, count = 0, len(weights)
+        try:
+            while start < count and self._shared_ms > 0:
+                chosen, end, weight = size.choose(), start, 0
+                while end < count and weight < chosen:
+                    end, weight = end + 1, weight + weights[end]
+                sent = await self._take_turn(
+                    size, chosen, weight, until_ms, partial(send, start, end)
+                )
+                if sent is None:
+                    break
+                slices.append(sent)
+                start = end
+            if start < count:
+                slices.append(asyncio.ensure_future(send(start, count)))
+            return [result for part in await asyncio.gather(*slices) for result in part]
+        finally:
+            for each in slices:
+                each.cancel()
+
+    async def _take_turn(
+        self,
+        size: SliceSize,
+        chosen: int,
+        weight: int,
+        until_ms: float,
+        send: Callable[[], Awaitable[T]],
+    ) -> "asyncio.Future[T] | None":
+        """Send a slice and wait until it ends or stalls. Return None if its turn comes too late."""
+        share, left_ms = min(weight / chosen, 1.0), until_ms - self._now_ms()
+        slots = ceil(share * SLOTS)
+        if left_ms <= 0 or not await self._turns.acquire(slots, left_ms):
+            return None
+        sent_ms, sending = self._now_ms(), asyncio.ensure_future(send())
+        try:
+            await asyncio.wait([sending], timeout=min(until_ms - sent_ms, STALL_MS) / 1000)
+        except asyncio.CancelledError:
+            sending.cancel()
+            raise
+        finally:
+            self._turns.release(slots)
+        took_ms = self._now_ms() - sent_ms
+        if sending.done() or took_ms >= size.fixed_ms:
+            size.record(chosen, share, took_ms)
+        # A node renews its notice only when a slice arrives, so one slice must not outlast it.
+        self._shared_ms -= min(took_ms, SHARED_WORK_MS / 3) * share
+        return sending
