@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from dynamo.health.clones import check_clones
 from dynamo.health.findings import ClusterReport, Finding
-from dynamo.health.outages import STRONG, Obstacle, check_tables
+from dynamo.health.outages import READS, STRONG, Obstacle, check_tables
 from dynamo.health.regions import list_states
 from dynamo.health.workers import check_workers
 from dynamo.model.workers import group_by_node, node_of
@@ -34,7 +34,7 @@ def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
                 f"{name} is rebuilding {missing} of its {node.status.partitions} partitions, "
                 "which do not count for reads meanwhile",
                 "Keep the other owners running until it finishes. If it stays rebuilding, "
-                "its log says what it waits for.",
+                "see the findings about quorums and disks.",
                 name,
             )
     statuses = dict(cluster.statuses())
@@ -96,14 +96,7 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
     remedy = f"Wait until the others give {', '.join(group_by_node(voteless))} a vote again."
     if voteless and cluster.blocks_changes(voteless):
         nodes = [*group_by_node(voteless)]
-        command = f"`dynamo member force {' '.join(nodes)}`"
-        remedy = f"Run {command}."
-        if kept := [at for at, each in cluster.vitals() if each.quarantined and at in voteless]:
-            remedy = (
-                f"Stop {', '.join(group_by_node(kept))} and run `dynamo-node recover` there first: "
-                "forcing earlier can lose writes that only a quarantined store has. "
-                f"If the votes do not return, run {command}."
-            )
+        remedy = _describe_forcing(cluster, voteless)
         yield Finding(
             "critical",
             f"No majority of voters remains after the disk loss of {', '.join(nodes)}: "
@@ -117,12 +110,38 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
     remedy = " ".join(f"{step} {', '.join(group_by_node(at))}." for step, at in steps if at)
     if not cluster.regions:
         remedy += _describe_replacement(cluster, stopped)
-    yield from check_tables(cluster, [Obstacle(down, remedy), abstaining])
+    stuck = _list_deadlocked(cluster)
+    deadlock = Obstacle(stuck, _describe_forcing(cluster, stuck), READS | STRONG, is_partial=True)
+    if stuck:
+        yield Finding(
+            "critical",
+            f"The rebuilds of {', '.join(group_by_node(stuck))} wait for each other: some writes "
+            "may have been only on their lost disks",
+            deadlock.remedy,
+        )
+    yield from check_tables(cluster, [Obstacle(down, remedy), deadlock, abstaining])
     if down and cluster.blocks_changes(down):
         voters = cluster.list_voters()
         up = f"{len(set(voters).difference(down))} of {len(voters)} members with a vote are up"
         up += ", not enough in a majority of the regions" if cluster.regions else ""
         yield Finding("critical", f"Only {up}: ring and table changes fail", remedy)
+
+
+def _list_deadlocked(cluster: ClusterReport) -> list[str]:
+    """Return the rebuilding members that each need the other as a source."""
+    awaited = {name: status.rebuild_waits_for for name, status in cluster.statuses()}
+    return [name for name in awaited if any(name in awaited.get(at, ()) for at in awaited[name])]
+
+
+def _describe_forcing(cluster: ClusterReport, members: list[str]) -> str:
+    command = f"`dynamo member force {' '.join(group_by_node(members))}`"
+    if kept := [at for at, each in cluster.vitals() if each.quarantined and at in members]:
+        return (
+            f"Stop {', '.join(group_by_node(kept))} and run `dynamo-node recover` there first: "
+            "forcing earlier can lose writes that only a quarantined store has. "
+            f"If the problem remains, run {command}."
+        )
+    return f"Run {command}."
 
 
 def _describe_replacement(cluster: ClusterReport, stopped: list[str]) -> str:

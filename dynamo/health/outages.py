@@ -66,7 +66,7 @@ def check_tables(cluster: ClusterReport, known: Sequence[Obstacle]) -> Iterator[
             "critical",
             f"No quorum for {what} in {'up to ' * outage.is_estimate}{outage.partitions} of "
             f"{cluster.rings.ring.partitions} partitions of {name_tables(names)}",
-            " ".join(outage.remedies),
+            " ".join(dict.fromkeys(outage.remedies)),
             tables=names,
         )
 

@@ -238,6 +238,8 @@ class NodeStatus(Struct, frozen=True):
     """The cluster's oldest incarnations, which outlast the replacement of all its disks."""
     hottest: tuple[HotKey, ...] = ()
     regions: dict[str, RegionView] = {}
+    rebuild_waits_for: tuple[str, ...] = ()
+    """The members that must finish their own rebuilds before this one can."""
 
     @property
     def is_reachable(self) -> bool:

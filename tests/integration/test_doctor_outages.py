@@ -90,9 +90,35 @@ async def test_a_rebuilding_node_beside_a_stopped_one(tmp_path: Path) -> None:
         async with running_node(cluster.config, "n3", bootstrap=False) as n3:
             await until(lambda: n3.is_linked("n1"), "n3 links")
             await require_agreement(cluster, STRONG | {("session", "reads")}, "Start n2.")
+            assert "rebuild_waits_for" not in n3.kernel.status()
             await cluster.start("n2")
             await until(n3.is_serving, "n3 has rebuilt", 60)
             await require_agreement(cluster, set())
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+async def test_rebuilds_that_wait_for_each_other(tmp_path: Path, nodes: int) -> None:
+    def list_remedies(report: dict[str, Any]) -> str:
+        return " ".join(at["remedy"] for at in report["findings"] if "session" in at["tables"])
+
+    config, keys = replace(CONFIG, nodes=builtin(nodes).nodes), [f"k{at}" for at in range(40)]
+    async with LocalCluster(path=tmp_path, config=config) as cluster, connect(cluster.seeds) as db:
+        for key in keys:
+            await db.table("session").put(key, key, w=3)
+        for name in "n2", "n3":
+            await cluster.stop(name)
+            shutil.rmtree(tmp_path / name)
+        async with (
+            running_node(cluster.config, "n2", bootstrap=False) as n2,
+            running_node(cluster.config, "n3", bootstrap=False) as n3,
+        ):
+            await Doctor(cluster.seeds).until(
+                lambda report: list_remedies(report).startswith("Run `dynamo member force n2 n3`.")
+            )
+            assert (await member_change.force(db, ["n2", "n3"], yes=True)).status == 0
+            await until(lambda: n2.is_serving() and n3.is_serving(), "both have rebuilt", 60)
+            assert [(await db.table("session").get(key)).value for key in keys] == keys
+            await Doctor(cluster.seeds).until_quiet("quorums", "")
 
 
 async def test_each_step_after_the_loss_of_two_hosts_names_the_next(tmp_path: Path) -> None:

@@ -125,6 +125,8 @@ class Rebuild(Component):
         self.total = len(missing)
         self._incomplete: dict[PartitionId, set[NodeId]] = {}
         """With regions: the sources that were found to be rebuilding themselves."""
+        self._unusable: dict[PartitionId, set[NodeId]] = {}
+        """For the status: the sources whose last page did not count, because they rebuild too."""
         self.is_idle: Callable[[], bool] = lambda: False
         """Returns whether the node has seen no client traffic lately."""
         self.on_copied: Callable[[PartitionId, Sequence[NodeId]], None] = lambda *_: None
@@ -180,6 +182,10 @@ class Rebuild(Component):
         elif self._ring.regions:
             self._note_incomplete(partition, node)
         whole = page.whole or self.is_given_up(node)
+        if whole:
+            self._unusable.get(partition, set()).discard(node)
+        else:
+            self._unusable.setdefault(partition, set()).add(node)
         if whole and not page.last and page.items:
             due_ms = now_ms + (0.0 if self.is_idle() else self._pause_ms)
             self._paused.append(_PausedScan(node, partition, page.items[-1][0], due_ms))
@@ -200,6 +206,7 @@ class Rebuild(Component):
             return []
         read = self._copied.pop(partition).union(self._partial.get(partition, ()))
         self._incomplete.pop(partition, None)
+        self._unusable.pop(partition, None)
         self.on_copied(partition, sorted(read))
         return self._on_complete(partition)
 
@@ -218,7 +225,22 @@ class Rebuild(Component):
         return min((self._retry_ms, *(scan.due_ms for scan in self._paused)))
 
     def status(self, now_ms: float) -> dict[str, Any]:
-        return {"partitions_missing": len(self._copied)}
+        status: dict[str, Any] = {"partitions_missing": len(self._copied)}
+        if awaited := self._list_awaited():
+            status["rebuild_waits_for"] = awaited
+        return status
+
+    def _list_awaited(self) -> list[NodeId]:
+        """Return the rebuilding sources without which some partition cannot be completed."""
+        awaited: set[NodeId] = set()
+        for partition, unusable in self._unusable.items():
+            if self._list_stranded(partition):  # another region refills it
+                continue
+            for sources, needed in self._required_sources(partition):
+                blocking = unusable.intersection(sources)
+                if len(sources) - len(blocking) < needed:
+                    awaited |= blocking
+        return sorted(awaited)
 
     def _on_complete(self, partition: PartitionId) -> list[Decision]:
         return [Rebuilt(partition)]
