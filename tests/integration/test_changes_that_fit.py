@@ -17,6 +17,8 @@ from typer.testing import CliRunner
 
 from dynamo.config import PRESETS, builtin
 from dynamo.limits import NodeLimits
+from dynamo.process.ports import reserve_port
+from dynamo.ring.joint import PENDING
 from dynamo.storage import OsFiles
 from dynamo_client import Database, InvalidRequest, Unavailable, connect
 from dynamo_client.cli import app
@@ -240,3 +242,24 @@ async def test_space_can_be_freed_while_every_disk_is_full(site: Site, change: s
         for name in "orders", "cart", "ledger":
             await db.drop_table(name, timeout_ms=15_000)
         assert not {"tx.orders", "cart", "ledger"} & (await db.tables()).keys()
+
+
+async def test_a_join_is_pending_at_once_only_if_its_node_does_not_answer(site: Site) -> None:
+    async with site.running(4) as db:
+        await db.change_members("leave", "n4")
+        await site.settle()
+        for name, port in ("n5", reserve_port()), ("n4", site.cluster.config.node("n4").port):
+            response = await db.change_members("join", name, "", "", 1.0, "127.0.0.1", port)
+            assert (response.verdict, PENDING in response.text) == ("won", name == "n5")
+            await db.change_members("cancel")
+
+
+async def test_no_change_of_n_begins_that_would_stop_the_table(site: Site) -> None:
+    async with site.running(4) as db:
+        await site.cluster.stop("n3")
+        others = [site.cluster.node(name) for name in ("n1", "n2", "n4")]
+        await until(lambda: not any(node.is_linked("n3") for node in others), "n3 is unlinked")
+        with pytest.raises(Unavailable, match="cart needs 3 of 3 owners, but n3"):
+            await db.alter_table("cart", n=2, timeout_ms=2000)
+        await db.alter_table("cart", n=4)
+        await fill(db.table("cart", strict=True), 1)

@@ -13,7 +13,10 @@ from collections.abc import Iterator
 
 from dynamo.membership.reconfiguration.change import ProgressReport
 from dynamo.membership.topology import Topology
-from dynamo.model.types import NodeId
+from dynamo.model.table_config import TableConfig
+from dynamo.model.types import NodeId, PartitionId
+from dynamo.ring.quorums import count_needed
+from dynamo.ring.ring import Ring
 
 
 class QuorumTransition:
@@ -53,3 +56,33 @@ class QuorumTransition:
                 yield f"{node} keeps {report.hints} hints"
             elif delivered and not report.in_sync:
                 yield f"{node} is running anti-entropy with the other owners"
+
+
+def describe_interim_outage(current: Topology, planned: Topology, up: set[NodeId]) -> str:
+    """Return why a change of N would fail requests that both settings serve, or an empty string."""
+    absent = sorted({*current.members} - up)
+    if not absent or current.ring.regions:
+        return ""
+    tables = {table.id: table for table in current.schema.effective_tables()}
+    for table in planned.schema.effective_tables():
+        if not table.extra or table.is_strong:
+            continue
+        before = _find_served(current.ring, tables[table.id], up)
+        after = _find_served(planned.ring, planned.schema.table(table.name), up)
+        if (before & after) - _find_served(planned.ring, table, up):
+            return (
+                f"while its N changes, {table.name} needs {_count_largest_quorum(table)} of "
+                f"{table.n} owners, but {', '.join(absent)} cannot be reached; restart or replace "
+                "the missing nodes first"
+            )
+    return ""
+
+
+def _find_served(ring: Ring, table: TableConfig, up: set[NodeId]) -> set[PartitionId]:
+    """Return the partitions that have enough owners `up` for both reads and writes."""
+    partitions, needed = map(PartitionId, range(ring.partitions)), _count_largest_quorum(table)
+    return {at for at in partitions if len(up & {*ring.preference_list(at, table.n)}) >= needed}
+
+
+def _count_largest_quorum(table: TableConfig) -> int:
+    return count_needed(table, max(table.r, table.w))

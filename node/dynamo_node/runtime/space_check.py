@@ -4,7 +4,8 @@
 
 The node asks as a client, because a joining node has no links yet. A node that does not respond is
 not checked; its copying pauses if it runs short of space. If it is joining, the change begins as
-pending (`dynamo.membership.reconfiguration.newcomers`).
+pending (`dynamo.membership.reconfiguration.newcomers`). A change of N is refused if its interim
+quorums need that node (decision 025).
 """
 
 import asyncio
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple, Self
 
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.health.reports import Ask
+from dynamo.membership.reconfiguration.quorum_transition import describe_interim_outage
 from dynamo.membership.topology import Topology
 from dynamo.messages.events import Received, Source
 from dynamo.messages.membership import AdminRequest
@@ -82,6 +84,10 @@ class SpaceCheck:
             return True
         if command.action not in CHECKED_ACTIONS:
             return True
+        if command.action == "alter table":
+            up = {*self._list_reachable(plan)}
+            if outage := describe_interim_outage(self._node.core.topology, plan, up):
+                raise Failure(Code.NOT_SERVING, outage).error()
         moves = list_planned_moves(self._node.core.topology, plan)
         if not any(move.takes for move in moves.values()):
             return True
