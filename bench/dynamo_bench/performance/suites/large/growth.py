@@ -64,7 +64,9 @@ async def measure_join(cluster: LargeCluster) -> AsyncIterator[Check]:
     except CommandFailed as error:
         raise CannotMeasure(str(error)) from None
     nodes.names.append(JOINING)
-    await cluster.wait_until("the join", lambda status: status["ring_epoch"] >= epoch + 2)
+    await cluster.wait_until(
+        "the join", lambda status: status["ring_epoch"] > epoch and not status["change"]
+    )
     await cluster.settle()
     yield Check("join of a fourth node, verified", time.monotonic() - began_s, "s", "", True)
 
