@@ -59,6 +59,7 @@ from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
 from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
 from dynamo_client._requests.single import DirectCall
+from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client._runtime.event_loop import find_green_selector_module
 from dynamo_client._runtime.forks import ForkGuard
@@ -750,6 +751,7 @@ class Database:
             documents=documents,
             merge=merge,
             has_ttl=lambda: bool(self.view().table_by_id(config.id).ttl_ms),
+            renewal=TtlRenewal(self._require_router(), config.id),
         )
 
     async def _attach(self) -> Attachment | None:

@@ -38,7 +38,11 @@ from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
 from dynamo_client._requests.codec_checks import begin_update
 from dynamo_client._requests.coordinated import FirstAttempt
-from dynamo_client._requests.expiry import build_unread_error, read_register_expiry
+from dynamo_client._requests.expiry import (
+    build_unread_error,
+    read_register_expiry,
+    read_register_stamp,
+)
 from dynamo_client._requests.operations import (
     ItemLocation,
     Operations,
@@ -47,6 +51,7 @@ from dynamo_client._requests.operations import (
     write_error,
 )
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_reported_ms, parse_ttl_ms, to_datetime
+from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
@@ -65,7 +70,7 @@ PAUSE_MS_MIN, PAUSE_MS_MAX = 2.0, 64.0
 latency on contended items; lowering them wastes more requests."""
 
 _KEEP_IF_SUPPORTED: Any = object()
-"""The `ttl` of an update in a table without a TTL. Nodes before protocol 12 clear the expiry."""
+"""The `ttl` of an update that keeps the expiry. Nodes before protocol 12 clear the expiry."""
 _KEEP_NEEDS_UPGRADE = "ttl=`keep` on a strong table needs release 0.4.0; upgrade every node"
 
 _CONTENDED = "every attempt conflicted with another update of the item; raise timeout_ms"
@@ -344,17 +349,26 @@ class StrongTable(Generic[V, MaybeV]):
         `new`: the value to write.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live, as for `put`.
+        `ttl`: the time to live, as for `put`. By default the table's TTL starts again, as for
+          `update`; in a table without a TTL, the item no longer expires.
 
         Raises Conflict otherwise.
         """
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
-        payload = encode_value(self.codec, new)
-        return await self._put_if(
-            place, deadline_ms, payload, lambda value: value == old, ANY_VERSION, ttl
-        )
+        while True:
+            codec = begin_update(self.codec)
+            item = _decode_item(codec, *await self._operations.get_register(place, deadline_ms))
+            if item.get() != old:
+                raise Conflict(item)
+            payload = encode_value(codec, new)
+            chosen = await self._renew_ttl(place, item, deadline_ms) if ttl is None else ttl
+            try:
+                return await self._put(place, deadline_ms, payload, item.version, chosen)
+            except Conflict as conflict:
+                if conflict.value != old:
+                    raise
 
     async def update(
         self,
@@ -377,8 +391,9 @@ class StrongTable(Generic[V, MaybeV]):
           written and the item is returned as it was read. With asyncio it may be async.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live, as for `put`. By default the table's TTL starts again; in a table
-          without a TTL, the item keeps its expiry.
+        `ttl`: the time to live, as for `put`. By default the table's TTL starts again, unless the
+          item expires later than that; replacing a shorter TTL warns with ExpiryExtended. In a
+          table without a TTL, the item keeps its expiry.
         """
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
@@ -392,7 +407,7 @@ class StrongTable(Generic[V, MaybeV]):
             last_write, backoff = lock.last_write, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
             lock.last_write = None
             read = partial(self._operations.get_register, place, deadline_ms)
-            stored = await read() if last_write is None else (*last_write, NOT_REPORTED)
+            stored = await read() if last_write is None else last_write
             while True:
                 codec = begin_update(self.codec)
                 item = _decode_item(codec, *stored)
@@ -406,14 +421,15 @@ class StrongTable(Generic[V, MaybeV]):
                     stored, last_write = await read(), None
                     continue
                 payload, last_write = encode_value(codec, value), None
+                chosen = await self._renew_ttl(place, item, deadline_ms) if ttl is None else ttl
                 left_ms = self._operations.left_ms(deadline_ms)
                 try:
-                    written = await self._write(place, deadline_ms, payload, item.version, ttl)
+                    written = await self._write(place, deadline_ms, payload, item.version, chosen)
                 except Conflict:
                     pass
                 else:
                     took_ms = left_ms - self._operations.left_ms(deadline_ms)
-                    lock.record_write(payload, written.version, took_ms)
+                    lock.record_write(payload, written.version, took_ms, written.expires_ms)
                     return StrongItem(value, written.version, parse_reported_ms(written.expires_ms))
                 if self._operations.left_ms(deadline_ms) <= backoff.pause_ms:
                     raise Failure(Code.DEADLINE_EXCEEDED, _CONTENDED).error()
@@ -790,6 +806,22 @@ class StrongTable(Generic[V, MaybeV]):
         _, key, sort_key, operation = decode_operation(operation_id)
         place, deadline_ms = self._prepare(key, sort_key, None)
         return await _fence(self._operations, place, operation, deadline_ms) or 0
+
+    async def _renew_ttl(self, place: ItemLocation, item: StrongItem, deadline_ms: float) -> Any:
+        """Return the `ttl` with which to replace an item if the caller names none."""
+        if not (item and place.table.ttl_ms):
+            return None
+        router, expiry_ms = self._operations.router, item._expiry_ms
+        renewal = TtlRenewal(router, self._id)
+        if renewal.would_shorten(expiry_ms):
+            return _KEEP_IF_SUPPORTED
+        if renewal.may_be_short(expiry_ms):
+            key = item_key(place.partition, place.table.id, place.key, place.sort_key)
+            # A silent owner must leave time for the write.
+            until_ms = router.calls.now_ms() + self._operations.left_ms(deadline_ms) / 8
+            stamp = await read_register_stamp(router, place.table, key, item.version, until_ms)
+            renewal.warn_if_short(expiry_ms, stamp)
+        return None
 
     def _may_keep_expiry(self, place: ItemLocation) -> bool:
         """Return False if an owner is known to refuse it, which saves the refused request."""

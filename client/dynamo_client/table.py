@@ -19,6 +19,7 @@ from dynamo.model.system_tables import describe_direct_write
 from dynamo.model.types import TableId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.retries import late_after
+from dynamo.records.codec import parse_context
 from dynamo.records.expiry_times import NEVER
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
@@ -35,6 +36,7 @@ from dynamo_client._requests.operations import (
     TimeLimit,
 )
 from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms
+from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import RAW, Codec, decode_values
 from dynamo_client.errors import OutcomeUnknown
@@ -76,10 +78,11 @@ class Table(Generic[V, Current]):
         documents: bool = False,
         has_ttl: Callable[[], bool] = bool,
         merge: Merge | None = None,
+        renewal: TtlRenewal | None = None,
     ) -> None:
         """`strict` disables fallback nodes; `documents` marks a CRDT table. `has_ttl` returns
         whether the table has a TTL now."""
-        self._has_ttl, self._merge = has_ttl, merge
+        self._has_ttl, self._merge, self._renewal = has_ttl, merge, renewal
         self.name, self.codec, self._documents = name, codec, documents
         self._operations = operations
         self._handle = TableHandle(id, codec, strict)
@@ -294,8 +297,9 @@ class Table(Generic[V, Current]):
         `r`: how many replicas must answer; by default the table's R.
         `w`: how many replicas must store the write; by default the table's W.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live, as for `put`. By default the table's TTL starts again; in a table
-          without a TTL, the item keeps its expiry.
+        `ttl`: the time to live, as for `put`. By default the table's TTL starts again, unless the
+          item expires later than that; replacing a shorter TTL warns with ExpiryExtended. In a
+          table without a TTL, the item keeps its expiry.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
@@ -583,6 +587,7 @@ class Table(Generic[V, Current]):
         # Decoded here, because a session may read stale values first.
         found = await operations.get(handle._replace(codec=RAW), key, sort_key, r, time_limit)
         found.values = decode_values(codec, found.values)
+        is_found = found.found  # `fn` may empty the list
         if ttl == KEEP or (ttl is None and found._expiry_ms != NEVER and not self._has_ttl()):
             kept = await self._find_kept_expiry(found, key, sort_key, r, time_limit, ttl)
             handle = handle._replace(ttl=kept)
@@ -594,7 +599,12 @@ class Table(Generic[V, Current]):
             value = await value
         if type(value) is Keep:
             return found
-        context = found.context
+        context, renewal = found.context, self._renewal
+        if ttl is None and is_found and renewal is not None and self._has_ttl():
+            if renewal.would_shorten(found._expiry_ms):
+                handle = handle._replace(ttl=ExpiresAt(found._expiry_ms))
+            elif renewal.may_be_short(found._expiry_ms):
+                renewal.warn_if_short(found._expiry_ms, parse_context(context).stamp)
         del found  # or the garbage collector scans the old values of every update in flight
         reported = [NOT_REPORTED]
         handle = handle._replace(on_written=reported.append)

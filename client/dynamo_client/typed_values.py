@@ -8,7 +8,7 @@ import warnings
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import cache
+from functools import cache, partial
 from typing import Any, get_args, overload
 from uuid import UUID
 
@@ -16,6 +16,7 @@ import msgspec
 
 from dynamo.codecs.codec import V
 from dynamo.errors import InvalidRequest
+from dynamo_client._requests.evolution import Aliases, find_aliases, load_with_text
 from dynamo_client._requests.round_trip import find_loss
 from dynamo_client._requests.unknown_fields import UnknownFields
 from dynamo_client.codecs import MSGPACK, Codec
@@ -36,8 +37,8 @@ def typed(value_type: Any) -> Codec[Any, Any]:
 
     A table with this codec is generic in that type. Writing a value that is not valid for it raises
     CannotEncode, and reading one raises CannotDecode. Writing one that would read back
-    differently warns with LossyValue. An `update` keeps the stored fields that the type lacks.
-    Raises InvalidRequest for an unsupported type.
+    differently warns with LossyValue. `update`, `compare_and_set` and `transact` keep the stored
+    fields that the type lacks. Raises InvalidRequest for an unsupported type.
     """
     name = value_type.__name__ if isinstance(value_type, type) else repr(value_type)
     try:
@@ -52,29 +53,42 @@ class _Converter:
 
     def __init__(self, value_type: Any, name: str) -> None:
         """Raises TypeError or NameError for an unsupported type."""
-        self._type, self._name = value_type, name
+        self.value_type, self._name = value_type, name
+        self.aliases: set[str] = set()
+        """Those of the Pydantic models that were read so far."""
         self._uses_pydantic = _is_pydantic(value_type)
+        if not self._uses_pydantic and _has_pydantic_annotation(value_type):
+            _get_adapter(value_type)
+            self._uses_pydantic = True
         if not self._uses_pydantic:
-            try:
-                msgspec.inspect.type_info(value_type)
-            except TypeError:
-                if not _has_discriminator(value_type):
-                    raise
-                _get_adapter(value_type)
-                self._uses_pydantic = True
+            msgspec.inspect.type_info(value_type)
 
     def encode(self, value: Any) -> bytes:
         payload = _dump(value)
         # Dataclasses do not check their fields; never store what reads reject.
-        if loss := find_loss(value, self.decode(payload), self._name):
+        if loss := find_loss(value, self._load(MSGPACK.decode(payload)), self._name):
             warnings.warn(loss, LossyValue, stacklevel=1)
         return payload
 
     def decode(self, payload: bytes) -> Any:
-        plain = MSGPACK.decode(payload)
+        try:
+            return self._load(MSGPACK.decode(payload))
+        except (ValueError, msgspec.ValidationError):
+            with suppress(ValueError, msgspec.ValidationError):
+                return load_with_text(MSGPACK.decode(payload), partial(self._load, str_keys=True))
+            raise
+
+    def _load(self, plain: Any, *, str_keys: bool = False) -> Any:
         if self._uses_pydantic:
-            return _load_custom(self._type, plain)
-        return msgspec.convert(plain, self._type, dec_hook=_load_custom)
+            return self._load_custom(self.value_type, plain)
+        return msgspec.convert(
+            plain, self.value_type, dec_hook=self._load_custom, str_keys=str_keys
+        )
+
+    def _load_custom(self, value_type: type, plain: Any) -> Any:
+        aliases = _get_aliases(value_type)
+        self.aliases |= aliases.names
+        return _validate(value_type, plain, by_alias=False if aliases.are_ambiguous else None)
 
     def begin_update(self) -> "_Update":
         return _Update(self)
@@ -96,12 +110,14 @@ class _Update:
         payload = self._converter.encode(value)
         if not self._unknown:
             return payload
-        names = [field.name for field in self._unknown.find(value, MSGPACK.decode(payload))]
+        fields = self._unknown.find(value, MSGPACK.decode(payload))
         for loss in self._unknown.losses[:1]:
             warnings.warn(loss, LossyValue, stacklevel=1)
         expected: bytes | None = self._read_back(payload)
         if expected != self._read_back(payload):  # a validator uses the time or a random number
             expected = None
+            fields = [field for field in fields if field.key not in self._converter.aliases]
+        names = [field.name for field in fields]
         if extended := self._extend(value, payload, set(names), expected):
             return extended
         # A validator reads some of them, such as a renamed field, which would undo the update.
@@ -140,11 +156,12 @@ def _is_pydantic(value_type: Any) -> bool:
     return isinstance(value_type, type) and hasattr(value_type, "__pydantic_validator__")
 
 
-def _has_discriminator(value_type: Any) -> bool:
-    """Whether this is or holds a tagged union of Pydantic, which msgspec takes as ambiguous."""
-    return bool(getattr(value_type, "discriminator", None)) or any(
-        map(_has_discriminator, get_args(value_type))
-    )
+def _has_pydantic_annotation(value_type: Any) -> bool:
+    """Whether this is or holds an `Annotated` with a validator or tag, which msgspec ignores."""
+    return any(
+        getattr(each, "discriminator", None) or hasattr(each, "__get_pydantic_core_schema__")
+        for each in getattr(value_type, "__metadata__", ())
+    ) or any(map(_has_pydantic_annotation, get_args(value_type)))
 
 
 @cache
@@ -156,6 +173,13 @@ def _get_adapter(value_type: type) -> Any:
     return TypeAdapter(value_type)
 
 
+@cache
+def _get_aliases(value_type: type) -> Aliases:
+    adapter = _get_adapter(value_type)
+    adapter.rebuild()  # a model may have deferred its schema
+    return find_aliases(adapter.core_schema)
+
+
 def _dump_custom(value: Any) -> Any:
     if hasattr(value, "get_secret_value"):  # Pydantic would store asterisks
         return value.get_secret_value()
@@ -164,10 +188,11 @@ def _dump_custom(value: Any) -> Any:
     return _get_adapter(value_type).dump_python(value, mode=mode, by_alias=False, round_trip=True)
 
 
-def _load_custom(value_type: type, plain: Any) -> Any:
+def _validate(value_type: type, plain: Any, *, by_alias: bool | None) -> Any:
+    """With `by_alias=None`, each model's configuration decides."""
     adapter = _get_adapter(value_type)
     try:
-        return adapter.validate_python(plain, strict=False, by_alias=False, by_name=True)
+        return adapter.validate_python(plain, strict=False, by_alias=by_alias, by_name=True)
     except ValueError as error:
         from pydantic import ValidationError
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 
 from dynamo.errors import Code, Failure
+from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.operations.retries import MARGIN_MS
 
 ItemId = tuple[int, bytes, bytes]
@@ -30,13 +31,15 @@ class KeyLock:
     def __init__(self) -> None:
         self.queue: OrderedDict[object, asyncio.Future[bool] | None] = OrderedDict()
         """The holder, and then each waiter with the future that wakes it."""
-        self.last_write: tuple[bytes, int] | None = None
-        """The payload and version that the previous holder wrote."""
+        self.last_write: tuple[bytes, int, int] | None = None
+        """The payload, version and `expires_ms` that the previous holder wrote."""
         self.fastest_write_ms = 0.0
 
-    def record_write(self, payload: bytes, version: int, took_ms: float) -> None:
+    def record_write(
+        self, payload: bytes, version: int, took_ms: float, expires_ms: int = NOT_REPORTED
+    ) -> None:
         """Pass a successful write on to the next update in the queue."""
-        self.last_write = payload, version
+        self.last_write = payload, version, expires_ms
         self.fastest_write_ms = min(self.fastest_write_ms or took_ms, took_ms)
 
     def require_time(self, left_ms: float) -> None:

@@ -17,6 +17,7 @@ from dynamo.table_model.description import (
     StreamDescription,
 )
 from dynamo.transactions.errors import UnknownIndex
+from dynamo.transactions.field_types import EXTENDED_TYPES
 from dynamo.transactions.schema import (
     BackfillProgress,
     Composite,
@@ -25,6 +26,7 @@ from dynamo.transactions.schema import (
     TableInfo,
     encode_field,
     extract_field,
+    list_declared_fields,
     list_fields,
 )
 from dynamo.transactions.storage.composite_keys import join_parts
@@ -40,8 +42,7 @@ class TableModel:
 
     def __init__(self, info: TableInfo) -> None:
         self.info = info
-        keys = [key for index in info.spec.indexes for key in (index.partition, index.sort)]
-        fields = [field for key in (*keys, info.spec.expiry) for field in list_fields(key)]
+        fields = list_declared_fields(info.spec)
         self.named_fields = tuple(dict.fromkeys(field.path[0] for field in fields))
         """The top-level fields that keys, indexes and the TTL refer to."""
 
@@ -160,8 +161,8 @@ def _encode_bound(name: str, text: str, fields: tuple[Field, ...]) -> bytes | li
     texts = [text]
     if len(fields) > 1 and text.startswith("["):
         texts = _parse_array(text, fields, "the first")
-    if name == "prefix" and fields[len(texts) - 1].type == "number":
-        raise InvalidRequest("a number has no prefix; give a lower and an upper bound instead")
+    if name == "prefix" and (kind := fields[len(texts) - 1].type) in ("number", *EXTENDED_TYPES):
+        raise InvalidRequest(f"a {kind} has no prefix; give a lower and an upper bound instead")
     parts = list(map(encode_text, texts, fields))
     return parts if len(fields) > 1 else parts[0]
 
@@ -189,6 +190,8 @@ def encode_text(text: str, field: Field) -> bytes:
     """Return bytes that sort like the field's values. Binary values are given as Base64."""
     if field.type == "string":
         return as_key(text)
+    if field.type in EXTENDED_TYPES:
+        return encode_field(text, field)
     try:
         if field.type == "number":
             return encode_field(text, field._replace(bytes_max=None))

@@ -11,13 +11,31 @@ from dynamo.config import parse_regions
 from dynamo.errors import Failure, InvalidRequest
 from dynamo.limits import ConfigError
 from dynamo.model.transactional_regions import Regions
+from dynamo.transactions.field_types import (
+    EXTENDED_TYPES,
+    describe_mismatch,
+    find_extended_type,
+    parse_extended,
+    to_integer,
+)
 
 INDEXES_MAX = 32
 """Indexes per table. Raising it makes each item larger and each insert write more rows."""
 COMPOSITE_FIELDS_MAX = 4
 """Fields in an index's partition key, and in its sort key, as in DynamoDB."""
 
-FieldType = Literal["string", "number", "bytes", "base64"]
+FieldType = Literal[
+    "string",
+    "number",
+    "bytes",
+    "base64",
+    "datetime",
+    "date",
+    "time",
+    "timedelta",
+    "uuid",
+    "boolean",
+]
 TableState = Literal["creating", "active", "deleting"]
 LogState = Literal["enabling", "enabled", "disabling", "disabled"]
 
@@ -32,7 +50,8 @@ class Field(NamedTuple):
 
     path: str | tuple[str, ...]
     type: FieldType = "string"
-    """`number` is an int, float, Decimal or decimal string; `base64` is a str that holds bytes."""
+    """`number` is an int, float, Decimal or decimal string; `base64` is a str that holds bytes.
+    The times, `uuid` and `boolean` are those Python types, or their text."""
     bytes_max: int | None = None
     """If set, only values of 1 to this many bytes are valid."""
 
@@ -59,7 +78,7 @@ class TableSpec(NamedTuple):
     indexes: tuple[Index, ...] = ()
     change_log: bool = False
     expiry: Field | None = None
-    """A time in seconds since 1970, after which the nodes delete the item."""
+    """A `datetime`, or a `number` of seconds since 1970, after which the nodes delete the item."""
     metadata: Any = None
     """Any value that the default codec can store."""
 
@@ -138,8 +157,10 @@ def normalize_spec(spec: TableSpec) -> TableSpec:
     if repeated := [name for name in names if names.count(name) > 1]:
         raise InvalidRequest(f"two indexes are named {repeated[0]}; rename one")
     expiry = _normalize_field(spec.expiry)
-    if expiry is not None and expiry.type != "number":
-        raise InvalidRequest(f'expiry must be Field(path, "number"), not {spec.expiry!r}')
+    if expiry is not None and expiry.type not in ("number", "datetime"):
+        raise InvalidRequest(
+            f'expiry must be Field(path, "number") or Field(path, "datetime"), not {spec.expiry!r}'
+        )
     return spec._replace(indexes=indexes, expiry=expiry)
 
 
@@ -158,6 +179,12 @@ def list_fields(key: Field | Composite | str | None) -> tuple[Field, ...]:
     """Return the fields of a normalized index key."""
     parts = key.fields if isinstance(key, Composite) else (key,)
     return tuple(part for part in parts if isinstance(part, Field))
+
+
+def list_declared_fields(spec: TableSpec) -> list[Field]:
+    """Return the fields that a normalized spec's indexes and expiry read."""
+    keys = [key for index in spec.indexes for key in (index.partition, index.sort)]
+    return [field for key in (*keys, spec.expiry) for field in list_fields(key)]
 
 
 def join_fields(fields: Sequence[Field]) -> Field | Composite | None:
@@ -239,13 +266,15 @@ def decode_number(encoded: bytes) -> Decimal:
 
 
 def _encode_as(part: object, kind: FieldType) -> bytes:
-    if kind == "number":
+    if kind in EXTENDED_TYPES:
+        return encode_number(to_integer(parse_extended(part, kind)))
+    if kind == "number" and (type(part) in (str, int) or not find_extended_type(part)):
         return encode_number(part)
     if kind == "bytes" and isinstance(part, bytes):
         return part
     if kind != "bytes" and isinstance(part, str):
         return part.encode() if kind == "string" else b64decode(part, validate=True)
-    raise ValueError(f"its declared type is {kind}")
+    raise ValueError(describe_mismatch(part, kind))
 
 
 def _normalize_index(index: Index) -> Index:
@@ -281,4 +310,6 @@ def _normalize_field(field: Field | str | None) -> Field | None:
         raise InvalidRequest(f"a field's type must be one of {choices}, not {kind!r:.100}")
     if bytes_max is not None and (type(bytes_max) is not int or not 0 < bytes_max < 1 << 32):
         raise InvalidRequest(f"bytes_max must be a positive int or None, not {bytes_max!r:.100}")
+    if bytes_max is not None and kind in EXTENDED_TYPES:
+        raise InvalidRequest(f"a field of type {kind} has no length; omit bytes_max")
     return Field(path, kind, bytes_max)

@@ -11,7 +11,7 @@ from typing import Any
 
 from dynamo.dynamodb import catalog_rules, jobs
 from dynamo.dynamodb.definition import is_definition
-from dynamo.errors import AccessDenied, UnknownTable
+from dynamo.errors import AccessDenied, Unavailable, UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
 from dynamo.model.transactional_regions import Regions
 from dynamo.process import offload
@@ -31,7 +31,20 @@ from dynamo.transactions.engine.registers import Resume
 from dynamo.transactions.engine.selection import Query, Scan, open_range
 from dynamo.transactions.engine.snapshot_read import read_together
 from dynamo.transactions.engine.wiring import Engine
-from dynamo.transactions.schema import BackfillProgress, LogInfo, TableInfo, TableRegions, TableSpec
+from dynamo.transactions.field_samples import (
+    SAMPLE_ITEMS,
+    SAMPLE_TIMEOUT_MS,
+    SampleNeeded,
+    check_new_fields,
+)
+from dynamo.transactions.schema import (
+    BackfillProgress,
+    LogInfo,
+    TableInfo,
+    TableRegions,
+    TableSpec,
+    normalize_spec,
+)
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import (
     decode_envelope,
@@ -225,7 +238,26 @@ class EngineTables:
         return [name for name, definition in tables.items() if definition.state != "deleted"]
 
     async def alter(self, name: str, change: Callable[[TableSpec], TableSpec]) -> TableInfo:
-        return await TableLifecycle(self.engine).alter(name, change)
+        def check(sample: list[Any] | None, old: TableSpec) -> TableSpec:
+            new = normalize_spec(change(old))
+            check_new_fields(old, new, sample, self.engine.store.wall_ms())
+            return new
+
+        lifecycle = TableLifecycle(self.engine)
+        with suppress(SampleNeeded):
+            return await lifecycle.alter(name, partial(check, None))
+        return await lifecycle.alter(name, partial(check, await self._read_sample(name)))
+
+    async def _read_sample(self, name: str) -> list[Any]:
+        """Return the first values of a scan, or as many as can be read now."""
+        values, deadline_ms = list[Any](), self.engine.store.now_ms() + SAMPLE_TIMEOUT_MS
+        read: ReadPage | None = partial(self.read_page, TableRef(name), Scan(None, 0, 1), None)
+        with suppress(Unavailable):
+            while read is not None and len(values) < SAMPLE_ITEMS:
+                page = await read(SAMPLE_ITEMS - len(values), deadline_ms)
+                values += [record.value for record in page.records]
+                read = page.following
+        return values
 
     async def fill(self, info: TableInfo, *, wait: bool) -> None:
         """Run the backfill that an alteration needs, unless the nodes do."""

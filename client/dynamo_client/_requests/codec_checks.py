@@ -28,8 +28,14 @@ def begin_update(codec: Codec) -> Codec:
 
     That of `typed` keeps the fields that its type lacks. Any other is returned as it is.
     """
-    converter: Any = getattr(codec.decode, "__self__", None)
-    if not hasattr(converter, "begin_update") or codec.encode != converter.encode:
+    if (converter := find_converter(codec)) is None:
         return codec
     update = converter.begin_update()
     return Codec(codec.name, update.encode, update.decode)
+
+
+def find_converter(codec: Codec) -> Any:
+    """Return the converter behind a codec of `typed`, or None for any other."""
+    converter: Any = getattr(codec.decode, "__self__", None)
+    is_typed = hasattr(converter, "begin_update") and codec.encode == converter.encode
+    return converter if is_typed else None

@@ -1,4 +1,4 @@
-"""Read expiry times from the replicas, for coordinators before protocol 12 (decision 028)."""
+"""Read a strong item's expiry or time of writing from its replicas (decision 028)."""
 
 import asyncio
 from contextlib import suppress
@@ -14,10 +14,11 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey
 from dynamo.protocol import PROTOCOL_10
 from dynamo.records.expiry_times import NEVER
+from dynamo.records.record import operation_stamp
 from dynamo.strong.acceptor import NO_BALLOT
 from dynamo.strong.register import decode_register
 from dynamo_client._cluster.peer import Peer
-from dynamo_client._cluster.router import Router
+from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._requests.single import DirectCall
 
 
@@ -28,21 +29,8 @@ async def read_register_expiry(
 
     Return None if it was replaced, or if no majority of the owners can report it.
     """
-    owners, calls = router.owners(partition_of_key(key), table.serving), router.calls
-    body = (key, router.view.ring.epoch, tuple(NO_BALLOT))
-
-    async def ask(peer: Peer) -> AcceptorStateResponse | None:
-        if peer.link is None or peer.link.version < PROTOCOL_10:
-            return None
-        kinds = ACCEPTOR_STATE_REQUEST, ACCEPTOR_STATE_RESPONSE
-        call = DirectCall(calls, peer, *kinds, deadline_ms, body)
-        response = await calls.run(call, calls.now_ms(), ahead=True)
-        if isinstance(response, Failure):
-            raise response.error()
-        state: AcceptorStateResponse = response
-        return state
-
-    requests = [asyncio.create_task(ask(peer)) for peer in owners]
+    owners = router.owners(partition_of_key(key), table.serving)
+    requests = [asyncio.create_task(_read_state(router, peer, key, deadline_ms)) for peer in owners]
     answers: list[AcceptorStateResponse] = []
     try:
         for request in asyncio.as_completed(requests):
@@ -57,6 +45,34 @@ async def read_register_expiry(
         for task in requests:
             task.cancel()
         await asyncio.gather(*requests, return_exceptions=True)
+
+
+async def read_register_stamp(
+    router: Router, table: TableConfig, key: ItemKey, version: int, deadline_ms: float
+) -> int:
+    """Ask one owner for the stamp of the write that made this version; 0 if it cannot tell."""
+    owners = router.coordinators(table, partition_of_key(key))
+    peer = pick_available(owners, (), router.calls.now_ms(), to_write=True)
+    with suppress(DynamoError):
+        if peer is not None and (state := await _read_state(router, peer, key, deadline_ms)):
+            outcomes = decode_register(state.value or b"").outcomes
+            return next((operation_stamp(id) for id, made in outcomes if made == version), 0)
+    return 0
+
+
+async def _read_state(
+    router: Router, peer: Peer, key: ItemKey, deadline_ms: float
+) -> AcceptorStateResponse | None:
+    if peer.link is None or peer.link.version < PROTOCOL_10:
+        return None
+    calls, body = router.calls, (key, router.view.ring.epoch, tuple(NO_BALLOT))
+    kinds = ACCEPTOR_STATE_REQUEST, ACCEPTOR_STATE_RESPONSE
+    call = DirectCall(calls, peer, *kinds, deadline_ms, body)
+    response = await calls.run(call, calls.now_ms(), ahead=True)
+    if isinstance(response, Failure):
+        raise response.error()
+    state: AcceptorStateResponse = response
+    return state
 
 
 def build_unread_error() -> DynamoError:

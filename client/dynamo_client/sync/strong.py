@@ -59,8 +59,9 @@ class StrongTable(Generic[V, MaybeV]):
           written and the item is returned as it was read.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live, as for `put`. By default the table's TTL starts again; in a table
-          without a TTL, the item keeps its expiry.
+        `ttl`: the time to live, as for `put`. By default the table's TTL starts again, unless the
+          item expires later than that; replacing a shorter TTL warns with ExpiryExtended. In a
+          table without a TTL, the item keeps its expiry.
         """
         connection, table = self._binding.resolve()
         return run_update_in_steps(
@@ -265,7 +266,8 @@ class StrongTable(Generic[V, MaybeV]):
         `new`: the value to write.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live, as for `put`.
+        `ttl`: the time to live, as for `put`. By default the table's TTL starts again, as for
+          `update`; in a table without a TTL, the item no longer expires.
 
         Raises Conflict otherwise.
         """

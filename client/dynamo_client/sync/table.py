@@ -142,8 +142,9 @@ class Table(Generic[V, Current]):
         `r`: how many replicas must answer; by default the table's R.
         `w`: how many replicas must store the write; by default the table's W.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live, as for `put`. By default the table's TTL starts again; in a table
-          without a TTL, the item keeps its expiry.
+        `ttl`: the time to live, as for `put`. By default the table's TTL starts again, unless the
+          item expires later than that; replacing a shorter TTL warns with ExpiryExtended. In a
+          table without a TTL, the item keeps its expiry.
         """
         connection, table = self._binding.resolve()
         return run_update_in_steps(

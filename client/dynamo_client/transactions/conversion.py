@@ -4,12 +4,18 @@ The engine stores structures, because indexes and expiry read their fields. The 
 a typed codec is therefore stored as the structure that it describes, and any other as bytes.
 """
 
-from typing import Any
+from enum import Enum
+from typing import Any, NamedTuple
 
 from dynamo.codecs.values import JSON, MSGPACK, Codec, decode_value, encode_value
 from dynamo.errors import CannotDecode, CannotEncode
 from dynamo.transactions.values import KEEP, Written
-from dynamo_client._requests.codec_checks import begin_update, check_codec, name_format
+from dynamo_client._requests.codec_checks import (
+    begin_update,
+    check_codec,
+    find_converter,
+    name_format,
+)
 
 _STRUCTURED = {codec.name: codec for codec in (MSGPACK, JSON)}
 
@@ -67,6 +73,56 @@ class UpdateConversion:
 
     def store(self, value: Any) -> Any:
         return self._attempt.store(value)
+
+
+class _TypedRead(NamedTuple):
+    item: object
+    value_type: Any
+    payload: bytes
+    value: Any
+    conversion: Conversion
+
+
+class TransactionConversion:
+    """Carries the fields that a type lacks from the gets of a transaction to its puts."""
+
+    def __init__(self) -> None:
+        self._reads: list[_TypedRead] = []
+
+    def load(self, item: object, codec: Codec, payload: bytes) -> Any:
+        """Convert an item's stored value, given in the default codec. Raises CannotDecode."""
+        stored, converter = decode_value(MSGPACK, payload), find_converter(codec)
+        if converter is None or stored is None:
+            return Conversion(codec).load(stored)
+        source = item, converter.value_type, payload
+        earlier = (read.conversion for read in self._reads if read[:3] == source)
+        conversion = next(earlier, None) or Conversion(begin_update(codec))
+        value = conversion.load(stored)
+        self._reads.append(_TypedRead(*source, value, conversion))
+        return value
+
+    def store(self, item: object, codec: Codec, value: Any) -> Any:
+        """Convert a value that was read from any item, or else replaces this item's last read."""
+        converter = find_converter(codec)
+        reads = [
+            each for each in self._reads if converter and each.value_type == converter.value_type
+        ]
+        sources = [read for read in reads if read.value is value]
+        sources = sources or [read for read in reads if read.item == item]
+        return (sources[-1].conversion if sources else Conversion(codec)).store(value)
+
+    def forget(self, item: object) -> None:
+        """Note a delete: the item's next value is new. The old one may still be moved elsewhere."""
+        self._reads = [
+            read._replace(item=None) if read.item == item else read for read in self._reads
+        ]
+
+
+def unwrap_enums(key: Any) -> Any:
+    """Return an index key or bound as `typed` stores it."""
+    if isinstance(key, list | tuple) and any(isinstance(part, Enum) for part in key):
+        return [*map(unwrap_enums, key)]
+    return key.value if isinstance(key, Enum) and not isinstance(key, str | int) else key
 
 
 class _LoadedWritten(Written):

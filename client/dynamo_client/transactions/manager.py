@@ -149,7 +149,8 @@ class Transactions:
         `name`: the table's name.
         `indexes`: the secondary indexes.
         `change_log`: True to log the old and new value of every change, which `watch` needs.
-        `expiry`: the field that holds each item's expiry time, in seconds since 1970.
+        `expiry`: the field that holds each item's expiry time: a `datetime`, or a `number` of
+          seconds since 1970.
         `metadata`: any value that the default codec can store. It is kept with the definition.
         `regions`: the number of replicas in each region, home first, such as
           `{"eu": 2, "us": 2, "ap": 1}`. By default, the table is kept in this connection's region.

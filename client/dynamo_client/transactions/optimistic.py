@@ -15,6 +15,7 @@ from dynamo_client._requests.codec_checks import check_codec
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import MSGPACK, Codec, decode_value, encode_value
 from dynamo_client.table import Key
+from dynamo_client.transactions.conversion import TransactionConversion
 from dynamo_client.transactions.table import TransactionalTable, require_value
 
 _Name = tuple[str, bytes, bytes]
@@ -69,6 +70,7 @@ class Transaction:
         self._opaque: dict[str, TransactionalTable] = {}
         self._read: dict[_Name, bytes] = {}
         self._written: dict[_Name, bytes] = {}
+        self._conversion = TransactionConversion()
 
     async def get(self, table: AnyTable[V, MaybeV], key: Key, *, sort_key: Key = b"") -> MaybeV:
         """Return an item's value, or None if it is missing.
@@ -85,7 +87,7 @@ class Transaction:
             )
             self._read.setdefault(name, _encode(value))
         payload = self._written.get(name) or self._read[name]
-        found: MaybeV = table._conversion.load(decode_value(MSGPACK, payload))
+        found: MaybeV = self._conversion.load(name, table.codec, payload)
         return found
 
     def put(self, table: AnyTable[V, MaybeV], key: Key, value: V, *, sort_key: Key = b"") -> None:
@@ -97,7 +99,8 @@ class Transaction:
         `sort_key`: selects one of the items that share the key; empty by default.
         """
         table = require_table(table, self._transactions)
-        payload = _encode(table._conversion.store(require_value(value)))
+        name = (table.name, *parse_keys(key, sort_key))
+        payload = _encode(self._conversion.store(name, table.codec, require_value(value)))
         if table._conversion.hides_fields:
             self._opaque[table.name] = table
         self._written[self._add(table, key, sort_key)] = payload
@@ -110,7 +113,9 @@ class Transaction:
         `sort_key`: selects one of the items that share the key; empty by default.
         """
         table = require_table(table, self._transactions)
-        self._written[self._add(table, key, sort_key)] = _encode(None)
+        name = self._add(table, key, sort_key)
+        self._conversion.forget(name)
+        self._written[name] = _encode(None)
 
     async def _commit(self) -> bool:
         """Return False if an item has changed since it was read."""

@@ -36,7 +36,12 @@ from dynamo_client.streams.group import Group, GroupOptions, Leases
 from dynamo_client.table import Condition as Condition
 from dynamo_client.table import Key, as_key_pairs, check_watch_cursor
 from dynamo_client.transactions.changes import TransactionalChange, TransactionalChanges
-from dynamo_client.transactions.conversion import IDENTITY, Conversion, UpdateConversion
+from dynamo_client.transactions.conversion import (
+    IDENTITY,
+    Conversion,
+    UpdateConversion,
+    unwrap_enums,
+)
 from dynamo_client.transactions.records import Cursors
 from dynamo_client.transactions.records import Records as Records
 from dynamo_client.transactions.scan_order import keep_order
@@ -286,9 +291,14 @@ class TransactionalTable(Generic[V, MaybeV]):
         """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
-        return await self.put(
-            key, new, sort_key=sort_key, condition=lambda value: value == old, timeout_ms=timeout_ms
-        )
+        require_value(new)
+
+        def replace(value: Any) -> V:
+            if value != old:
+                raise ConditionFailed(value)
+            return new
+
+        return await self._write(key, sort_key, self._defer(replace), self._start(timeout_ms))
 
     async def update(
         self,
@@ -383,9 +393,9 @@ class TransactionalTable(Generic[V, MaybeV]):
         """
         if index is None:
             raise InvalidRequest("index must be the name of an index, not None")
-        query = Query(
-            index, key, self._merge_bounds(start, stop, bounds), as_flag("reverse", reverse)
-        )
+        merged = self._merge_bounds(start, stop, bounds)
+        stored = {name: unwrap_enums(bound) for name, bound in merged.items()}
+        query = Query(index, unwrap_enums(key), stored, as_flag("reverse", reverse))
         return self._iterate(query, after, limit, timeout_ms)
 
     def scan(

@@ -7,10 +7,11 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from dynamo.dynamodb.stored_items import Checked
-from dynamo.errors import Code, Failure
+from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.engine.catalog import ItemLocation, OpenTable, TableRef
-from dynamo.transactions.expiry import has_expired
+from dynamo.transactions.expiry import check_expiry, has_expired
+from dynamo.transactions.schema import Field, extract_field
 from dynamo.transactions.storage.envelope import (
     Entry,
     Envelope,
@@ -127,6 +128,8 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
                 image = encode_image(value, store.register_bytes, store.protocol)
         if image == envelope.image:
             return Proposal(envelope.image, envelope.rows)
+        if item.table.expiry and item.table.item_check is None and not is_unchecked:
+            _check_new_expiry(store, item.table.expiry, envelope, value)
         if not item.table.indexes:
             return new_tuple(Proposal, (image, ()))
         old, new = decode_image(envelope.image), decode_image(image)
@@ -202,6 +205,15 @@ def may_have_retired(envelope: Envelope, token: bytes, since: int) -> bool:
     count = envelope.retired - since
     recent = envelope.retired_tokens[-count * RETIRED_TOKEN_BYTES :]
     return count > RETIRED_TOKENS or (count > 0 and token[:RETIRED_TOKEN_BYTES] in recent)
+
+
+def _check_new_expiry(store: Store, field: Field, envelope: Envelope, value: Any) -> None:
+    """An item that already has an unusable time can still be updated."""
+    try:
+        check_expiry(field, value, store.wall_ms())
+    except InvalidRequest:
+        if extract_field(value, field) != extract_field(decode_image(envelope.image), field):
+            raise
 
 
 def _follows_logs(item: ItemLocation, envelope: Envelope) -> bool:

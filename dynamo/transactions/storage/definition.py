@@ -10,6 +10,7 @@ from msgspec import UNSET, Struct, UnsetType, json
 
 from dynamo.codecs.values import MSGPACK, decode_value
 from dynamo.model.transactional_regions import Regions
+from dynamo.transactions.field_types import EXTENDED_TYPES
 from dynamo.transactions.schema import (
     Composite,
     Field,
@@ -19,6 +20,7 @@ from dynamo.transactions.schema import (
     LogState,
     TableInfo,
     TableSpec,
+    list_declared_fields,
     list_fields,
 )
 
@@ -31,7 +33,8 @@ _COMPOSITE: Final = 0
 when it rewrites an entry, whereas it would drop a new member."""
 _UNREADABLE: Final = b"\xc1"
 """Starts the metadata of a table with such a key. It is invalid MessagePack, so release 0.2.0 lists
-the table, but cannot open, alter or drop it."""
+the table, but cannot open, alter or drop it. It appears twice if a field has an extended type, with
+the same effect on releases up to 0.4.0. Such a field is stored like a composite key."""
 
 
 class IndexDefinition(Struct, frozen=True):
@@ -86,7 +89,7 @@ class Definition(Struct, frozen=True):
 
     def describe(self, name: str) -> TableInfo:
         indexes = tuple(index.describe() for index in self.indexes)
-        metadata = decode_value(MSGPACK, self.metadata.removeprefix(_UNREADABLE))
+        metadata = decode_value(MSGPACK, self.metadata.lstrip(_UNREADABLE))
         return TableInfo(
             name,
             self.id,
@@ -118,16 +121,24 @@ class Definition(Struct, frozen=True):
 
 
 def load_field(field: StoredField | None) -> Field | None:
+    if field is not None and field[2] == _COMPOSITE:
+        field = json.decode(field[0][0], type=StoredField)
     return None if field is None else Field(*field)
 
 
 def store_field(field: Field | str | None) -> StoredField | None:
     """Convert a normalized field."""
-    return (tuple(field.path), field.type, field.bytes_max) if isinstance(field, Field) else None
+    if not isinstance(field, Field):
+        return None
+    if field.type in EXTENDED_TYPES:
+        return _wrap_fields((field,))
+    return tuple(field.path), field.type, field.bytes_max
 
 
 def store_metadata(encoded: bytes, spec: TableSpec) -> bytes:
     """Return `Definition.metadata` for a normalized spec and its encoded metadata."""
+    if has_extended_type(spec):
+        return 2 * _UNREADABLE + encoded
     return _UNREADABLE + encoded if has_composite_key(spec) else encoded
 
 
@@ -135,14 +146,21 @@ def has_composite_key(spec: TableSpec) -> bool:
     return any(isinstance(key, Composite) for index in spec.indexes for key in index[1:])
 
 
+def has_extended_type(spec: TableSpec) -> bool:
+    return any(field.type in EXTENDED_TYPES for field in list_declared_fields(spec))
+
+
+def _wrap_fields(fields: tuple[Field, ...]) -> StoredField:
+    return tuple(json.encode(field).decode() for field in fields), "bytes", _COMPOSITE
+
+
 def _store_key(key: Field | Composite | str | None) -> StoredField | None:
     if isinstance(key, Composite):
-        path = tuple(json.encode(store_field(field)).decode() for field in list_fields(key))
-        return path, "bytes", _COMPOSITE
+        return _wrap_fields(list_fields(key))
     return store_field(key)
 
 
 def _load_key(key: StoredField | None) -> Field | Composite | None:
-    if key is not None and key[2] == _COMPOSITE:
+    if key is not None and key[2] == _COMPOSITE and len(key[0]) > 1:
         return Composite(tuple(Field(*json.decode(each, type=StoredField)) for each in key[0]))
     return load_field(key)

@@ -80,7 +80,8 @@ class IndexFields(NamedTuple):
     def check_change(self, old: Any, new: Any) -> None:
         """Raise InvalidRequest if a write gives a field an invalid value."""
         for field in self.partition + self.sort:
-            if extract_field(new, field) != extract_field(old, field):
+            before, after = extract_field(old, field), extract_field(new, field)
+            if after != before or type(after) is not type(before):  # True equals 1
                 _encode(new, field)
 
     @property

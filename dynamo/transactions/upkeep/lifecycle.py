@@ -16,7 +16,7 @@ from dynamo.codecs.values import MSGPACK, encode_value
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable, ValueTooLarge
 from dynamo.model.transactional_regions import Regions
 from dynamo.operations.overload import is_disk_full
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_13
 from dynamo.transactions.engine.background import TIMEOUT_MS, logger, run_all
 from dynamo.transactions.engine.backpressure import PAUSE_KEY
 from dynamo.transactions.engine.catalog import TableRef, unknown_table
@@ -30,6 +30,7 @@ from dynamo.transactions.storage.definition import (
     IndexDefinition,
     LogDefinition,
     has_composite_key,
+    has_extended_type,
     store_field,
     store_metadata,
 )
@@ -49,6 +50,10 @@ SWEPT_AT_ONCE_ITEMS = 256
 BACKFILL_PROGRESS, BACKFILL_FAILURE = "progress", "failure"
 JOBS = ("backfill", "items", "rows", BACKFILL_PROGRESS, BACKFILL_FAILURE)
 """A table's registers in `tx-heads`: the maintainers' leases, and those of the nodes' backfill."""
+_FEATURES = {
+    PROTOCOL_11: "an index key of several attributes",
+    PROTOCOL_13: "a field that holds a time, a UUID or a boolean",
+}
 
 
 class TableLifecycle:
@@ -73,8 +78,8 @@ class TableLifecycle:
             self._store.random.randbytes(16).hex(), "creating", self._store.wall_ms()
         )
         self._apply_spec(empty, spec)
-        if has_composite_key(spec):
-            await self._require_composite_keys()
+        if protocol := _find_needed_protocol(spec):
+            await self._require_protocol(protocol)
         await self.create_shared(regions)
         if regions or self._store.has_regions:
             regions = await self._choose_regions(name, regions)
@@ -112,8 +117,8 @@ class TableLifecycle:
         def edit(current: Definition | None) -> Definition:
             current = _require_active(name, current)
             spec = normalize_spec(change(current.describe(name).spec))
-            if has_composite_key(spec) and not has_composite_keys:
-                raise _CompositeKeysNeeded()
+            if _find_needed_protocol(spec) > protocol:
+                raise _ProtocolNeeded(_find_needed_protocol(spec))
             if spec.indexes and not (current.indexes or has_rows_table):
                 raise _RowsTableNeeded()
             if spec.change_log and self._store.has_regions and not (current.log or own_log_id):
@@ -121,13 +126,12 @@ class TableLifecycle:
             return self._apply_spec(current, spec, own_log_id)
 
         _require_active(name, await self._catalog.read(name, self._deadline_ms()))
-        has_rows_table, has_composite_keys, own_log_id = False, False, ""
+        has_rows_table, protocol, own_log_id = False, 0, ""
         while True:
             try:
                 altered = await self._catalog.change(name, edit, self._deadline_ms())
-            except _CompositeKeysNeeded:
-                await self._require_composite_keys()
-                has_composite_keys = True
+            except _ProtocolNeeded as needed:
+                await self._require_protocol(protocol := needed.args[0])
             except _RowsTableNeeded:
                 await self._store.create_table(layout.name_rows(name), strong=False)
                 has_rows_table = True
@@ -211,10 +215,10 @@ class TableLifecycle:
                         await delete_rows(self._engine, rows, build_shard_key(name, log.id, shard))
             await self._remove_logs(name, definition, former)
 
-    async def _require_composite_keys(self) -> None:
-        if await self._store.refresh_protocol() < PROTOCOL_11:
+    async def _require_protocol(self, protocol: int) -> None:
+        if await self._store.refresh_protocol() < protocol:
             raise InvalidRequest(
-                f"an index key of several attributes needs protocol {PROTOCOL_11}; upgrade all "
+                f"{_FEATURES[protocol]} needs protocol {protocol}; upgrade all "
                 "nodes, gateways and clients, then run `dynamo upgrade finalize`"
             )
 
@@ -429,7 +433,13 @@ class _LogTablesNeeded(Exception):
     """Likewise for a log in a cluster with regions."""
 
 
-class _CompositeKeysNeeded(Exception):
+def _find_needed_protocol(spec: TableSpec) -> int:
+    if has_extended_type(spec):
+        return PROTOCOL_13
+    return PROTOCOL_11 if has_composite_key(spec) else 0
+
+
+class _ProtocolNeeded(Exception):
     """Release 0.2.0 cannot read such an index, so a rollback must be impossible by then."""
 
 

@@ -1,9 +1,12 @@
 """One interface to the items of each table kind, through the calls that an application makes."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
+from datetime import UTC, datetime, timedelta
 from typing import Any, Protocol
+from uuid import UUID
 from zlib import crc32
 
+from dynamo.transactions.field_types import EXTENDED_TYPES
 from dynamo.transactions.schema import list_fields
 from dynamo_bench.harness.contexts import ContextCache
 from dynamo_client import RAW, Database, Field, StrongTable, Table, TransactionalTable
@@ -178,9 +181,17 @@ class TransactionalItems:
                 parent = parent.setdefault(name, {})
             text = f"{number:08x}"[: field.bytes_max]
             parts = {"string": text, "bytes": text.encode(), "base64": f"{number:08x}"}
+            if field.type in EXTENDED_TYPES:
+                parts = _build_extended_parts(number)
             # An index on the expiry time must not make the item expire.
             parent[field.path[-1]] = parts.get(field.type, (1 << 32) + number)
         return {FIELD: value, **item}
+
+
+def _build_extended_parts(number: int) -> dict[str, Any]:
+    moment = datetime.fromtimestamp((1 << 32) + number, UTC)
+    parts = moment, moment.date(), moment.time(), timedelta(0, number), UUID(int=number), True
+    return dict(zip(EXTENDED_TYPES, parts, strict=True))
 
 
 def _as_values(value: Any) -> Sequence[Any]:

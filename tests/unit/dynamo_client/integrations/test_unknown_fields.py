@@ -276,3 +276,42 @@ def test_a_type_that_never_reads_back_equal_keeps_unknown_fields(db: sync.Databa
 
     with warnings.catch_warnings(action="ignore"):
         assert update(db, Visit, {"page": "home"}, lambda visit: visit)["page"] == "home"
+
+
+@pytest.mark.parametrize("value_type", [Order, OrderStruct, OrderModel])
+def test_transact_keeps_unknown_fields(db: sync.Database, value_type: Any) -> None:
+    def open_orders() -> Any:
+        return db.transactions.table("orders", typed(value_type))
+
+    def pay_and_move(transaction: sync.Transaction) -> None:
+        first = transaction.get(open_orders(), "a")
+        transaction.get(open_orders(), "a")
+        transaction.put(open_orders(), "a", pay(first))
+        transaction.put(open_orders(), "a", copy.copy(transaction.get(open_orders(), "a")))
+        moved = transaction.get(open_orders(), "b")
+        transaction.delete(open_orders(), "b")
+        transaction.put(open_orders(), "c", moved)
+        transaction.put(open_orders(), "b", copy.deepcopy(moved))
+
+    stored = db.transactions.table("orders")
+    stored.batch_put([("a", STORED), ("b", STORED)])
+    db.transact(pay_and_move)
+    fresh = {"state": "new", "lines": [{"sku": "tea", "count": 1}, JAM]}
+    assert stored.batch_get(["a", "b", "c"]) == [PAID, fresh, STORED]
+
+
+@pytest.mark.parametrize("kind", ["strong", "transactional"])
+async def test_compare_and_set_keeps_unknown_fields(cluster: ThreadedCluster, kind: str) -> None:
+    async with connect(cluster.seeds) as db:
+        open_table: Any = db.strong if kind == "strong" else db.transactions.table
+        name, old = (
+            "ledger" if kind == "strong" else "orders",
+            Order("new", [Line("tea"), Line("jam")]),
+        )
+        await open_table(name).put("swap", STORED)
+        await open_table(name, typed(Order)).compare_and_set(
+            "swap", old, replace(old, state="paid")
+        )
+        with pytest.raises(sync.PreconditionFailed) as failed:
+            await open_table(name).compare_and_set("swap", STORED, {})
+        assert failed.value.value == {**STORED, "state": "paid"}

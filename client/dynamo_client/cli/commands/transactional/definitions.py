@@ -1,7 +1,7 @@
 """Turn the options of `dynamo table create` and `alter` into a table's spec."""
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import NamedTuple, get_args
 
 from msgspec.structs import replace
 
@@ -14,6 +14,7 @@ from dynamo.dynamodb.definition import (
 )
 from dynamo.errors import InvalidRequest
 from dynamo.transactions.errors import UnknownIndex
+from dynamo.transactions.field_types import EXTENDED_TYPES
 from dynamo.transactions.schema import (
     COMPOSITE_FIELDS_MAX,
     Composite,
@@ -26,6 +27,7 @@ from dynamo.transactions.schema import (
 
 _TYPES = {"string": "S", "number": "N", "binary": "B", "bytes": "B", "s": "S", "n": "N", "b": "B"}
 _NATIVE_TYPES: dict[str, FieldType] = {"S": "string", "N": "number", "B": "bytes"}
+_NATIVE_TYPES |= {name: name for name in get_args(FieldType) if name in EXTENDED_TYPES}
 
 
 class _NewIndex(NamedTuple):
@@ -63,7 +65,7 @@ class SpecChanges(NamedTuple):
         indexes += [Index(name, _build_key(key), _build_key(sort)) for name, key, sort in added]
         expiry = spec.expiry
         if self.ttl_field is not None:
-            expiry = _build_field(_parse_ttl_field(self.ttl_field), "N")
+            expiry = _build_field(*_parse_ttl_field(self.ttl_field))
         return spec._replace(
             indexes=tuple(indexes),
             change_log=spec.change_log if self.stream is None else self.stream,
@@ -77,7 +79,7 @@ class SpecChanges(NamedTuple):
             statistics={k: v for k, v in table.statistics.items() if k not in self.dropped},
         )
         for name, partition, sort in added:
-            keys = partition + sort
+            keys = _require_dynamodb_types(partition + sort)
             index = IndexDefinition(
                 name, keys, True, "ALL", throughput=table.throughput, partition_count=len(partition)
             )
@@ -86,7 +88,8 @@ class SpecChanges(NamedTuple):
             view = (table.stream_view or "NEW_AND_OLD_IMAGES") if self.stream else None
             table = replace(table, stream_view=view)
         if self.ttl_field is not None:
-            table = replace(table, ttl_attribute=_parse_ttl_field(self.ttl_field) or None)
+            ((attribute, _),) = _require_dynamodb_types((_parse_ttl_field(self.ttl_field),))
+            table = replace(table, ttl_attribute=attribute or None)
         return table
 
 
@@ -95,7 +98,14 @@ def define_dynamodb(key: str | None, sort_key: str | None) -> TableSpec:
     if key is None:
         raise InvalidRequest("a DynamoDB table needs a key attribute, such as --key id:string")
     keys = tuple(_parse_field(text) for text in (key, sort_key) if text is not None)
-    return TableDefinition(keys).to_spec()
+    return TableDefinition(_require_dynamodb_types(keys)).to_spec()
+
+
+def _require_dynamodb_types(keys: Keys) -> Keys:
+    for name, type in keys:
+        if type in EXTENDED_TYPES:
+            raise InvalidRequest(f"{name} has the type {type!r}; use string, number or binary")
+    return keys
 
 
 def _parse_index(text: str) -> _NewIndex:
@@ -115,19 +125,26 @@ def _parse_index(text: str) -> _NewIndex:
 
 
 def _parse_field(text: str) -> tuple[str, str]:
-    """Parse NAME[:TYPE], and return the name and DynamoDB's letter for the type."""
+    """Parse NAME[:TYPE], and return the name and DynamoDB's letter for the type, if it has one."""
     name, _, type = text.strip().rpartition(":") if ":" in text else (text.strip(), "", "string")
+    if type.lower() in EXTENDED_TYPES:
+        return name, type.lower()
     if type.lower() not in _TYPES:
-        raise InvalidRequest(f"{text!r} has the type {type!r}; use string, number or binary")
+        raise InvalidRequest(
+            f"{text!r} has the type {type!r}; use string, number or binary, or in a transactional "
+            f"table {', '.join(EXTENDED_TYPES)}"
+        )
     return name, _TYPES[type.lower()]
 
 
-def _parse_ttl_field(text: str) -> str:
-    """Return the name in NAME[:number]."""
+def _parse_ttl_field(text: str) -> tuple[str, str]:
+    """Parse NAME[:number] or NAME:datetime."""
     name, type = _parse_field(text)
-    if ":" in text and (type != "N" or not name):
-        raise InvalidRequest(f"--ttl-field {text!r} must name a number, such as expires:number")
-    return name
+    if ":" in text and (type not in ("N", "datetime") or not name):
+        raise InvalidRequest(
+            f"--ttl-field {text!r} must name a number or datetime, such as expires:number"
+        )
+    return name, type if ":" in text else "N"
 
 
 def _build_key(keys: Keys) -> Field | Composite | None:
