@@ -29,6 +29,7 @@ SECTIONS = {
     "Connecting": r"\.(database|lazy\.client|session|tls|access_keys)$",
     "Tables": r"^dynamo_client\.(table|item|_requests\..*)$",
     "Strong tables": r"\.(strong|locks)$",
+    "The read cache": r"\.caching\.",
     "Transactional tables": r"\.transactions\.",
     "Iterators and change streams": r"\.streams\.",
     "Codecs": r"codecs|typed_values",
@@ -66,7 +67,7 @@ INTERNAL = {
 # Base classes whose members are listed under each subclass, because users never meet their names.
 HIDDEN_BASES = {"ChangeIterator", "InProcessNode", "_ActionFields"}
 # Classes whose constructors users call, apart from those that consist of their fields.
-CONSTRUCTED = {"Client", "Embedded", "LocalCluster", "ThreadedCluster"}
+CONSTRUCTED = {"Client", "Embedded", "LocalCluster", "ReadCache", "ThreadedCluster"}
 LINE_LENGTH = 76
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef

@@ -173,7 +173,7 @@ def _render_local_get(parameters: ast.arguments) -> str:
         if default is not None and parameter.arg not in ("sort_key", "timeout_ms")
     ]
     found = "(item := table._get_locally(key, sort_key, timeout_ms)) is not None"
-    conditions = "table._is_embedded", *defaults, "not unsupported", found
+    conditions = "table._has_local_gets", *defaults, "not unsupported", found
     return f"if {' and '.join(conditions)}:\n    return item\n"
 
 

@@ -51,6 +51,7 @@ from dynamo.transactions.errors import (
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._runtime.lazy_exports import export_lazily
+from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.database import Database, connect
 from dynamo_client.errors import (
@@ -173,6 +174,7 @@ __all__ = [
     "ProtocolViolation",
     "QuorumNotReached",
     "RateLimited",
+    "ReadCache",
     "Record",
     "Records",
     "Security",

@@ -63,6 +63,8 @@ from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client._runtime.event_loop import find_green_selector_module
 from dynamo_client._runtime.forks import ForkGuard
+from dynamo_client.caching.read_cache import ReadCache, check_cache
+from dynamo_client.caching.reads import CachedReads
 from dynamo_client.codecs import CODECS, MSGPACK, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.merging import Merge, check_merge
@@ -288,14 +290,27 @@ class Database:
         *,
         strict: bool = False,
         merge: None = None,
+        cache: ReadCache | None = None,
     ) -> Table[V]: ...
     @overload
     def table(
-        self, name: str, codec: Codec[V, MaybeV], *, strict: bool = False, merge: Merge[V]
+        self,
+        name: str,
+        codec: Codec[V, MaybeV],
+        *,
+        strict: bool = False,
+        merge: Merge[V],
+        cache: ReadCache | None = None,
     ) -> Table[V, V | None]: ...
     @overload
     def table(
-        self, name: str, codec: None = None, *, strict: bool = False, merge: Merge
+        self,
+        name: str,
+        codec: None = None,
+        *,
+        strict: bool = False,
+        merge: Merge,
+        cache: ReadCache | None = None,
     ) -> Table[Any, Any]: ...
     def table(
         self,
@@ -304,6 +319,7 @@ class Database:
         *,
         strict: bool = False,
         merge: Merge | None = None,
+        cache: ReadCache | None = None,
     ) -> Table[Any, Any]:
         """Open an eventually consistent table. Raises UnknownTable or InvalidRequest.
 
@@ -314,25 +330,35 @@ class Database:
         `merge`: a function that turns a list of two or more siblings into one value. Every read of
           the table then returns at most one value, and `update` passes that value or None. Only a
           table with the conflict rule `siblings` takes it. With asyncio it may be async.
+        `cache`: a `ReadCache` that serves `get` and `batch_get`, unless they have a session, `r` or
+          `blocking_repair`.
         """
         self._require_router()
         assert self._operations is not None, "the database is open"
         operations = self._operations if self._session is None else self._session.operations
-        return self._table(operations, name, codec, strict, merge)
+        return self._table(operations, name, codec, strict, merge, cache)
 
-    def strong(self, name: str, codec: Codec[V, MaybeV] | None = None) -> StrongTable[V, MaybeV]:
+    def strong(
+        self, name: str, codec: Codec[V, MaybeV] | None = None, *, cache: ReadCache | None = None
+    ) -> StrongTable[V, MaybeV]:
         """Open a table with `conflict_rule: strong`. Raises UnknownTable or InvalidRequest.
 
         `name`: the table's name.
         `codec`: converts values to and from bytes; by default the codec that the table records, or
           else the connection's.
+        `cache`: a `ReadCache` that serves `get` and `batch_get`, which are then not linearizable.
         """
         config = self._find_table(name, lambda known: known.is_strong)
         if not config.is_strong:
             raise InvalidRequest(f"{name} is not a strong table; open it with db.table")
         assert self._operations is not None, "the database is open"
         return StrongTable(
-            self._operations, config.id, name, self._choose_codec(config, codec), self._timeout_ms
+            self._operations,
+            config.id,
+            name,
+            self._choose_codec(config, codec),
+            self._timeout_ms,
+            self._open_cache(cache, config, strict=False),
         )
 
     def is_strong(self, name: str) -> bool:
@@ -731,6 +757,7 @@ class Database:
         codec: Codec | None,
         strict: bool,
         merge: Merge | None,
+        cache: ReadCache | None = None,
     ) -> Table:
         config = self._find_table(name, lambda known: not known.is_strong)
         codec, timeout_ms = self._choose_codec(config, codec), self._timeout_ms
@@ -752,7 +779,17 @@ class Database:
             merge=merge,
             has_ttl=lambda: bool(self.view().table_by_id(config.id).ttl_ms),
             renewal=TtlRenewal(self._require_router(), config.id),
+            cached=self._open_cache(cache, config, strict=strict),
         )
+
+    def _open_cache(
+        self, cache: ReadCache | None, table: TableConfig, *, strict: bool
+    ) -> CachedReads | None:
+        check_cache(cache)
+        if cache is None or self._session is not None:
+            return None
+        assert self._operations is not None, "the database is open"
+        return CachedReads(cache, self, self._operations, table, strict=strict)
 
     async def _attach(self) -> Attachment | None:
         """Keep the embedded store, if there is one, running until this connection closes."""

@@ -53,7 +53,10 @@ from dynamo_client._requests.operations import (
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_reported_ms, parse_ttl_ms, to_datetime
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
-from dynamo_client.codecs import Codec, decode_value, decode_values, encode_value
+from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
+from dynamo_client.caching.read_cache import EncodedItem
+from dynamo_client.caching.reads import CachedReads, Loaded
+from dynamo_client.codecs import RAW, Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import report_expiry
 from dynamo_client.table import Condition, Key, as_key_pairs, check_watch_cursor
@@ -155,11 +158,18 @@ class StrongTable(Generic[V, MaybeV]):
     """
 
     def __init__(
-        self, operations: BatchOperations, id: TableId, name: str, codec: Codec, timeout_ms: float
+        self,
+        operations: BatchOperations,
+        id: TableId,
+        name: str,
+        codec: Codec,
+        timeout_ms: float,
+        cached: CachedReads | None = None,
     ) -> None:
         self.name, self.codec = name, codec
         self._operations, self._id, self._timeout_ms = operations, id, timeout_ms
-        self._is_embedded = operations.local_reads is not None
+        self._cached = cached
+        self._has_local_gets = operations.local_reads is not None or cached is not None
         self._get_blocking = self._bind_blocking_get()
 
     async def get(
@@ -179,6 +189,11 @@ class StrongTable(Generic[V, MaybeV]):
         """
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
+        if self._cached is not None:
+            timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
+            return self._decode_cached(
+                await self._cached.get(key, sort_key, timeout_ms, self._load)
+            )
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         return self._item(*await self._operations.get_register(place, deadline_ms))
 
@@ -313,7 +328,12 @@ class StrongTable(Generic[V, MaybeV]):
             refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         body = (_expected_version(False, if_version), parse_ttl_ms(ttl))
-        response = await self._operations.call_coordinator(STRONG_TOUCH, place, body, deadline_ms)
+        try:
+            response = await self._operations.call_coordinator(
+                STRONG_TOUCH, place, body, deadline_ms
+            )
+        finally:
+            record_write(self.name, place.key, place.sort_key)
         if type(response) is Failure:
             raise response._replace(unknown=True).error()
         if response.verdict == CONFLICT and if_version is not None:
@@ -454,6 +474,9 @@ class StrongTable(Generic[V, MaybeV]):
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
         pairs, operations, size = as_key_pairs(keys), self._operations, 0
+        if self._cached is not None:
+            timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
+            return await self._cached.get_batch(pairs, timeout_ms, self._load, self._decode_cached)
         check_count(len(pairs))
         deadline_ms = operations.deadline_ms(self._timeout_ms if timeout_ms is None else timeout_ms)
         results: list[Any] = await operations.read_registers(self._id, pairs, deadline_ms, False)
@@ -516,7 +539,11 @@ class StrongTable(Generic[V, MaybeV]):
             items.add(item)
             puts.append(new_tuple(RegisterWrite, fields))
             ttls.append(ttl)
-        return await self._put_all(puts, ttls, deadline_ms)
+        try:
+            return await self._put_all(puts, ttls, deadline_ms)
+        finally:
+            for item in items if self.name in CACHED_SINCE_S else ():
+                record_write(self.name, *item)
 
     def query(
         self,
@@ -647,10 +674,17 @@ class StrongTable(Generic[V, MaybeV]):
         """
         from dynamo_client.locks import Lock
 
-        return Lock(self, key, sort_key, ttl, wait_ms, holder)
+        return Lock(
+            self if self._cached is None else self.with_codec(self.codec),
+            key,
+            sort_key,
+            ttl,
+            wait_ms,
+            holder,
+        )
 
     def with_codec(self, codec: Codec[W, MaybeW]) -> "StrongTable[W, MaybeW]":
-        """Return the same table with another codec.
+        """Return the same table with another codec, and without a cache.
 
         `codec`: converts values to and from bytes.
         """
@@ -697,15 +731,39 @@ class StrongTable(Generic[V, MaybeV]):
         self, key: Key, sort_key: Key, timeout_ms: float | None
     ) -> StrongItem[V, MaybeV] | None:
         """Return what `get` would, in the calling thread; None if that needs the event loop."""
+        if self._cached is not None:
+            hit = self._cached.find(key, sort_key, timeout_ms)
+            return None if hit is None else self._decode_cached(hit)
         found = self._operations.get_locally(self._id, self.codec, key, sort_key, timeout_ms)
         return None if found is None else self._item(*found)
 
     def _bind_blocking_get(self) -> Callable[..., StrongItem[V, MaybeV]] | None:
         """Return a function for `Dispatcher.try_round`, if `get` adds nothing to a direct read."""
-        if self._is_embedded or not self._operations.has_direct_reads:
+        if self._has_local_gets or not self._operations.has_direct_reads:
             return None
         build = partial(_decode_item, self.codec)
         return partial(self._operations.get_register_blocking, self._id, build, self._timeout_ms)
+
+    async def _load(
+        self, pairs: list[tuple[bytes, bytes]], _r: int | None, deadline_ms: float
+    ) -> list[Loaded]:
+        """Read the cache's misses."""
+        raw, operations = self.with_codec(RAW), self._operations
+        if len(pairs) > 1:
+            found = await raw.batch_get(pairs, timeout_ms=max(operations.left_ms(deadline_ms), 1))
+        else:
+            found = [await raw._get(operations.place(self._id, *pairs[0]), deadline_ms)]
+        return [
+            EncodedItem(tuple(each.values), each.version, each._expiry_ms)
+            if isinstance(each, StrongItem)
+            else each
+            for each in found
+        ]
+
+    def _decode_cached(self, item: EncodedItem) -> StrongItem[V, MaybeV]:
+        payloads, version, expiry_ms = item
+        value = decode_value(self.codec, payloads[0]) if payloads else None
+        return StrongItem(value, version, expiry_ms)
 
     async def _get(self, place: ItemLocation, deadline_ms: float) -> StrongItem:
         return self._item(*await self._operations.get_register(place, deadline_ms))
@@ -738,30 +796,42 @@ class StrongTable(Generic[V, MaybeV]):
             operations.reject_if_overloaded(deadline_ms)
         operation = operations.new_operation(0) if first is None else first.operation
         response: Any = first
-        if may_group:
-            write = new_tuple(RegisterWrite, (place, expected, payload, trailer[0]))
-            if (grouped := operations.strong_puts.add(write, operation, deadline_ms)) is not None:
-                response = await grouped
-        stamp_min = 0
-        while type(response) is not StrongResponse:
-            first = response if type(response) is FirstAttempt else None
-            if type(response) is Failure:
-                operation = operations.new_operation(ahead_ms)
-                operation = restamp(operation, stamp_min) if stamp_min else operation
-            body = (expected, payload, operation)
-            response = await operations.call_coordinator(
-                STRONG_PUT, place, body, deadline_ms, is_write=True, trailer=trailer, first=first
-            )
-            if type(response) is not Failure:
-                break
-            if trailer == (KEEP_MS,) and is_refused_by_old_node(response):
-                if ttl == KEEP:
-                    raise InvalidRequest(_KEEP_NEEDS_UPGRADE)
-                trailer = (0,)
-                continue
-            if not may_restamp(response) or ahead_ms > AHEAD_MS_MAX:
-                raise write_error(response, place, operation)
-            ahead_ms, stamp_min = 2 * ahead_ms or 1, response.required_stamp
+        try:
+            if may_group:
+                write = new_tuple(RegisterWrite, (place, expected, payload, trailer[0]))
+                if (
+                    grouped := operations.strong_puts.add(write, operation, deadline_ms)
+                ) is not None:
+                    response = await grouped
+            stamp_min = 0
+            while type(response) is not StrongResponse:
+                first = response if type(response) is FirstAttempt else None
+                if type(response) is Failure:
+                    operation = operations.new_operation(ahead_ms)
+                    operation = restamp(operation, stamp_min) if stamp_min else operation
+                body = (expected, payload, operation)
+                response = await operations.call_coordinator(
+                    STRONG_PUT,
+                    place,
+                    body,
+                    deadline_ms,
+                    is_write=True,
+                    trailer=trailer,
+                    first=first,
+                )
+                if type(response) is not Failure:
+                    break
+                if trailer == (KEEP_MS,) and is_refused_by_old_node(response):
+                    if ttl == KEEP:
+                        raise InvalidRequest(_KEEP_NEEDS_UPGRADE)
+                    trailer = (0,)
+                    continue
+                if not may_restamp(response) or ahead_ms > AHEAD_MS_MAX:
+                    raise write_error(response, place, operation)
+                ahead_ms, stamp_min = 2 * ahead_ms or 1, response.required_stamp
+        finally:
+            if CACHED_SINCE_S:
+                record_write(self.name, place.key, place.sort_key)
         if response.verdict == CONFLICT:
             raise Conflict(self._parse_item(response))
         applied: StrongResponse = response

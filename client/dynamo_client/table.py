@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from typing import Any, Generic, Never, TypeAlias, Unpack
@@ -10,6 +11,7 @@ from typing import Any, Generic, Never, TypeAlias, Unpack
 from typing_extensions import TypeVar
 
 from dynamo.codecs.codec import V
+from dynamo.codecs.keys import as_key
 from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest, Unavailable
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.ttl import NOT_REPORTED
@@ -38,6 +40,9 @@ from dynamo_client._requests.operations import (
 from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
+from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
+from dynamo_client.caching.read_cache import EncodedItem
+from dynamo_client.caching.reads import CachedReads, Loaded
 from dynamo_client.codecs import RAW, Codec, decode_values
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
@@ -79,6 +84,7 @@ class Table(Generic[V, Current]):
         has_ttl: Callable[[], bool] = bool,
         merge: Merge | None = None,
         renewal: TtlRenewal | None = None,
+        cached: CachedReads | None = None,
     ) -> None:
         """`strict` disables fallback nodes; `documents` marks a CRDT table. `has_ttl` returns
         whether the table has a TTL now."""
@@ -86,7 +92,8 @@ class Table(Generic[V, Current]):
         self.name, self.codec, self._documents = name, codec, documents
         self._operations = operations
         self._handle = TableHandle(id, codec, strict)
-        self._is_embedded = not documents and getattr(operations, "local_reads", None) is not None
+        is_embedded = not documents and getattr(operations, "local_reads", None) is not None
+        self._cached, self._has_local_gets = cached, is_embedded or cached is not None
         self._default_time_limit = TimeLimit(timeout_ms)
         self._decode: Callable[..., Any] = partial(decode_values, codec)
         if documents:
@@ -123,6 +130,8 @@ class Table(Generic[V, Current]):
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
+        if self._cached is not None and r is None and session is None and blocking_repair is False:
+            return self._get_cached(self._cached, key, sort_key, timeout_ms)
         handle = self._handle
         if blocking_repair is not False:
             handle = handle._replace(blocking_repair=blocking_repair)
@@ -522,9 +531,15 @@ class Table(Generic[V, Current]):
             refuse_options(self.name, EVENTUAL, unsupported)
         pairs = as_key_pairs(keys)
         handle = self._handle._replace(blocking_repair=blocking_repair)
-        found = await self._operations.get_batch(handle, pairs, r, self._time_limit(timeout_ms))
-        if self._documents:
-            return [self._decode_document(each) for each in found]
+        time_limit = self._time_limit(timeout_ms)
+        if self._cached is not None and r is None and blocking_repair is False:
+            found = await self._cached.get_batch(
+                pairs, time_limit.timeout_ms, self._load, self._decode_cached
+            )
+        else:
+            found = await self._operations.get_batch(handle, pairs, r, time_limit)
+            if self._documents:
+                return [self._decode_document(each) for each in found]
         if self._merge is not None:
             for each in found:
                 if isinstance(each, Item):
@@ -560,9 +575,41 @@ class Table(Generic[V, Current]):
             write if isinstance(write, Write) else _as_write(write)
             for write in as_list("writes", writes)
         ]
-        return await self._operations.put_batch(
-            self._handle, batch, w, self._time_limit(timeout_ms)
-        )
+        try:
+            return await self._operations.put_batch(
+                self._handle, batch, w, self._time_limit(timeout_ms)
+            )
+        finally:
+            for write in batch if self.name in CACHED_SINCE_S else ():
+                with suppress(InvalidRequest):
+                    record_write(self.name, as_key(write.key), as_key(write.sort_key), w)
+
+    async def _get_cached(
+        self, cached: CachedReads, key: Key, sort_key: Key, timeout_ms: float | None
+    ) -> Item[V]:
+        timeout_ms = self._time_limit(timeout_ms).timeout_ms
+        item = self._decode_cached(await cached.get(key, sort_key, timeout_ms, self._load))
+        return item if self._merge is None else await merge_siblings(item, self._merge)
+
+    async def _load(
+        self, pairs: list[tuple[bytes, bytes]], r: int | None, deadline_ms: float
+    ) -> list[Loaded]:
+        """Read the cache's misses."""
+        handle, time_limit = self._handle._replace(codec=RAW), TimeLimit(0.0, deadline_ms)
+        if len(pairs) > 1:
+            found = await self._operations.get_batch(handle, pairs, r, time_limit)
+        else:
+            found = [await self._operations.get(handle, *pairs[0], r, time_limit)]
+        return [
+            EncodedItem(tuple(each.values), each.context, each._expiry_ms)
+            if isinstance(each, Item)
+            else each
+            for each in found
+        ]
+
+    def _decode_cached(self, item: EncodedItem) -> Item[V]:
+        payloads, context, expiry_ms = item
+        return Item(self._decode(payloads) if payloads else [], context, expiry_ms)
 
     def _decode_document(self, found: Item | DynamoError) -> Item | DynamoError:
         from dynamo_client.documents import plain_item
@@ -649,6 +696,9 @@ class Table(Generic[V, Current]):
 
     def _get_locally(self, key: Key, sort_key: Key, timeout_ms: float | None) -> Item[V] | None:
         """Return what `get` would, in the calling thread; None if that needs the event loop."""
+        if self._cached is not None:
+            hit = self._cached.find(key, sort_key, timeout_ms)
+            return None if hit is None else self._decode_cached(hit)
         operations: Any = self._operations
         item: Item[V] | None = operations.get_locally(
             self._handle.table, self.codec, key, sort_key, timeout_ms
@@ -659,7 +709,7 @@ class Table(Generic[V, Current]):
     def _bind_blocking_get(self) -> Callable[..., Item[V]] | None:
         """Return a function for `Dispatcher.try_round`, if `get` adds nothing to a direct read."""
         operations = self._operations
-        if self._is_embedded or self._documents or self._merge is not None:
+        if self._has_local_gets or self._documents or self._merge is not None:
             return None
         if not (isinstance(operations, Operations) and operations.has_direct_reads):
             return None
@@ -698,7 +748,7 @@ def as_key_pairs(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]
     """Normalize a batch's keys to (key, sort key) pairs. Raises InvalidRequest."""
     pairs = [key if isinstance(key, tuple) else (key, b"") for key in as_list("keys", keys)]
     if not {2}.issuperset(map(len, pairs)):
-        raise InvalidRequest("batch_get takes keys or (key, sort key) pairs")
+        raise InvalidRequest("batch_get and `in` take keys or (key, sort key) pairs")
     return pairs
 
 

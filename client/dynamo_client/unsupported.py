@@ -70,7 +70,12 @@ STRONG = TableKind(
 TRANSACTIONAL = TableKind(
     "a transactional table",
     {**_COMMON_CALLS, "touch": _BY_FIELD},
-    {**_LINEARIZABLE, **_for_each("context if_version", _BY_VALUE), "ttl": _BY_FIELD},
+    {
+        **_LINEARIZABLE,
+        **_for_each("context if_version", _BY_VALUE),
+        "ttl": _BY_FIELD,
+        "cache": "omit it: cached items could show part of a transaction",
+    },
 )
 
 
@@ -91,9 +96,17 @@ def explain_missing_calls(kind: TableKind) -> Callable[[C], C]:
     def decorate(table_type: C) -> C:
         for name in kind.calls.keys() - set(dir(table_type)):
             setattr(table_type, name, _MissingCall(kind, name))
+        if not hasattr(table_type, "__contains__"):
+            type.__setattr__(table_type, "__contains__", _refuse_in)
         return table_type
 
     return decorate
+
+
+def _refuse_in(table: Any, _key: object) -> NoReturn:
+    raise UnsupportedOption(
+        f"`in` cannot await a read of {table.name}; test the result of `await table.get(key)`"
+    )
 
 
 class _MissingCall(NamedTuple):

@@ -19,6 +19,8 @@ class _Skipped(local):
 
 
 _skipped: _Skipped = _Skipped()
+imitated_suspensions = 0
+"""Counts those of all threads, for a reader that cannot wait for a node to report its time."""
 
 process_time, thread_time = system.process_time, system.thread_time
 
@@ -73,6 +75,8 @@ def read_suspended_s() -> float:
 
 def imitate_suspension(duration_ms: int) -> None:
     """Make the calling thread's clocks read as if the machine had slept for so long."""
+    global imitated_suspensions
+    imitated_suspensions += 1
     _skipped.ns += duration_ms * 1_000_000
 
 

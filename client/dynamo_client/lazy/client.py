@@ -14,6 +14,7 @@ from dynamo.wire.in_process import InProcessNode
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.operations import Reads
 from dynamo_client._runtime import lazy_types as lazy
+from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.database import Database, connect
 from dynamo_client.errors import Closed
@@ -83,14 +84,27 @@ class Client:
         *,
         strict: bool = False,
         merge: None = None,
+        cache: ReadCache | None = None,
     ) -> LazyTable[V]: ...
     @overload
     def table(
-        self, name: str, codec: Codec[V, MaybeV], *, strict: bool = False, merge: Merge[V]
+        self,
+        name: str,
+        codec: Codec[V, MaybeV],
+        *,
+        strict: bool = False,
+        merge: Merge[V],
+        cache: ReadCache | None = None,
     ) -> LazyTable[V, V | None]: ...
     @overload
     def table(
-        self, name: str, codec: None = None, *, strict: bool = False, merge: Merge
+        self,
+        name: str,
+        codec: None = None,
+        *,
+        strict: bool = False,
+        merge: Merge,
+        cache: ReadCache | None = None,
     ) -> LazyTable[Any, Any]: ...
     def table(
         self,
@@ -99,21 +113,24 @@ class Client:
         *,
         strict: bool = False,
         merge: Merge | None = None,
+        cache: ReadCache | None = None,
     ) -> LazyTable[Any, Any]:
         """Return a table without connecting. Its requests raise UnknownTable for a wrong name."""
 
         async def resolve() -> Table[Any, Any]:
-            return (await self._database_with(name)).table(name, codec, strict=strict, merge=merge)
+            return (await self._database_with(name)).table(
+                name, codec, strict=strict, merge=merge, cache=cache
+            )
 
         return LazyTable(name, codec or self._codec, resolve)
 
     def strong(
-        self, name: str, codec: Codec[V, MaybeV] | None = None
+        self, name: str, codec: Codec[V, MaybeV] | None = None, *, cache: ReadCache | None = None
     ) -> LazyStrongTable[V, MaybeV]:
         """Return a strong table without connecting, like `table`."""
 
         async def resolve() -> StrongTable:
-            return (await self._database_with(name)).strong(name, codec)
+            return (await self._database_with(name)).strong(name, codec, cache=cache)
 
         return LazyStrongTable(name, codec or self._codec, resolve)
 

@@ -1,6 +1,7 @@
 """`Client.transactions`: each request uses the running loop's connection."""
 
 from collections.abc import Awaitable, Callable
+from typing import Never
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.transactions.schema import TableInfo
@@ -11,7 +12,7 @@ from dynamo_client.transactions.changes import TransactionalChange
 from dynamo_client.transactions.manager import Transactions
 from dynamo_client.transactions.optimistic import UnboundTable
 from dynamo_client.transactions.table import TransactionalTable
-from dynamo_client.unsupported import TRANSACTIONAL, explain_missing_calls
+from dynamo_client.unsupported import TRANSACTIONAL, explain_missing_calls, refuse_options
 
 
 class LazyTransactions:
@@ -21,9 +22,11 @@ class LazyTransactions:
         self._connect, self._uses_nodes = connect, False
 
     def table(
-        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None
+        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None, **unsupported: Never
     ) -> "LazyTransactionalTable[V, MaybeV]":
         """Return a table without connecting."""
+        if unsupported:
+            refuse_options("this", TRANSACTIONAL, unsupported)
         return LazyTransactionalTable(self, table, codec)
 
     def use_nodes(self) -> None:

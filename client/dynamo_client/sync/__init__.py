@@ -67,6 +67,7 @@ from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.operations import Reads
 from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
 from dynamo_client._runtime.lazy_exports import export_lazily
+from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.errors import (
     CannotDecode,
@@ -187,6 +188,7 @@ __all__ = [
     "ProtocolViolation",
     "QuorumNotReached",
     "RateLimited",
+    "ReadCache",
     "Record",
     "Records",
     "Security",
@@ -324,14 +326,27 @@ class Database:
         *,
         strict: bool = False,
         merge: None = None,
+        cache: ReadCache | None = None,
     ) -> "Table[V]": ...
     @overload
     def table(
-        self, name: str, codec: Codec[V, MaybeV], *, strict: bool = False, merge: BlockingMerge[V]
+        self,
+        name: str,
+        codec: Codec[V, MaybeV],
+        *,
+        strict: bool = False,
+        merge: BlockingMerge[V],
+        cache: ReadCache | None = None,
     ) -> "Table[V, V | None]": ...
     @overload
     def table(
-        self, name: str, codec: None = None, *, strict: bool = False, merge: BlockingMerge
+        self,
+        name: str,
+        codec: None = None,
+        *,
+        strict: bool = False,
+        merge: BlockingMerge,
+        cache: ReadCache | None = None,
     ) -> "Table[Any, Any]": ...
     def table(
         self,
@@ -340,6 +355,7 @@ class Database:
         *,
         strict: bool = False,
         merge: BlockingMerge | None = None,
+        cache: ReadCache | None = None,
     ) -> "Table[Any, Any]":
         """Open an eventually consistent table. Raises UnknownTable or InvalidRequest.
 
@@ -350,23 +366,30 @@ class Database:
         `merge`: a function that turns a list of two or more siblings into one value. Every read of
           the table then returns at most one value, and `update` passes that value or None. Only a
           table with the conflict rule `siblings` takes it.
+        `cache`: a `ReadCache` that serves `get` and `batch_get`, unless they have a session, `r` or
+          `blocking_repair`.
         """
         merge = require_blocking("merge", merge)
         table: PerConnection[Any] = bind_table(
-            self._connector, name, lambda db: db.table(name, codec, strict=strict, merge=merge)
+            self._connector,
+            name,
+            lambda db: db.table(name, codec, strict=strict, merge=merge, cache=cache),
         )
         return Table(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
         )
 
-    def strong(self, name: str, codec: Codec[V, MaybeV] | None = None) -> StrongTable[V, MaybeV]:
+    def strong(
+        self, name: str, codec: Codec[V, MaybeV] | None = None, *, cache: ReadCache | None = None
+    ) -> StrongTable[V, MaybeV]:
         """Open a strong table. Raises UnknownTable or InvalidRequest.
 
         `name`: the table's name.
         `codec`: converts values to and from bytes; by default the codec that the table records, or
           else the connection's.
+        `cache`: a `ReadCache` that serves `get` and `batch_get`, which are then not linearizable.
         """
-        table = bind_table(self._connector, name, lambda db: db.strong(name, codec))
+        table = bind_table(self._connector, name, lambda db: db.strong(name, codec, cache=cache))
         return StrongTable(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
         )

@@ -17,7 +17,7 @@ from dynamo_client.codecs import Codec
 from dynamo_client.strong import StrongItem, StrongWrite
 from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update_in_steps
-from dynamo_client.table import Condition, Key
+from dynamo_client.table import Condition, Key, as_key_pairs
 from dynamo_client.unsupported import STRONG, explain_missing_calls
 
 
@@ -72,6 +72,11 @@ class StrongTable(Generic[V, MaybeV]):
             ),
         )
 
+    def __contains__(self, key: Key | tuple[Key, Key]) -> bool:
+        """Return whether `get` finds the item with this key, or this key and sort key."""
+        ((partition_key, sort_key),) = as_key_pairs([key])
+        return self.get(partition_key, sort_key=sort_key).found
+
     # Generated below this line by tools/generate_sync.py; do not edit.
 
     def get(
@@ -91,7 +96,7 @@ class StrongTable(Generic[V, MaybeV]):
         """
         connection, table = self._binding.resolve()
         if (
-            table._is_embedded
+            table._has_local_gets
             and not unsupported
             and (item := table._get_locally(key, sort_key, timeout_ms)) is not None
         ):

@@ -20,7 +20,7 @@ from dynamo_client.merging import BlockingMerge
 from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update_in_steps
 from dynamo_client.sync.strong import StrongTable
-from dynamo_client.table import Current, Key
+from dynamo_client.table import Current, Key, as_key_pairs
 from dynamo_client.unsupported import EVENTUAL, explain_missing_calls
 
 if TYPE_CHECKING:
@@ -162,6 +162,11 @@ class Table(Generic[V, Current]):
             ),
         )
 
+    def __contains__(self, key: Key | tuple[Key, Key]) -> bool:
+        """Return whether `get` finds the item with this key, or this key and sort key."""
+        ((partition_key, sort_key),) = as_key_pairs([key])
+        return self.get(partition_key, sort_key=sort_key).found
+
     # Generated below this line by tools/generate_sync.py; do not edit.
 
     def get(
@@ -191,7 +196,7 @@ class Table(Generic[V, Current]):
         """
         connection, table = self._binding.resolve()
         if (
-            table._is_embedded
+            table._has_local_gets
             and r is None
             and blocking_repair is False
             and session is None

@@ -19,7 +19,7 @@ from dynamo_client.sync.calls import Caller
 from dynamo_client.sync.group import Group, unwrap_leases
 from dynamo_client.sync.iterators import TransactionalChanges
 from dynamo_client.sync.strong import StrongTable
-from dynamo_client.table import Key
+from dynamo_client.table import Key, as_key_pairs
 from dynamo_client.transactions import table
 from dynamo_client.transactions.changes import TransactionalChange
 from dynamo_client.transactions.table import Bounds, Condition
@@ -60,6 +60,11 @@ class TransactionalTable(Generic[V, MaybeV]):
     @property
     def _items(self) -> table.TransactionalTable[V, MaybeV]:
         return self._connector.connection().database.transactions.table(self._target, self.codec)
+
+    def __contains__(self, key: Key | tuple[Key, Key]) -> bool:
+        """Return whether `get` finds the item with this key, or this key and sort key."""
+        ((partition_key, sort_key),) = as_key_pairs([key])
+        return self.get(partition_key, sort_key=sort_key) is not None
 
     # Generated below this line by tools/generate_sync.py; do not edit.
 

@@ -1,7 +1,7 @@
 """The blocking interface to `dynamo_client.transactions`."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Never, Self, TypeVar
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import InvalidRequest
@@ -26,6 +26,7 @@ from dynamo_client.table import Key
 from dynamo_client.transactions import manager, optimistic
 from dynamo_client.transactions import table as asynchronous
 from dynamo_client.transactions.direct_grants import Conversion
+from dynamo_client.unsupported import TRANSACTIONAL, refuse_options
 
 T = TypeVar("T")
 
@@ -104,7 +105,7 @@ class Transactions:
         return self._connector.connection().database.transactions
 
     def table(
-        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None
+        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None, **unsupported: Never
     ) -> TransactionalTable[V, MaybeV]:
         """Open a table without I/O. Given a TableInfo, it excludes a later table of that name.
 
@@ -113,6 +114,8 @@ class Transactions:
           fields of MSGPACK, JSON and typed values; other codecs cannot write to a table with
           either.
         """
+        if unsupported:
+            refuse_options("this", TRANSACTIONAL, unsupported)
         return TransactionalTable(self._connector, table, codec)
 
     def write(

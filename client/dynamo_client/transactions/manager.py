@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, get_args
+from typing import Any, Never, TypeVar, get_args
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import AccessDenied, InvalidRequest, UnknownTable
@@ -51,6 +51,7 @@ from dynamo_client.transactions.direct_grants import (
 from dynamo_client.transactions.optimistic import Action, AnyTable, Transaction, require_table
 from dynamo_client.transactions.remote import TABLE_CHANGE_MS, RemoteTables, Transport
 from dynamo_client.transactions.table import TransactionalTable
+from dynamo_client.unsupported import TRANSACTIONAL, refuse_options
 
 T = TypeVar("T")
 
@@ -120,7 +121,7 @@ class Transactions:
         return TableLifecycle(self._engine)
 
     def table(
-        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None
+        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None, **unsupported: Never
     ) -> TransactionalTable[V, MaybeV]:
         """Open a table without I/O. Given a TableInfo, it excludes a later table of that name.
 
@@ -129,6 +130,8 @@ class Transactions:
           fields of MSGPACK, JSON and typed values; other codecs cannot write to a table with
           either.
         """
+        if unsupported:
+            refuse_options("this", TRANSACTIONAL, unsupported)
         ref = TableRef(table.name, table.id) if isinstance(table, TableInfo) else TableRef(table)
         check_name(ref.name)
         return TransactionalTable(self, ref, MSGPACK if codec is None else codec)

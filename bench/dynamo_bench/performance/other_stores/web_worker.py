@@ -13,19 +13,21 @@ from dynamo_bench.harness.clients import Reply, serve
 from dynamo_bench.performance.other_stores.adapter import TIMEOUT_S, import_client
 from dynamo_bench.performance.other_stores.redis import REPLICAS, NotReplicated
 from dynamo_bench.performance.other_stores.servers.group import split_address
-from dynamo_client.sync import Client
+from dynamo_client.sync import Client, ReadCache
 
 KEYS, VALUE = 2000, os.urandom(1024)
-REDIS = "Redis"
+REDIS, CACHED = "Redis", "get lww, cached"
 
 
 def build_calls(spec: dict[str, Any]) -> dict[str, Callable[[str], object]]:
     """Return the cases by name, which is the verb and then the table kind or Redis."""
     db = Client(spec["seeds"], timeout_ms=TIMEOUT_S * 1000)
     session, ledger = db.table("session"), db.strong("ledger")
+    cached = db.table("session", cache=ReadCache("1m"))
     calls: dict[str, Callable[[str], object]] = {
         "get lww": lambda key: session.get(key).value,
         "get lww, R=1": lambda key: session.get(key, r=1).value,
+        CACHED: lambda key: cached.get(key).value,
         "get strong": lambda key: ledger.get(key).value,
         "put lww": lambda key: session.put(key, VALUE),
         "put strong": lambda key: ledger.put(key, VALUE),
@@ -46,7 +48,11 @@ async def run(spec: dict[str, Any]) -> None:
     calls, rng = build_calls(spec), Random(spec["process"])
 
     async def handle_command(do: str, seconds: float = 0.0) -> Reply:
-        """Run `fill`, or repeat the case `do`."""
+        """Run `fill` or `warm`, or repeat the case `do`."""
+        if do == "warm":
+            for number in range(KEYS):
+                calls[CACHED](f"u{number}")
+            return {"count": KEYS}
         if do == "fill":
             for put in [call for name, call in calls.items() if name.startswith("put")]:
                 for number in range(spec["process"] - 1, KEYS, spec["processes"]):

@@ -80,6 +80,8 @@ async def _measure(
         await stack.enter_async_context(workers)
 
         async def measure(case: str) -> Sample:
+            if case == web_worker.CACHED:  # the puts of the last round have invalidated it
+                await workers.all(do="warm")
             pids = redis.pids if redis and case.endswith(REDIS) else cluster.pids
             before_s = read_cpu_s(pids)
             replies = await workers.all(do=case, seconds=plan.seconds)

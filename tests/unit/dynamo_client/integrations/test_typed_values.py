@@ -158,7 +158,7 @@ def test_an_ambiguous_type_is_refused_at_once():
 
 
 def test_errors_do_not_quote_a_secret():
-    with pytest.raises(CannotDecode, match="name: Field required") as refused:
+    with pytest.raises(CannotDecode, match="fullName: Field required") as refused:
         decode_value(typed(Account), MSGPACK.encode({"password": "hunter2"}))
     assert "hunter2" not in "".join(traceback.format_exception(refused.value.__cause__))
     assert "hunter2" not in str(refused.value)

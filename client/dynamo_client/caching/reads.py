@@ -1,0 +1,201 @@
+"""Reads one table through a cache.
+
+Invariant: an entry's age, view and write mark are taken before its read is sent. A caller that has
+waited for another's read checks the entry like any other, so it never gets an invalidated value.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from math import inf
+from typing import TypeAlias, TypeVar
+
+from dynamo.codecs.keys import as_key
+from dynamo.errors import DynamoError, Unavailable
+from dynamo.model.table_config import TableConfig
+from dynamo.process import real_time as time
+from dynamo_client._requests.arguments import as_timeout_ms
+from dynamo_client._requests.batch.fan_out import check_count
+from dynamo_client._requests.operations import Operations
+from dynamo_client.caching.own_writes import CACHED_SINCE_S, MARKS, find_recent_w, find_slot
+from dynamo_client.caching.read_cache import (
+    ENTRY_OVERHEAD_BYTES,
+    CacheEntries,
+    CacheEntry,
+    CacheKey,
+    EncodedItem,
+    ReadCache,
+)
+
+T = TypeVar("T")
+Loaded: TypeAlias = EncodedItem | DynamoError
+Load: TypeAlias = Callable[[list[tuple[bytes, bytes]], int | None, float], Awaitable[list[Loaded]]]
+"""Reads items from the nodes, given their keys and sort keys, an R and a deadline."""
+
+
+class CachedReads:
+    """Needs no asyncio task, so a blocking caller can run a miss in its own thread."""
+
+    def __init__(
+        self,
+        cache: ReadCache,
+        connection: object,
+        operations: Operations,
+        table: TableConfig,
+        *,
+        strict: bool,
+    ) -> None:
+        self._cache, self._operations, self._router = cache, operations, operations.router
+        self._calls, self._clock = self._router.calls, self._router.clock
+        self._id, self._name, self._strict = table.id, table.name, strict
+        self._is_crdt = table.conflict_rule == "crdt"
+        self._entries = cache._entries.setdefault(connection, CacheEntries(cache._max_bytes))
+        CACHED_SINCE_S.setdefault(table.name, time.monotonic())
+
+    def find(self, key: object, sort_key: object, timeout_ms: object = None) -> EncodedItem | None:
+        """Return a cached item that is still valid, and count the hit. Any thread may call it."""
+        if timeout_ms is not None:
+            as_timeout_ms(timeout_ms)
+        entries, name = (
+            self._entries.by_key,
+            (self._id, self._strict, as_key(key), as_key(sort_key)),
+        )
+        try:
+            entries.move_to_end(name)
+            item, view, slot, mark, until_s, until_ms, suspensions, _ = entries[name]
+        except KeyError:
+            return None
+        now_ms = self._calls.now_ms()
+        if (
+            MARKS[slot] is mark
+            and view is self._router.view
+            and self._calls.failure is None
+            and time.monotonic() < until_s
+            and time.imitated_suspensions == suspensions
+            and self._clock.is_steady(now_ms)
+            and self._clock.wall_ms(now_ms) < until_ms
+        ):
+            self._cache._hits += 1
+            return item
+        return None
+
+    async def get(
+        self, key: object, sort_key: object, timeout_ms: object, load: Load
+    ) -> EncodedItem:
+        deadline_ms = self._operations.deadline_ms(timeout_ms)
+        await self._calls.pass_turn()  # or a loop of hits would starve the other tasks
+        found = (
+            self.find(key, sort_key) or (await self._read([(key, sort_key)], deadline_ms, load))[0]
+        )
+        if isinstance(found, DynamoError):
+            raise found
+        return found
+
+    async def get_batch(
+        self,
+        pairs: Sequence[tuple[object, object]],
+        timeout_ms: object,
+        load: Load,
+        decode: Callable[[EncodedItem], T],
+    ) -> list[T | DynamoError]:
+        check_count(len(pairs))
+        deadline_ms = self._operations.deadline_ms(timeout_ms)
+        await self._calls.pass_turn()
+        results: list[T | DynamoError] = []
+        for found in await self._read(pairs, deadline_ms, load):
+            try:
+                results.append(found if isinstance(found, DynamoError) else decode(found))
+            except DynamoError as error:
+                results.append(error)
+        return results
+
+    async def _read(
+        self, pairs: Sequence[tuple[object, object]], deadline_ms: float, load: Load
+    ) -> list[Loaded]:
+        places = [self._operations.place(self._id, *pair) for pair in pairs]
+        names: list[CacheKey] = [(self._id, self._strict, at.key, at.sort_key) for at in places]
+        if self._clock.may_have_paused(self._calls.now_ms()):
+            await self._router.wait_for_clock(deadline_ms)
+        halfway_ms = self._find_halfway_ms(deadline_ms)
+        for name in names:
+            if name in self._entries.waiters and self._calls.now_ms() < halfway_ms:
+                await self._wait_for_read(name, halfway_ms)
+        found: dict[CacheKey, Loaded] = {
+            name: item for name in names if (item := self.find(*name[2:]))
+        }
+        if missing := [name for name in dict.fromkeys(names) if name not in found]:
+            self._cache._misses += len(missing)
+            waiters: list[Callable[[], None]] = []
+            try:
+                self._entries.waiters.update(dict.fromkeys(missing, waiters))
+                found |= await self._fill(missing, deadline_ms, load)
+            finally:
+                self._finish_read(missing, waiters)
+        return [found[name] for name in names]
+
+    async def _wait_for_read(self, name: CacheKey, until_ms: float) -> None:
+        def wake() -> None:
+            if not finished.done():
+                finished.set_result(None)
+
+        loop = asyncio.get_running_loop()
+        finished: asyncio.Future[None] = loop.create_future()
+        self._entries.waiters[name].append(wake)
+        timer = loop.call_later(self._operations.left_ms(until_ms) / 1000, wake)
+        try:
+            await finished
+        finally:
+            timer.cancel()
+
+    def _finish_read(self, names: list[CacheKey], waiters: list[Callable[[], None]]) -> None:
+        for name in names:
+            if self._entries.waiters.get(name) is waiters:
+                del self._entries.waiters[name]
+        with suppress(RuntimeError):  # the loop is closed
+            for wake in waiters:
+                self._calls.call_soon(wake)  # a blocking request advances only when the loop turns
+
+    async def _fill(
+        self, names: list[CacheKey], deadline_ms: float, load: Load
+    ) -> dict[CacheKey, Loaded]:
+        view, started_s = self._router.view, time.monotonic()
+        suspensions = time.imitated_suspensions
+        started_ms, table = self._clock.wall_ms(self._calls.now_ms()), view.table_by_id(self._id)
+        slots = [find_slot(self._name, *name[2:]) for name in names]
+        marks = [MARKS[slot] for slot in slots]
+        w = None if table.is_strong else find_recent_w(self._name, marks, table.w)
+        n = table.n - table.extra
+        r = None if w is None or table.r + w > n else n - w + 1
+        until_ms = deadline_ms if r is None else self._find_halfway_ms(deadline_ms)
+        found = await _load_all(load, names, r, until_ms)
+        for (name, item), slot, mark in zip(found.items(), slots, marks, strict=True):
+            # Siblings can expire separately, and a read reports only the last expiry.
+            if isinstance(item, EncodedItem) and (len(item.payloads) < 2 or self._is_crdt):
+                left_ms = item.expiry_ms - started_ms if item.payloads else inf
+                if (age_ms := min(self._cache._max_age_ms, left_ms)) > 0:
+                    ends = started_s + age_ms / 1000, started_ms + age_ms, suspensions
+                    entry = CacheEntry(item, view, slot, mark, *ends, _measure(name, item))
+                    self._entries.add(name, entry)
+        if r and (failed := [name for name in names if isinstance(found[name], Unavailable)]):
+            # The table stays as available as without a cache, but such a result is not kept.
+            found |= await _load_all(load, failed, None, deadline_ms)
+        return found
+
+    def _find_halfway_ms(self, deadline_ms: float) -> float:
+        return deadline_ms - self._operations.left_ms(deadline_ms) / 2
+
+
+async def _load_all(
+    load: Load, names: list[CacheKey], r: int | None, deadline_ms: float
+) -> dict[CacheKey, Loaded]:
+    try:
+        return dict(
+            zip(names, await load([name[2:] for name in names], r, deadline_ms), strict=True)
+        )
+    except DynamoError as error:
+        return dict.fromkeys(names, error)
+
+
+def _measure(name: CacheKey, item: EncodedItem) -> int:
+    context = item.version if isinstance(item.version, bytes) else b""
+    return ENTRY_OVERHEAD_BYTES + sum(map(len, (*name[2:], *item.payloads, context)))
