@@ -12,6 +12,7 @@ from importlib import import_module
 from typing import NoReturn
 
 from dynamo.process.gc_tuning import reduce_gc_work
+from dynamo.process.platforms import require_posix
 
 INTERRUPTED = 130
 """The shell's exit status for SIGINT."""
@@ -19,6 +20,8 @@ INTERRUPTED = 130
 
 def run_command(module: str, *, default_gc: bool = False) -> NoReturn:
     """Import `module`, run its `main` and exit. `default_gc` skips `reduce_gc_work`."""
+    if module != "dynamo_client.cli":
+        require_posix("this command", SystemExit)
     if not default_gc:
         reduce_gc_work()
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler

@@ -7,7 +7,6 @@ A file that holds only a secret, as from `openssl rand -base64 32`, is read as k
 
 import base64
 import errno
-import fcntl
 import json
 import os
 import stat
@@ -23,6 +22,7 @@ from dynamo.inputs.errors import InputError, warn
 from dynamo.inputs.json_files import parse_json
 from dynamo.inputs.source import read_text
 from dynamo.process.files import create_directory, create_private_file, replace_private_file
+from dynamo.process.platforms import require_posix
 
 
 def load_keyring(path: str | Path) -> Keyring:
@@ -137,6 +137,9 @@ def _find_file(path: str | Path) -> Path:
 def _lock(path: str | Path) -> Iterator[Path]:
     """Yield the file behind any symlinks. Lock its directory, because the file is replaced."""
     with _translate_errors(path):
+        require_posix("changing a key file", KeyFileError)
+        import fcntl
+
         file = _find_file(path).resolve()
         descriptor = os.open(file.parent, os.O_RDONLY)
         try:

@@ -1,7 +1,6 @@
 """Directory locks, and atomic file operations that survive a power loss and raise OSError."""
 
 import errno
-import fcntl
 import os
 import secrets
 import sys
@@ -10,6 +9,9 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
+
+if sys.platform != "win32":
+    import fcntl
 
 
 def write_atomically(file: Path, text: str) -> None:
@@ -39,7 +41,8 @@ def replace_private_file(file: Path, content: bytes) -> None:
     """Atomically replace a file. Its owner and group can still read it, but no other user."""
     old = file.stat()
     with _stage(file, content, 0o600) as temporary:
-        os.chown(temporary, old.st_uid, old.st_gid)
+        if sys.platform != "win32":
+            os.chown(temporary, old.st_uid, old.st_gid)
         temporary.chmod(old.st_mode & 0o640)
         os.replace(temporary, file)
 
@@ -60,7 +63,10 @@ def sync_file(file: BinaryIO) -> None:
 
 def sync_path(path: Path) -> None:
     """Flush a file's content, or a directory's entries, to the disk."""
-    descriptor = os.open(path, os.O_RDONLY)
+    is_windows = sys.platform == "win32"  # it flushes only files that are open for writing
+    if is_windows and path.is_dir():
+        return
+    descriptor = os.open(path, os.O_RDWR if is_windows else os.O_RDONLY)
     try:
         os.fsync(descriptor)
         if sys.platform == "darwin":  # There, fsync stops at the drive's cache.
@@ -126,7 +132,8 @@ def _drop_inherited_locks() -> None:
 
 
 _LOCKS: set[int] = set()
-os.register_at_fork(after_in_child=_drop_inherited_locks)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_drop_inherited_locks)
 
 
 @contextmanager

@@ -1,10 +1,11 @@
 """Shutdown signals for servers and supervisors."""
 
 import asyncio
+import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from signal import SIG_IGN, SIGHUP, SIGINT, SIGTERM, Signals, getsignal
+from signal import SIG_IGN, SIGINT, SIGTERM, Signals, getsignal
 
 DUPLICATE_WINDOW_S = 0.3
 """Wrappers such as `timeout` forward a second copy of a Ctrl-C. Raising it ignores a quick second
@@ -13,7 +14,9 @@ Ctrl-C; lowering it lets a single one kill."""
 
 def list_termination_signals() -> tuple[Signals, ...]:
     """Return SIGTERM, and SIGHUP unless it is ignored, as under `nohup`."""
-    return (SIGTERM,) if getsignal(SIGHUP) == SIG_IGN else (SIGTERM, SIGHUP)
+    if sys.platform == "win32" or getsignal(Signals.SIGHUP) == SIG_IGN:
+        return (SIGTERM,)
+    return SIGTERM, Signals.SIGHUP
 
 
 @dataclass

@@ -5,6 +5,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import dynamo  # noqa: F401 (installs the aliases of moved modules)
+from dynamo.process.platforms import require_posix
 
 if TYPE_CHECKING:
     from dynamo.storage.files import DirectoryInUse
@@ -26,6 +27,7 @@ def __getattr__(name: str) -> Any:
     """Import lazily, so that the command line starts faster."""
     if name not in _MODULES:
         raise AttributeError(f"module 'dynamo_node' has no attribute {name!r}")
+    require_posix(f"dynamo_node.{name}", ImportError)
     try:
         return getattr(import_module(_MODULES[name]), name)
     except ModuleNotFoundError as missing:

@@ -415,7 +415,8 @@ class _Job:
         )
         stopping = asyncio.Event()
         for number in list_termination_signals():
-            asyncio.get_running_loop().add_signal_handler(number, stopping.set)
+            with suppress(NotImplementedError):  # Windows sends no such signal
+                asyncio.get_running_loop().add_signal_handler(number, stopping.set)
         tasks = [asyncio.create_task(archiver.run()), asyncio.create_task(stopping.wait())]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         if tasks[0].done():
