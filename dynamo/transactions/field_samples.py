@@ -44,9 +44,11 @@ def _require_any_valid(
     for value in sample:
         if extract_field(value, field) is not None:
             try:
-                return check(value)
+                check(value)
             except InvalidRequest as error:
                 problem = error
+            else:
+                return
     if problem is not None:
         raise InvalidRequest(f"the stored items do not fit: {problem}")
 

@@ -831,7 +831,9 @@ class TxField(_message.Message):
     BYTES_MAX_FIELD_NUMBER: _builtins.int
     FIELDS_FIELD_NUMBER: _builtins.int
     type: _builtins.str
-    """"string" (the default), "number", "bytes" or "base64"."""
+    """"string" (the default), "number", "bytes", "base64", "datetime", "date", "time", "timedelta",
+    "uuid" or "boolean". The last six also accept their text, in ISO 8601 for times.
+    """
     bytes_max: _builtins.int
     """If set, only values of 1 to this many bytes are valid."""
     @_builtins.property
