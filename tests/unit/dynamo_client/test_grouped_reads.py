@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from math import inf
 from typing import Any
 
 import pytest
@@ -105,7 +104,7 @@ async def test_the_gets_of_a_sent_group_are_not_shed_when_it_splits(
     calls, keys = db._router.calls, [f"absent {number}" for number in range(2 * LIMIT_MIN)]
 
     def refuse_and_overload(node: FakeNode, link: Link, message: Raw) -> None:
-        calls._slots, calls._overloaded_until_ms = 1.0, inf
+        calls._slots, calls._overload_ticks = 1.0, 1
         calls._throughput._responses, calls._throughput._duration_ms = 1.0, 1e12
         refuse_all(node, link, message)
 

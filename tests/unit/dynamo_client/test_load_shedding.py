@@ -216,3 +216,23 @@ def test_any_number_of_tasks_in_one_turn_are_rejected_early() -> None:
         return await asyncio.gather(*requests, return_exceptions=True)
 
     assert {type(each) for each in run_virtually(scenario())} == {Overloaded}
+
+
+@pytest.mark.parametrize("has_succeeded", [True, False])
+def test_a_long_turn_of_the_loop_does_not_end_an_overload(has_succeeded: bool) -> None:
+    async def scenario() -> list[Result]:
+        server, loop = Server(), asyncio.get_running_loop()
+        if has_succeeded:
+            await server.offer(3, 1500)
+        else:
+            server.free_ms = 1.5 * TIMEOUT_MS
+            await server.offer(1, 200)
+        while server.calls.in_flight:
+            await passing(0.01)
+        loop.pass_by(3)
+        await passing(0.001)
+        server.results.clear()
+        await asyncio.gather(*(server.send() for _ in range(3000 * CAPACITY_PER_MS)))
+        return server.results
+
+    assert {each.outcome for each in run_virtually(scenario())} == {"ok", "OVERLOADED"}
