@@ -41,6 +41,7 @@ from dynamo.messages.events import (
     Tick,
 )
 from dynamo.messages.kv import (
+    REPLICA_GET,
     STATUS_RESPONSE,
     ClusterRequest,
     CompactRequest,
@@ -57,6 +58,7 @@ from dynamo.messages.kv import (
     StatusResponse,
 )
 from dynamo.messages.membership import AdminRequest
+from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.registry import SPECS, Message, parse
 from dynamo.messages.strong import StrongPut, StrongPuts, StrongResponse, StrongTouch
 from dynamo.metrics import Metrics
@@ -289,6 +291,29 @@ class Kernel:
                 assert not spec.from_clients, f"{spec.message_type.__name__} has no handler"
                 handlers[spec.message_type] = self._reject
         return handlers
+
+    def answer_read(self, client: int, raw: Any, now: Instant) -> Message | None:
+        """Return the response to a direct read, or None if it needs `handle`."""
+        kind = raw[0]
+        if kind not in (REPLICA_GET, REGISTER_GETS) or self._hot_keys.ahead <= 0:
+            return None
+        is_notice_due = self._freshness.watchers and now.monotonic_ms >= self._freshness.check_ms
+        if is_notice_due or self._fence.is_active():
+            return None
+        try:
+            message: Any = parse(raw)
+        except ProtocolViolation:
+            return None
+        self._now, self._scheduler.dirty = now, True
+        self._hot_keys.ahead -= 1
+        if kind == REPLICA_GET:
+            response = self.components.replica_service.read(client, message)
+        else:
+            response = self.components.direct_reads.read(message)
+            self._hot_keys.sample_items(message, now.monotonic_ms)
+        while self._replica.damaged:
+            self._repair_corrupt(self._replica.damaged.pop(), now.monotonic_ms)
+        return response
 
     def _dispatch(self, event: Received, now: Instant) -> None:
         source, handlers = event.source, self._client_handlers

@@ -46,7 +46,7 @@ from dynamo.messages.anti_entropy import STABLE_VECTOR_REQUEST, STABLE_VECTOR_RE
 from dynamo.messages.batch import REPLICA_PUTS
 from dynamo.messages.events import ClientGone, Effect, Event, PeerDown, PeerUp, Received, Send
 from dynamo.messages.kv import REPLICA_PUT, REPLICA_REFUSED, ReplicaRefused
-from dynamo.messages.registry import SPECS
+from dynamo.messages.registry import SPECS, Message
 from dynamo.messages.strong import ACCEPT_BATCH, ACCEPT_REQUEST, RESERVE_ACCEPT
 from dynamo.messages.validation import list_tables
 from dynamo.metrics import Metrics
@@ -260,6 +260,19 @@ class NodeCore:
         while self.reconfiguration.adopted is not None:
             effects = effects + self._adopt(now)
         return refused + effects if refused else effects
+
+    def answer_read(self, client: int, raw: Any, age_ms: float, local: Instant) -> Message | None:
+        """Return the response to a client's direct read, if `handle` would do nothing else.
+
+        After None, pass the message to `handle`.
+        """
+        epochs = self.reconfiguration
+        if age_ms >= AGE_CHECK_MIN_MS or epochs.needs_epoch_check(client):
+            return None
+        now = self.clock.convert(local)
+        if self.clock.has_changed or not epochs.is_epoch_confirmed or epochs.adopted is not None:
+            return None
+        return self.kernel.answer_read(client, raw, now)
 
     def drain(self) -> None:
         """Stop admitting client operations. Operations in flight continue."""

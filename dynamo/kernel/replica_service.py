@@ -101,7 +101,7 @@ class ReplicaService(Component):
         """Read a record. A peer's tag can request a durable read or the inclusion of all hints."""
         tag = message.id & TAG_MASK
         if isinstance(source, int) or tag not in (OUTCOMES, GAP_COMPACTION, DURABLE_GETS):
-            return [send(source, self._read(source, message))]
+            return [send(source, self.read(source, message))]
         response = send(source, self._replica.get(message))
         if tag == DURABLE_GETS:
             return self._replica.once_durable(message.key, response)
@@ -109,7 +109,7 @@ class ReplicaService(Component):
             self._state.fenced.note(message.key, now.wall_ms)
         return [self._hints.get_all(source, message, response)]
 
-    def _read(self, source: Source, message: ReplicaGet) -> Message:
+    def read(self, source: Source, message: ReplicaGet) -> Message:
         """Return the response for the local record, or for a hint if this node is no owner."""
         if type(source) is int and table_of_key(message.key) not in self._state.tables:
             # The epoch check passes a client whose higher epoch is that of a lost cluster.
@@ -177,7 +177,7 @@ class ReplicaService(Component):
         size = 0
         for index, key in enumerate(message.keys):
             known = DIGEST_ONLY if index < message.brief else None
-            response = self._read(source, ReplicaGet(REPLICA_GET, message.id, key, known))
+            response = self.read(source, ReplicaGet(REPLICA_GET, message.id, key, known))
             if type(response) is ReplicaRecord:
                 found.append(response.record)
                 size += len(response.record or b"")

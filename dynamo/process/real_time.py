@@ -9,16 +9,17 @@ import sys
 import time as system
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from threading import local
 from types import BuiltinFunctionType
 from typing import Any
 
 
 class _Skipped(local):
-    ns: int = 0
+    ns = 0
 
 
-_skipped: _Skipped = _Skipped()
+_skipped = _Skipped()
 imitated_suspensions = 0
 """Counts those of all threads, for a reader that cannot wait for a node to report its time."""
 
@@ -42,14 +43,14 @@ def perf_counter() -> float:
 def time_ns() -> int:
     read: Callable[[], int] = system.time_ns
     if type(read) is not BuiltinFunctionType or "time_machine" in sys.modules:
-        return int(_read_wall_clock("time_ns")) + _skipped.ns
+        read = partial(_read_wall_clock, "time_ns")
     return read() + _skipped.ns
 
 
 def time() -> float:
     read: Callable[[], float] = system.time
     if type(read) is not BuiltinFunctionType or "time_machine" in sys.modules:
-        return float(_read_wall_clock("time")) + _skipped.ns / 1e9
+        read = partial(_read_wall_clock, "time")
     return read() + _skipped.ns / 1e9
 
 

@@ -49,12 +49,16 @@ class DirectReads(Component):
         return {RegisterGets: self._on_gets}
 
     def _on_gets(self, source: Source, message: RegisterGets, now: Instant) -> list[Effect]:
+        return [new_tuple(Send, (source, self.read(message)))]
+
+    def read(self, message: RegisterGets) -> RegisterVotes | ReplicaRefused:
+        """Return this owner's votes, if it shares the reader's ring."""
         state, table = self._state, table_of_key(message.keys[0])
         if not self._epoch <= message.epoch <= state.epoch or table not in state.tables:
-            return [Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, BEHIND))]
+            return ReplicaRefused(REPLICA_REFUSED, message.id, BEHIND)
         votes = self.read_votes(message, self._store, self._expiry_clock_ms, self._damaged)
         self._metrics.replica_get_ok.observe(0.0, len(votes.ballots))
-        return [new_tuple(Send, (source, votes))]
+        return votes
 
     def read_votes(
         self,

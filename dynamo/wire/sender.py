@@ -77,22 +77,26 @@ class Sender(asyncio.Protocol):
         elif len(outbox) >= OUTBOX_MAX or self._plain_bytes > self._limits.frame_bytes_target:
             self._write()
 
-    def send_now(self, message: Message, stamp: int) -> None:
-        """Send a message without a turn of the loop. `stamp` is `stamp_of` the current time."""
-        transport = self._transport
-        if self._state != OPEN or self._outbox or self.rewrite or transport.get_write_buffer_size():
+    def send_now(self, message: Message, now_ms: float) -> None:
+        """Send a message without a turn of the loop. `now_ms` is the monotonic time."""
+        if not self.send_if_idle(message, now_ms):
             self._outbox.append(message)
             self._write()
-            return
+
+    def send_if_idle(self, message: Message, now_ms: float) -> bool:
+        """Send a valid message at once if nothing is queued. Return whether it was sent."""
+        transport = self._transport
+        if self._state != OPEN or self._outbox or self.rewrite or transport.get_write_buffer_size():
+            return False
         try:
-            frame = b"".join(self._encoder.frames((message,), False, stamp))
+            frame = b"".join(self._encoder.frames((message,), False, stamp_of(now_ms)))
         except PACK_ERRORS:
-            self._pack_valid([message])  # reports it
-            return
+            return False
         transport.write(frame)
         self.bytes_out += len(frame)
         self.frames_out += 1
         self.messages_out += 1
+        return True
 
     def send_packed(self, data: bytes) -> None:
         """Queue the result of `pack_message`. Raises ValueTooLarge if it exceeds a frame."""

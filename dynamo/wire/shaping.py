@@ -102,6 +102,9 @@ class ShapedTransport(asyncio.Transport):
         self._timer: asyncio.Handle | None = None
         self._eof_requested = False
 
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        self.writelines((data,))
+
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
         """Schedule the data, which must consist of complete frames."""
         before = self._line.deadline()

@@ -22,7 +22,6 @@ from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import PROTOCOL_12
 from dynamo.util.outliers import SLOW_MS_MIN
 from dynamo.wire import Link, Message
-from dynamo.wire.transit_time import stamp_of
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
@@ -181,7 +180,7 @@ class FirstRound:
 
         Return the first peer's response if it sent nothing else, and otherwise an empty tuple.
         """
-        links, sent_ms, stamp = self._links, self._sent_ms, stamp_of(self._sent_ms)
+        links, sent_ms = self._links, self._sent_ms
         received: list[list[Message]] = []
         self._received, self._took_ms = received, {}
         try:
@@ -189,7 +188,7 @@ class FirstRound:
                 messages: list[Message] = []
                 link.collected = messages
                 received.append(messages)
-                link.send_now(request, stamp)
+                link.send_now(request, sent_ms)
                 request = others
             while True:
                 now_ms = self._calls.receive(until_ms + TIMER_RESOLUTION_MS)

@@ -46,7 +46,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.cluster_time import ClockReading
 from dynamo.model.keys import is_register_key
 from dynamo.model.load import Caller
-from dynamo.model.types import ItemKey, NodeId
+from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.codec import decode_record
 from dynamo.records.record import supersedes
 from dynamo.repair.recovery.boot import (
@@ -326,7 +326,7 @@ class Process:
         assert core is not None, "events come to started nodes"
         self.world.note(self.name, "<-", event)
         try:
-            effects = core.handle(event, self.clock.instant())
+            effects = _handle(core, event, self.clock.instant())
         except RejoinRequired:
             self._on_exit(self, REJOIN_REQUIRED)
             return
@@ -415,3 +415,12 @@ def _covers(key: ItemKey, recovered: bytes, durable: bytes) -> bool:
     if is_register_key(key):
         return Acceptor.decoded(recovered)[:2] >= Acceptor.decoded(durable)[:2]
     return supersedes(decode_record(recovered), decode_record(durable))
+
+
+def _handle(core: NodeCore, event: Event, now: Instant) -> list[Effect]:
+    """Try the short path for a direct read first, as the daemon does."""
+    if isinstance(event, Received) and type(event.source) is int and len(event.messages) == 1:
+        response = core.answer_read(event.source, event.messages[0], event.age_ms, now)
+        if response is not None:
+            return [Send(event.source, response)]
+    return core.handle(event, now)

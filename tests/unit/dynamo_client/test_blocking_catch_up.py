@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(BUILD == "compiled", reason="
 
 
 async def test_not_even_the_first_get_uses_such_a_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    read, behind, asked = ReplicaService._read, ("n1", "n2"), []
+    read, behind, asked = ReplicaService.read, ("n1", "n2"), []
 
     def read_nothing(self, source, message):
         if self._state.me not in behind or not isinstance(source, int):
@@ -32,7 +32,7 @@ async def test_not_even_the_first_get_uses_such_a_node(monkeypatch: pytest.Monke
             table.batch_put([(key, 7) for key in keys], w=3)
             return [table.get(key, r=1).get(0) for key in keys]
 
-    monkeypatch.setattr(ReplicaService, "_read", read_nothing)
+    monkeypatch.setattr(ReplicaService, "read", read_nothing)
     monkeypatch.setattr(CatchUpMonitor, "find_tables", find_tables)
     async with LocalCluster(3) as cluster:
         assert await asyncio.to_thread(get_all, cluster.seeds) == [7] * 30
@@ -41,7 +41,7 @@ async def test_not_even_the_first_get_uses_such_a_node(monkeypatch: pytest.Monke
 
 async def test_a_notice_ends_a_reused_choice_of_owners(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whichever node serves every third read is catching up from then on, in place of the last."""
-    read, served = ReplicaService._read, []
+    read, served = ReplicaService.read, []
 
     def read_nothing_if_behind(self, source, message):
         state = self._state
@@ -60,7 +60,7 @@ async def test_a_notice_ends_a_reused_choice_of_owners(monkeypatch: pytest.Monke
             return [db.table("session").get("k", r=1).get(0) for _ in range(30)]
 
     monkeypatch.setattr("dynamo.coordination.reads.freshness.CHECK_INTERVAL_MS", 0.0)
-    monkeypatch.setattr(ReplicaService, "_read", read_nothing_if_behind)
+    monkeypatch.setattr(ReplicaService, "read", read_nothing_if_behind)
     monkeypatch.setattr(CatchUpMonitor, "find_tables", find_tables)
     async with LocalCluster(3) as cluster:
         assert await asyncio.to_thread(get_repeatedly, cluster.seeds) == [7] * 30
