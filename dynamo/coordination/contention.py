@@ -13,6 +13,7 @@ from dynamo.messages.batch import BATCH_PUT
 from dynamo.messages.events import Source
 from dynamo.messages.kv import CLUSTER_REQUEST, GET, PUT, REPLICA_GET
 from dynamo.messages.query import QUERY, QUERY_KEYS
+from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.strong import STRONG_COUNT, STRONG_GET, STRONG_PUT, STRONG_PUTS, STRONG_TOUCH
 from dynamo.messages.ttl import TOUCH
 
@@ -42,6 +43,9 @@ class Contention:
         try:
             kind = raw[0]
             if kind in _SINGLES or (kind in _PUTS and len(raw[8] or b"") < LARGE_WRITE_BYTES):
+                self._record_small(source, now_ms)
+                return False
+            if kind == REGISTER_GETS and len(raw[3]) == 1 and source not in self._bulk_ms:
                 self._record_small(source, now_ms)
                 return False
             if kind in BATCHES:

@@ -10,15 +10,20 @@ messages must not be compiled; checks on the hot path belong in `validation`, wh
 
 from collections.abc import Callable
 from enum import Enum
+from itertools import product
 from types import UnionType
 from typing import Any, Final, TypeAlias, Union, get_args, get_origin
 
 from dynamo.errors import ProtocolViolation
 from dynamo.messages.permissions import Permission
+from dynamo.util.build import BUILD
 from dynamo.util.tuples import has_types, new_tuple
 
 Message: TypeAlias = tuple[Any, ...]
 """An instance of a declared message class."""
+
+
+_IS_COMPILED: Final = BUILD == "compiled"
 
 
 class Recovery(Enum):
@@ -48,6 +53,8 @@ class MessageSpec:
         self.message_type: type[Message] = message_type
         self.types: tuple[type, ...] = tuple([choices[0] for choices in fields])
         self.alternatives: tuple[type, ...] = tuple([choices[-1] for choices in fields])
+        self.shapes: frozenset[tuple[type, ...]] = frozenset(product(*fields))
+        """Every valid sequence of types. Uncompiled, a lookup is faster than `has_types`."""
         self.fields: tuple[str, ...] = message_type._fields
         self.has_deadline: bool = "deadline_ms" in message_type._fields
         self.check = check
@@ -117,7 +124,11 @@ def parse(raw: tuple[Any, ...]) -> Message:
     if spec.takes_timeout and find_timeout_ms(spec, raw):
         raw = raw[:-1]
     check = spec.check
-    if not has_types(raw, spec.types, spec.alternatives) or (check is not None and not check(raw)):
+    if _IS_COMPILED:
+        is_typed = has_types(raw, spec.types, spec.alternatives)
+    else:
+        is_typed = (*map(type, raw),) in spec.shapes
+    if not is_typed or (check is not None and not check(raw)):
         if spec.absent and len(raw) + len(spec.absent) == len(spec.types):
             return parse(raw + spec.absent)
         raise ProtocolViolation(f"malformed {spec.message_type.__name__}")

@@ -23,7 +23,7 @@ from dynamo.operations.capacity import Capacity
 LATENCY_FACTOR: Final = 3.0
 """A slice's target latency, as a multiple of one item's. Raising it speeds up bulk work; lowering
 it speeds up the other requests. Below 2, bulk work loses over half of its rate."""
-WRITE_SLICE_MIN: Final = 32
+WRITE_SLICE_MIN: Final = 80
 READ_SLICE_MIN: Final = 128
 PAGE_SLICE_MIN: Final = 64
 """The smallest slices, in items. A batch or page of that size is not bulk work, and never waits."""
@@ -31,7 +31,7 @@ ITEM_BYTES: Final = 4096
 """A value counts as one more item for each such part of it."""
 SLOTS: Final = 1024
 """The parts into which concurrent slices divide their turn, and the items of the largest slice."""
-PROBE_INTERVAL: Final = 16
+PROBE_INTERVAL: Final = 64
 PROBES_KEPT: Final = 5
 """The full slices between two slices of one item, and how many of those the estimate covers."""
 SHARED_WORK_MS: Final = 300.0

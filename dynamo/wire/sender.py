@@ -77,14 +77,16 @@ class Sender(asyncio.Protocol):
         elif len(outbox) >= OUTBOX_MAX or self._plain_bytes > self._limits.frame_bytes_target:
             self._write()
 
-    def send_now(self, message: Message, now_ms: float) -> None:
-        """Send a message without a turn of the loop. `now_ms` is the monotonic time."""
-        if not self.send_if_idle(message, now_ms):
-            self._outbox.append(message)
-            self._write()
+    def send_now(self, message: Message) -> None:
+        """Send a message, and those that are queued, without a turn of the loop."""
+        self._outbox.append(message)
+        self._write()
 
     def send_if_idle(self, message: Message, now_ms: float) -> bool:
-        """Send a valid message at once if nothing is queued. Return whether it was sent."""
+        """Like `send_now`, but faster. Return False, and send nothing, if messages are queued.
+
+        `now_ms` is the monotonic time.
+        """
         transport = self._transport
         if self._state != OPEN or self._outbox or self.rewrite or transport.get_write_buffer_size():
             return False

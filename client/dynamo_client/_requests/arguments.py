@@ -31,6 +31,8 @@ def as_quorum(letter: str, value: object, table: TableConfig) -> int:
 
 
 def as_timeout_ms(value: object) -> float:
+    if type(value) is float and 0.0 < value <= TIMEOUT_MS_MAX:
+        return value
     is_number = isinstance(value, _NUMBER_TYPES) and type(value) is not bool
     if not is_number or not 0 < value <= TIMEOUT_MS_MAX:  # type: ignore[operator]
         raise InvalidRequest(

@@ -188,7 +188,8 @@ class FirstRound:
                 messages: list[Message] = []
                 link.collected = messages
                 received.append(messages)
-                link.send_now(request, sent_ms)
+                if not link.send_if_idle(request, sent_ms):
+                    link.send_now(request)
                 request = others
             while True:
                 now_ms = self._calls.receive(until_ms + TIMER_RESOLUTION_MS)
