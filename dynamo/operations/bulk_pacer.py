@@ -23,7 +23,7 @@ from dynamo.operations.capacity import Capacity
 LATENCY_FACTOR: Final = 3.0
 """A slice's target latency, as a multiple of one item's. Raising it speeds up bulk work; lowering
 it speeds up the other requests. Below 2, bulk work loses over half of its rate."""
-WRITE_SLICE_MIN: Final = 80
+WRITE_SLICE_MIN: Final = 64
 READ_SLICE_MIN: Final = 128
 PAGE_SLICE_MIN: Final = 64
 """The smallest slices, in items. A batch or page of that size is not bulk work, and never waits."""

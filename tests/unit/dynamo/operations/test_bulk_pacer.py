@@ -7,7 +7,7 @@ import pytest
 from virtual_loop import passing, run_virtually
 
 from dynamo.model.ranges import build_scan_range
-from dynamo.operations.bulk_pacer import BulkPacer, weigh
+from dynamo.operations.bulk_pacer import WRITE_SLICE_MIN, BulkPacer, weigh
 from dynamo.operations.scheduler import ASYNCIO
 
 ITEM_MS = 0.08
@@ -87,7 +87,7 @@ def test_pacing_outlasts_a_pause_but_ends_without_other_requests() -> None:
         for _ in range(7):
             await server.put()
         assert server.slices[0] == server.slices[-1] == 500
-        assert max(server.slices[1:30]) < 50
+        assert max(server.slices[1:30]) == WRITE_SLICE_MIN
 
     run_virtually(scenario())
 
