@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
-from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
+from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, Overloaded
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import STRONG_PUT, STRONG_TOUCH, StrongResponse
 from dynamo.messages.ttl import KEEP_MS, NOT_REPORTED, is_refused_by_old_node
@@ -29,6 +29,7 @@ from dynamo.records.operation_token import decode_operation
 from dynamo.records.restamping import may_restamp, restamp
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.tuples import new_tuple
+from dynamo_client._cluster.calls import SHED
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
@@ -230,6 +231,8 @@ class StrongTable(Generic[V, MaybeV]):
         """
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
+        if self._operations.sheds_request(self._timeout_ms if timeout_ms is None else timeout_ms):
+            raise Overloaded(SHED)
         expected, payload = (
             _expected_version(if_absent, if_version),
             encode_value(self.codec, value),
@@ -739,7 +742,7 @@ class StrongTable(Generic[V, MaybeV]):
 
     def _bind_blocking_get(self) -> Callable[..., StrongItem[V, MaybeV]] | None:
         """Return a function for `Dispatcher.try_round`, if `get` adds nothing to a direct read."""
-        if self._has_local_gets or not self._operations.has_direct_reads:
+        if self._has_local_gets or not self._operations.has_blocking_reads():
             return None
         build = partial(_decode_item, self.codec)
         return partial(self._operations.get_register_blocking, self._id, build, self._timeout_ms)

@@ -711,7 +711,7 @@ class Table(Generic[V, Current]):
         operations = self._operations
         if self._has_local_gets or self._documents or self._merge is not None:
             return None
-        if not (isinstance(operations, Operations) and operations.has_direct_reads):
+        if not (isinstance(operations, Operations) and operations.has_blocking_reads()):
             return None
         return partial(operations.get_blocking, self._handle, self._default_time_limit.timeout_ms)
 

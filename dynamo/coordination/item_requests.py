@@ -61,10 +61,10 @@ BATCHES: Final = frozenset(
 def count_items(raw: Any) -> int:
     """Return the number of items in a batch of any kind, or 1."""
     layout = LAYOUTS[raw[0]]
-    if layout == BATCH:
-        return len(raw[5])
     if layout == STORED_KEYS:
         return len(raw[3])
+    if layout == BATCH:
+        return len(raw[5])
     if layout == REQUESTS:
         return len(raw[1])
     return len(raw[2]) if layout == STORED_ROWS else 1

@@ -44,14 +44,16 @@ def time_ns() -> int:
     read: Callable[[], int] = system.time_ns
     if type(read) is not BuiltinFunctionType or "time_machine" in sys.modules:
         read = partial(_read_wall_clock, "time_ns")
-    return read() + _skipped.ns
+    reading: int = read()
+    return reading + _skipped.ns
 
 
 def time() -> float:
     read: Callable[[], float] = system.time
     if type(read) is not BuiltinFunctionType or "time_machine" in sys.modules:
         read = partial(_read_wall_clock, "time")
-    return read() + _skipped.ns / 1e9
+    reading: float = read()
+    return reading + _skipped.ns / 1e9
 
 
 @contextmanager

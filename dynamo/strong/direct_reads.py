@@ -57,7 +57,10 @@ class DirectReads(Component):
         if not self._epoch <= message.epoch <= state.epoch or table not in state.tables:
             return ReplicaRefused(REPLICA_REFUSED, message.id, BEHIND)
         votes = self.read_votes(message, self._store, self._expiry_clock_ms, self._damaged)
-        self._metrics.replica_get_ok.observe(0.0, len(votes.ballots))
+        if len(message.keys) == 1:
+            self._metrics.replica_get_ok.count_instant()
+        else:
+            self._metrics.replica_get_ok.observe(0.0, len(votes.ballots))
         return votes
 
     def read_votes(

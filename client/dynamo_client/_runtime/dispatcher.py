@@ -96,6 +96,7 @@ class Dispatcher:
         """Name the connection whose requests `run` gets."""
         if not self._loop.get_debug():  # debug mode rejects calls from other threads
             self._router, router.calls.receive = router, self._receive
+            router.calls.has_blocking_callers = True
 
     def add_link(self, transport: asyncio.Transport, protocol: asyncio.Protocol) -> None:
         """Let borrowers read a socket."""

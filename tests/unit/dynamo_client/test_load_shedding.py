@@ -10,7 +10,7 @@ import pytest
 from virtual_loop import passing, run_virtually
 
 from dynamo.errors import Code, Failure, Overloaded
-from dynamo_client._cluster.calls import EARLY_REJECTIONS_MAX, Calls
+from dynamo_client._cluster.calls import EARLY_REJECTIONS_MAX, SHED, Calls
 from dynamo_client._requests.single import DirectCall
 
 CAPACITY_PER_MS = 2
@@ -187,14 +187,13 @@ def test_a_caller_that_retries_early_rejections_at_once_cannot_block_the_loop() 
             server.send()
         await asyncio.sleep(0)
         for _ in range(EARLY_REJECTIONS_MAX):
-            calls.reject_early(calls.now_ms() + 100 * TIMEOUT_MS)
-            with pytest.raises(Overloaded, match="more requests waiting"):
-                calls.reject_early(calls.now_ms() + TIMEOUT_MS)
+            assert not calls.sheds_early(calls.now_ms() + 100 * TIMEOUT_MS)
+            assert calls.sheds_early(calls.now_ms() + TIMEOUT_MS)
         assert not calls.early_rejections
         await server.send()
         await passing(2)
         assert calls.early_rejections
-        calls.reject_early(calls.now_ms() + TIMEOUT_MS)
+        assert not calls.sheds_early(calls.now_ms() + TIMEOUT_MS)
         assert not calls.early_rejections
 
     run_virtually(scenario())
@@ -206,8 +205,8 @@ def test_any_number_of_tasks_in_one_turn_are_rejected_early() -> None:
         calls = server.calls
 
         async def request() -> None:
-            if calls.early_rejections:
-                calls.reject_early(calls.now_ms() + TIMEOUT_MS)
+            if calls.early_rejections and calls.sheds_early(calls.now_ms() + TIMEOUT_MS):
+                raise Overloaded(SHED)
 
         await server.offer(3, 1500)
         for _ in range(200):
