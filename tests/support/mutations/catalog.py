@@ -165,11 +165,11 @@ def _agree_too_early(self: PutCoordinator, id: int, put: Any) -> list[Any]:
 _acknowledge = PutCoordinator.acknowledge
 
 
-def _count_twice(self: PutCoordinator, node: Any, id: int, *rest: Any) -> list[Any]:
+def _count_twice(self: PutCoordinator, node: Any, id: int, *rest: Any, **options: Any) -> list[Any]:
     put = self._open.get(id)
     if put is not None and node not in put.pending:
         put.pending.append(node)
-    return _acknowledge(self, node, id, *rest)
+    return _acknowledge(self, node, id, *rest, **options)
 
 
 _new_kernel = Kernel.__init__

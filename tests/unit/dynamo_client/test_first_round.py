@@ -27,6 +27,7 @@ from dynamo.messages.kv import (
 from dynamo.messages.membership import NEW_EPOCH
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTES
 from dynamo.messages.strong import STRONG_PUT
+from dynamo.util.build import BUILD
 from dynamo.wire import Link
 from dynamo.wire.link import KIND_PING
 from dynamo_client._cluster.calls import Calls
@@ -45,6 +46,8 @@ def cluster() -> Iterator[ClusterThread]:
 @pytest.fixture
 def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Count the first rounds, those that were continued, and the calls that began by themselves."""
+    if BUILD == "compiled":
+        pytest.skip("calls between compiled modules cannot be patched")
     counts: Counter[str] = Counter()
 
     def count(name: str, method: Any) -> Any:
