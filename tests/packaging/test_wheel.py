@@ -37,6 +37,7 @@ OPTIONAL_MODULES = {
     "dynamo.staleness.worker": "bench",
     "dynamo.tracing.propagation": "tracing",
     "dynamo.tracing.spans": "tracing",
+    "dynamo_bench.performance.other_stores.django_site.application": "peers",
     "dynamo_bench.performance.other_stores.library.sample_tests": "peers",
     "dynamo_bench.shop.zones.cart_faults": "shop",
     "dynamo_client._cluster.tracing": "tracing",

@@ -58,6 +58,10 @@ hellos = st.builds(
         st.tuples(st.text(max_size=16), st.text(max_size=16), st.integers(0, 1 << 62)), max_size=2
     ).map(tuple),
     up_since_ms=st.integers(0, 1 << 62),
+    founding_limits=st.lists(st.integers(0, 1 << 62), max_size=4).map(tuple),
+    limits=st.lists(st.integers(0, 1 << 62), max_size=4).map(tuple),
+    authorization=st.text(max_size=16),
+    layout=st.text(max_size=16),
 )
 
 

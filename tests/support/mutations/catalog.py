@@ -396,7 +396,7 @@ MUTATIONS = {
     "acknowledgement counted twice": Mutation(
         "A message that arrives twice makes a quorum of one.",
         ((PutCoordinator, "acknowledge", _count_twice),),
-        seed=5,
+        seed=9,
     ),
     "one side's quorum counts during a move": Mutation(
         "Writes of a ring change are on too few of the owners before or after it.",
