@@ -65,7 +65,7 @@ async def follow_changes(simulation: Simulation, db: Database) -> None:
             cursor = changes.cursor
 
     async def consume(hang_at: int) -> None:
-        async with table.group("all", leases, lease_ms=800, slices=3) as changes:
+        async with table.group("all", leases, lease_ms=800, processing_ms=800, slices=3) as changes:
             joined.append(changes)
             async for change in changes:
                 if not (hang_at := hang_at - 1):
