@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -36,6 +37,9 @@ async def commit(
         causes = await _explain_undecided(db) if response.verdict == "open" else []
         verdict = f"{response.verdict}: {response.text}"
         return CommandResult(NOT_APPLIED, report, [], (verdict, *causes))
+    if action in ("leave", "replace"):
+        with suppress(DynamoError):  # must not hide that the change was decided
+            print_text((), _warn_of_lost_copies(str(fields[0]), await _fetch_nodes(db)))
     if wait:
         await wait_for_completion(db)
         report["epoch"] = db.ring().epoch
@@ -44,6 +48,15 @@ async def commit(
     if action in REBALANCING_ACTIONS:
         notes.append("data is moving; follow it with `dynamo transfers --wait`")
     return CommandResult(DONE, report, [response.text], tuple(notes))
+
+
+def _warn_of_lost_copies(leaver: str, nodes: dict[str, dict[str, Any]]) -> list[str]:
+    if nodes.get(leaver, {}).get("state") != "unreachable":
+        return []
+    return [
+        f"warning: {leaver} cannot hand over its data, so removing it counts as a lost disk; if "
+        f"another disk was just lost and {leaver} can return, run `dynamo member cancel`"
+    ]
 
 
 async def _explain_undecided(db: Database) -> list[str]:

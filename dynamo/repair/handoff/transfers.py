@@ -22,7 +22,7 @@ from dynamo.model.system_tables import SHARED_REGISTERS
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import MEMORY_FULL, RecordStore
 from dynamo.repair.recovery.rebuild import SCANS_MAX, Rebuild, decode_partitions, encode_partitions
-from dynamo.ring.joint import must_copy
+from dynamo.ring.joint import leaving, must_copy
 from dynamo.ring.ring import Ring
 from dynamo.ring.space import count_moves, is_relieved
 
@@ -30,6 +30,9 @@ COPIED = "copied partitions"
 """Metadata name of the epoch followed by the partitions copied in it."""
 PAUSED = "copying is paused to leave disk space for writes; free some, or undo the change"
 EPOCH_BYTES = 8
+LEAVER_WAIT_MS = 5000.0
+"""How long copying waits for a linked leaving member to persist the epoch. After a lost disk, that
+member may have a write's only copy. Raising it lets a frozen member delay its removal longer."""
 PAGE_ROOM_BYTES = 2 << 20
 """The disk space that is set aside for each page in flight."""
 
@@ -88,10 +91,22 @@ class Transfers(Rebuild):
         self._syncing: set[PartitionId] = set()
         self.done = self.gained & copied
         self._up: set[NodeId] = set()
+        self._leaving = frozenset(leaving(old, new)) - lost
+        self._late_leavers = frozenset[NodeId]()
+        self._began_ms: float | None = None
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         self._up = {node for node in up if self._holds_epoch(node)}
+        if self._began_ms is None:
+            self._began_ms = now_ms
+        is_waiting = now_ms - self._began_ms < LEAVER_WAIT_MS
+        self._late_leavers = self._leaving & (up - self._up) if is_waiting else frozenset()
         return super().advance(self._up, now_ms)
+
+    def _pick_source(self, partition: PartitionId, up: set[NodeId], now_ms: float) -> NodeId | None:
+        if any(self._late_leavers.intersection(at) for at, _ in self._required_sources(partition)):
+            return None
+        return super()._pick_source(partition, up, now_ms)
 
     def lacking(self) -> dict[PartitionId, str]:
         """Return the partitions that are not durably copied yet, each with the reason."""

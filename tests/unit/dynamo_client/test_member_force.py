@@ -1,4 +1,4 @@
-"""`dynamo member force` names the quarantined stores of the members that it gives up."""
+"""`dynamo member` warns of the data on the members that it gives up."""
 
 from types import SimpleNamespace
 
@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST
 from dynamo.protocol import PROTOCOL_MAX
-from dynamo_client.cli.member_change import force
+from dynamo_client.cli.member_change import commit, force
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 
 STATES = {"n1": "serving", "n2": "rebuilding", "n3": "rebuilding", "n4": "unreachable"}
@@ -44,3 +44,11 @@ async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, cap
     found, unchecked = db.printed_before_forcing.splitlines() if yes else result.lines[-2:]
     assert all(part in found for part in ("/n2/damaged-1", "`dynamo-node recover`"))
     assert unchecked.startswith("n4 could not be checked")
+
+
+@pytest.mark.parametrize("action", ["leave", "replace"])
+@pytest.mark.parametrize("node", ["n1", "n4"])
+async def test_removing_an_unreachable_member_warns(action, node, capsys):
+    result = await commit(FakeDatabase(capsys), action, [node], 1, wait=False)
+    assert result.status == DONE
+    assert (f"{node} cannot hand over its data" in capsys.readouterr().err) == (node == "n4")

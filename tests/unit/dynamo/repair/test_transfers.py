@@ -3,13 +3,15 @@
 from itertools import count
 from typing import Any
 
+import pytest
+
 from dynamo.component import OnDurable
 from dynamo.config import TableConfig
 from dynamo.messages.events import Send
 from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import DISK_FULL
-from dynamo.repair.handoff.transfers import COPIED, Transfers, decode_copied
+from dynamo.repair.handoff.transfers import COPIED, LEAVER_WAIT_MS, Transfers, decode_copied
 from dynamo.repair.recovery.rebuild import SCAN_TIMEOUT_MS, SCANS_MAX
 from dynamo.ring.ring import Member, Ring
 from dynamo.storage.memory.engine import MemoryEngine
@@ -51,13 +53,17 @@ class JoiningNode:
         *tables: TableConfig,
         partitions: int = 1,
         copied: frozenset[PartitionId] = frozenset(),
+        is_leaving: bool = False,
     ) -> None:
+        target = ring(NEW, *OLD[1:], partitions=partitions)
+        if is_leaving:
+            target = Ring(2, partitions, target.members[1:], ((NEW, *OLD[1:], NAMES[4]),), 3)
         ids = count(4, 4)
         self.holding, self.up, self.store = set(OLD), set(OLD), ManualSyncStore()
         self.transfers = Transfers(
             NEW,
             ring(*OLD, partitions=partitions),
-            ring(NEW, *OLD[1:], partitions=partitions),
+            target,
             tables or (ONE,),
             copied,
             self.holding.__contains__,
@@ -111,6 +117,23 @@ def test_progress_counts_when_durable_and_only_in_its_epoch() -> None:
     assert joiner.transfers.lacking() == {}
     assert joiner.stored_progress(epoch=2) == {P0}
     assert joiner.stored_progress(epoch=3) == frozenset()
+
+
+@pytest.mark.parametrize(
+    ("fate", "source"), [("catches up", OLD[0]), ("stays frozen", OLD[1]), ("disconnects", OLD[1])]
+)
+def test_a_leaver_that_learns_the_epoch_last_is_copied_first(fate: str, source: NodeId) -> None:
+    """After another owner has lost its disk, the leaver may have a write's only copy."""
+    joiner = JoiningNode(is_leaving=True)
+    joiner.holding.remove(OLD[0])
+    joiner.advance()
+    assert joiner.requests == []
+    if fate == "catches up":
+        joiner.holding.add(OLD[0])
+    elif fate == "disconnects":
+        joiner.up.remove(OLD[0])
+    joiner.advance(LEAVER_WAIT_MS if fate == "stays frozen" else 1)
+    assert [node for node, _ in joiner.requests] == [source]
 
 
 def test_source_must_have_the_joint_epoch() -> None:
