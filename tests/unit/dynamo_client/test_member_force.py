@@ -30,7 +30,7 @@ class FakeDatabase:
         protocol = {"supported": PROTOCOL_MAX, "active": PROTOCOL_MAX}
         return SimpleNamespace(status={"state": STATES[node], "protocol": protocol})
 
-    async def change_members(self, *fields, epoch):
+    async def change_members(self, *fields, epoch, timeout_ms=None):
         self.printed_before_forcing = self._capsys.readouterr().err
         return SimpleNamespace(verdict="won", epoch=1001, text="forced")
 
