@@ -19,7 +19,7 @@ MUTATIONS = {
         "The new owners have no majority without the frozen one.",
         ((JoinCheck, "_count", lambda *_: []),),
     ),
-    ("freeze", "join", 7, "requests do not wait for a joining node"): Mutation(
+    ("freeze", "join", 14, "requests do not wait for a joining node"): Mutation(
         "It counts as a second node that is down.",
         ((JoinPause, "advance", lambda *_: []), (JoinPause, "deadline", lambda _: None)),
     ),
