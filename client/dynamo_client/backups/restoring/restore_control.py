@@ -101,7 +101,7 @@ async def decide(
             verdict, text = "open", str(error)
         if verdict == "won":
             return
-        topology = await fetch_topology(db)
+        topology = await _wait_for_topology(db, deadline_s)
         if is_done(topology.schema.restores):
             return
         if verdict == "refused" and response.epoch >= topology.epoch:
@@ -110,6 +110,17 @@ async def decide(
             raise Failure(Code.WRONG_RING, "the ring or tables have changed; restore again").error()
         if _has_passed(deadline_s):
             raise Failure(Code.NOT_SERVING, f"`{action}` was not decided: {text}").error()
+        await asyncio.sleep(RETRY_PAUSE_MS / 1000)
+
+
+async def _wait_for_topology(db: Database, deadline_s: float) -> Topology:
+    """Like `fetch_topology`, but outlast a restart of all members."""
+    while True:
+        try:
+            return await fetch_topology(db)
+        except Unavailable:
+            if _has_passed(deadline_s):
+                raise
         await asyncio.sleep(RETRY_PAUSE_MS / 1000)
 
 
