@@ -9,6 +9,7 @@ import pytest
 from cluster_process import pause
 
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable
+from dynamo.transactions.field_samples import SAMPLE_ITEMS
 from dynamo.transactions.storage.port import ABSENT, Segment, Slot, SortRange, Stored
 from dynamo_client import Field, Index, connect
 from dynamo_client.transactions.manager import Transactions
@@ -182,11 +183,21 @@ async def test_a_node_and_a_client_transact_on_the_same_items(cluster, db):
 
 async def test_the_nodes_run_the_backfill_that_a_client_waits_for(db, monkeypatch):
     table = db.transactions.table(await db.transactions.create_table("parts"))
-    await asyncio.gather(*(table.put(f"k{number}", {"kind": "a"}) for number in range(20)))
+    await asyncio.gather(*(table.put(f"k{number}", {"kind": "a"}) for number in range(100)))
+    store, limits = db.transactions._engine.store, []
+    read_page = store.read_page
+
+    def record_limit(table, selection, cursor, limit, deadline_ms):
+        limits.append(limit)
+        return read_page(table, selection, cursor, limit, deadline_ms)
+
     with monkeypatch.context() as patch:
-        patch.setattr(db.transactions._engine.store, "read_page", None)
+        patch.setattr(store, "read_page", record_limit)
         assert not (await db.transactions.create_index("parts", Index("by", "kind"))).building
-    assert len([each async for each in table.query_index("by", "a")]) == 20
+    # The client reads only the sample that checks the field's type, whose remainder shrinks.
+    assert limits[0] == SAMPLE_ITEMS
+    assert limits == sorted(limits, reverse=True)
+    assert len([each async for each in table.query_index("by", "a")]) == 100
 
 
 async def test_only_the_requests_of_clients_count_as_load(cluster, db, monkeypatch):
