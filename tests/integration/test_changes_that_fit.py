@@ -62,10 +62,14 @@ class Site:
         self.cluster.node(name).engine.check_disk()
         return self.cluster.node(name).engine.disk_status()
 
-    async def leave_room(self, name: str, copy_mib: float) -> None:
-        """Flush first: the sizes are only estimates while the data is in the memtable."""
+    async def flush(self, name: str) -> int:
+        """Return the stored bytes, which are only an estimate until the memtable is flushed."""
         self.cluster.node(name).engine.compact()
         await until(lambda: not self.read_disk(name)["compacting"], f"{name} is compacted")
+        return self.read_disk(name)["data_bytes"]
+
+    async def leave_room(self, name: str, copy_mib: float) -> None:
+        await self.flush(name)
         room_bytes = HEADROOM_BYTES + int(copy_mib * MIB)
         self._sizes[name] += room_bytes - self.read_disk(name)["room_bytes"]
         self.read_disk(name)
@@ -108,6 +112,7 @@ async def fill(table: Any, mib: int) -> None:
 async def test_a_leave_is_planned_in_bytes_and_refused_until_it_fits(site: Site) -> None:
     async with site.running(4) as db:
         await fill(db.table("cart"), 8)
+        await asyncio.gather(*map(site.flush, site.cluster.names))
         await site.leave_room("n1", 1)
         plan = await site.plan("leave", "n4")
         assert plan["fits"] is False
@@ -122,7 +127,7 @@ async def test_a_leave_is_planned_in_bytes_and_refused_until_it_fits(site: Site)
         assert (await site.plan("leave", "n4"))["fits"] is True
         assert (await db.change_members("leave", "n4")).verdict == "won"
         await site.settle()
-        stored_bytes = site.read_disk("n2")["data_bytes"]
+        stored_bytes = await site.flush("n2")
         assert plan["disks"]["n2"]["after_bytes"] == pytest.approx(stored_bytes, rel=0.25)
 
         await site.leave_room("n4", -1)  # it is no member now, and still holds its former data
