@@ -6,8 +6,8 @@
 Invariant: in each ring, an acknowledged write fills W slots (`fallbacks`) on W different nodes. At
 least one is a member of that ring, because the change may end or be cancelled without the others.
 
-A node whose copy counts in only one ring is a *stand-in* for an absent owner of the other, once no
-fallback is left. Any W such nodes can therefore complete a sloppy write.
+If no fallback is left, a node whose copy counts in only one ring stores an extra hint for an absent
+owner of the other. Any W such nodes can therefore complete a sloppy write.
 """
 
 from collections.abc import Collection
@@ -20,7 +20,7 @@ from dynamo.ring.quorums import OwnerQuorum
 class JointWrite:
     """The durable copies of one write, by ring."""
 
-    __slots__ = ("_filled", "_holders", "_outsiders", "quorum", "stand_ins")
+    __slots__ = ("_filled", "_holders", "_outsiders", "extra_hints", "quorum")
 
     def __init__(self, quorum: OwnerQuorum, outsiders: tuple[tuple[NodeId, ...], ...]) -> None:
         """`outsiders`: see `Rings.outsiders`."""
@@ -28,9 +28,9 @@ class JointWrite:
         self._filled: list[dict[NodeId, NodeId]] = [{} for _ in quorum.sides]
         """For each ring: the member that fills each owner's slot."""
         self._holders: list[NodeId] = []
-        """The members that have a copy and have not refused to stand in."""
-        self.stand_ins: dict[int, tuple[NodeId, NodeId]] = {}
-        """The unanswered hints by request id: the stand-in, and the owner that it replaces."""
+        """The members that have a copy and have not refused an extra hint."""
+        self.extra_hints: dict[int, tuple[NodeId, NodeId]] = {}
+        """The unanswered hints by request id: the member asked, and the absent owner."""
 
     def add_copy(self, member: NodeId, owner: NodeId) -> None:
         """Count a member's durable copy: its own record, or a hint for `owner`."""
@@ -41,9 +41,9 @@ class JointWrite:
             if is_open and self._may_count(side, member, list(filled.values())):
                 filled[owner] = member
 
-    def finish_stand_in(self, id: int, *, is_stored: bool) -> None:
-        """Count a stand-in's hint, or else stop using that member as a stand-in."""
-        member, owner = self.stand_ins.pop(id)
+    def finish_extra_hint(self, id: int, *, is_stored: bool) -> None:
+        """Count an extra hint, or else send that member no more."""
+        member, owner = self.extra_hints.pop(id)
         if is_stored:
             self.add_copy(member, owner)
         elif member in self._holders:
@@ -60,10 +60,10 @@ class JointWrite:
             {*owners, *[owner for filled in self._filled for owner in filled]}
         )
 
-    def plan_stand_ins(
+    def plan_extra_hints(
         self, up: Collection[NodeId], irreplaceable: Collection[NodeId]
     ) -> list[tuple[NodeId, NodeId]]:
-        """Return the (stand-in, owner) pairs that complete every ring; none if there are too few.
+        """Return the (member, owner) pairs that complete every ring; none if there are too few.
 
         Owners of only one ring are replaced first: no change ends while a new owner is down, so a
         leaving node's hint for it delays nothing.

@@ -126,8 +126,8 @@ class PutCoordinator(Component):
         self._ids = RequestIds(PUTS, state.identity.first_request())
         self._open: dict[int, _PendingPut] = {}
         self._answered: dict[int, _PendingPut] = {}
-        self._stand_ins: dict[int, int] = {}
-        """The open put of each hint to a stand-in. A stand-in has already acknowledged the put's
+        self._extra_hints: dict[int, int] = {}
+        """The open put of each extra hint. Its receiver has already acknowledged the put's
         own id, and a duplicate of that response must not count for the hint."""
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._slow_check_ms: float | None = None
@@ -161,7 +161,7 @@ class PutCoordinator(Component):
         """
         put = self._open.get(id) or self._answered.get(id)
         if put is None or node not in put.pending:
-            return self._count_stand_in(node, id, now_ms, is_stored=True)
+            return self._count_extra_hint(node, id, now_ms, is_stored=True)
         put.pending.remove(node)
         put.acknowledged += 1
         put.differs |= not identical
@@ -203,7 +203,7 @@ class PutCoordinator(Component):
         """
         put = self._open.get(id) or self._answered.get(id)
         if put is None or node not in put.pending:
-            return self._count_stand_in(node, id, now_ms, is_stored=cause == UNSURE)
+            return self._count_extra_hint(node, id, now_ms, is_stored=cause == UNSURE)
         if cause == OTHER_BASE:
             return [send(node, replica_put(id, put.key, put.built.data, b""))]
         if cause == UNSURE and put.sloppy:
@@ -224,8 +224,8 @@ class PutCoordinator(Component):
                 decisions += self.refused(node, id, reason, now_ms)
             elif put.fallbacks is not None and put.fallbacks.absent and not put.answered:
                 decisions += self._fail_if_unreachable(id, put, now_ms)  # One fallback fewer.
-        for hint_id in list(self._stand_ins):
-            decisions += self._count_stand_in(node, hint_id, now_ms, is_stored=False)
+        for hint_id in list(self._extra_hints):
+            decisions += self._count_extra_hint(node, hint_id, now_ms, is_stored=False)
         return decisions
 
     def fail_in_flight(self, now_ms: float) -> list[Decision]:
@@ -262,7 +262,7 @@ class PutCoordinator(Component):
             assert not put.answered, "an answered put is still open"
             assert put.count_missing() > 0, "a put at W acknowledgements was not answered"
             assert put.acknowledged + self._possible_acks(put) >= put.needed, "W is unreachable"
-        assert all(id in self._open for id in self._stand_ins.values()), "a stand-in has no put"
+        assert all(id in self._open for id in self._extra_hints.values()), "a hint has no put"
         assert len(self._answered) <= SETTLING_MAX, "too many answered puts are watched"
 
     def _local_record(self, key: ItemKey) -> Record:
@@ -460,52 +460,52 @@ class PutCoordinator(Component):
     def _advance_joint(
         self, id: int, put: _PendingPut, joint: JointWrite, last: list[NodeId], now_ms: float
     ) -> list[Decision]:
-        """Acknowledge a write to a moving partition, ask stand-ins, or fail it if nothing helps."""
+        """Acknowledge a write to a moving partition, send extra hints, or else fail it."""
         if not joint.count_missing():
             if self._state.load.time(WRITE, put.key, put.started_ms, now_ms):
                 self._log_slow(put, last, now_ms)
-            self._forget_stand_ins(joint)
+            self._forget_extra_hints(joint)
             return self._respond(id, put, now_ms)
         if put.sloppy and put.acknowledged + self._possible_acks(put) >= put.needed:
             is_stalled = self._state.peers.silent.issuperset(put.pending)
-            hint_puts = self._ask_stand_ins(id, put, joint) if is_stalled else []
-            if put.pending or joint.stand_ins:
+            hint_puts = self._send_extra_hints(id, put, joint) if is_stalled else []
+            if put.pending or joint.extra_hints:
                 return hint_puts
         elif not put.sloppy and joint.can_complete_with(put.pending):
             return []
         return self._fail(id, put, quorum_error_code(put.causes), now_ms)
 
-    def _ask_stand_ins(self, id: int, put: _PendingPut, joint: JointWrite) -> list[Decision]:
+    def _send_extra_hints(self, id: int, put: _PendingPut, joint: JointWrite) -> list[Decision]:
         """Send the hints that complete both rings, provided that the local copy is durable."""
         state, built = self._state, put.built
         decisions: list[Decision] = []
-        if joint.stand_ins or state.me in put.pending:
+        if joint.extra_hints or state.me in put.pending:
             return decisions
         on_other_epoch = [node for node, cause in put.causes if cause in EPOCH_MISMATCH]
-        for node, owner in joint.plan_stand_ins({state.me, *state.peers.up}, on_other_epoch):
+        for node, owner in joint.plan_extra_hints({state.me, *state.peers.up}, on_other_epoch):
             hint = HintPut(HINT_PUT, self._ids.next(), put.key, built.data, built.base, owner)
-            joint.stand_ins[hint.id], self._stand_ins[hint.id] = (node, owner), id
+            joint.extra_hints[hint.id], self._extra_hints[hint.id] = (node, owner), id
             decisions.append(Send(node, hint))
         return decisions
 
-    def _count_stand_in(
+    def _count_extra_hint(
         self, node: NodeId, hint_id: int, now_ms: float, *, is_stored: bool
     ) -> list[Decision]:
         """Handle a response that no put awaits under its own id."""
-        id = self._stand_ins.get(hint_id)
+        id = self._extra_hints.get(hint_id)
         if id is None:
             return []
         put = self._open[id]
         joint = put.joint
-        if joint is None or joint.stand_ins[hint_id][0] != node:
+        if joint is None or joint.extra_hints[hint_id][0] != node:
             return []
-        del self._stand_ins[hint_id]
-        joint.finish_stand_in(hint_id, is_stored=is_stored)
+        del self._extra_hints[hint_id]
+        joint.finish_extra_hint(hint_id, is_stored=is_stored)
         return self._advance_joint(id, put, joint, [node], now_ms)
 
-    def _forget_stand_ins(self, joint: JointWrite) -> None:
-        for hint_id in joint.stand_ins:
-            del self._stand_ins[hint_id]
+    def _forget_extra_hints(self, joint: JointWrite) -> None:
+        for hint_id in joint.extra_hints:
+            del self._extra_hints[hint_id]
 
     def _check_slow_owners(self, now_ms: float) -> list[Decision]:
         """Track owners that delay writes. Relies on both dicts being ordered oldest first."""
@@ -534,7 +534,7 @@ class PutCoordinator(Component):
         hint_puts = self._send_hints(id, put)
         if hint_puts or put.joint is None or put.answered:
             return hint_puts
-        return self._ask_stand_ins(id, put, put.joint)
+        return self._send_extra_hints(id, put, put.joint)
 
     def _respond(self, id: int, put: _PendingPut, now_ms: float) -> list[Decision]:
         """Acknowledge the write to the client and keep tracking the remaining replicas."""
@@ -567,7 +567,7 @@ class PutCoordinator(Component):
             self._log_slow(put, [], now_ms)
         causes = (*put.causes, *((node, TIMED_OUT) for node in put.pending))
         if put.joint is not None:
-            self._forget_stand_ins(put.joint)
+            self._forget_extra_hints(put.joint)
         needed = put.acknowledged + put.count_missing()
         failure = Failure(code, "", needed, put.acknowledged, put.asked, causes, unknown=True)
         answer = Send(put.source, failed(put.request_id, failure))

@@ -117,7 +117,7 @@ def test_a_strict_request_is_served_exactly_if_each_ring_has_its_quorum(change, 
                 assert cluster.ask(up[0], request).kind == (kind if is_served else FAILED), request
 
 
-def test_a_duplicated_acknowledgement_does_not_count_as_a_stand_in(monkeypatch):
+def test_a_duplicated_acknowledgement_does_not_count_as_an_extra_hint(monkeypatch):
     cluster = begin("join")
     cluster.partition_network(N1, N2)
     send, put = cluster.send, cluster.put_message(find_key(cluster, leaving=N2), b"v")
