@@ -31,15 +31,14 @@ async def commit(
     db: Database, action: str, fields: Sequence[object], epoch: int | None, wait: bool
 ) -> CommandResult:
     """Submit a change and, with `wait`, follow it to completion."""
+    if action in ("leave", "replace"):
+        print_text((), await warn_of_lost_copies(db, str(fields[0])))
     response = await _submit(db, action, fields, epoch, wait)
     report = {"verdict": response.verdict, "epoch": response.epoch, "text": response.text}
     if response.verdict != "won":
         causes = await _explain_undecided(db) if response.verdict == "open" else []
         verdict = f"{response.verdict}: {response.text}"
         return CommandResult(NOT_APPLIED, report, [], (verdict, *causes))
-    if action in ("leave", "replace"):
-        with suppress(DynamoError):  # must not hide that the change was decided
-            print_text((), _warn_of_lost_copies(str(fields[0]), await _fetch_nodes(db)))
     if wait:
         await wait_for_completion(db)
         report["epoch"] = db.ring().epoch
@@ -50,13 +49,16 @@ async def commit(
     return CommandResult(DONE, report, [response.text], tuple(notes))
 
 
-def _warn_of_lost_copies(leaver: str, nodes: dict[str, dict[str, Any]]) -> list[str]:
-    if nodes.get(leaver, {}).get("state") != "unreachable":
-        return []
-    return [
-        f"warning: {leaver} cannot hand over its data, so removing it counts as a lost disk; if "
-        f"another disk was just lost and {leaver} can return, run `dynamo member cancel`"
-    ]
+async def warn_of_lost_copies(db: Database, leaver: str) -> list[str]:
+    """Return a warning if the node to be removed is unreachable."""
+    with suppress(DynamoError):  # a failed check must not prevent the change
+        if (await _fetch_nodes(db)).get(leaver, {}).get("state") == "unreachable":
+            return [
+                f"warning: {leaver} cannot hand over its data, so removing it counts as a lost "
+                "disk; if another disk was lost while it was away, bring it back first "
+                "(`dynamo member cancel` undoes a removal in progress)"
+            ]
+    return []
 
 
 async def _explain_undecided(db: Database) -> list[str]:

@@ -15,7 +15,7 @@ QUARANTINED = {"n1": ["/n1/damaged-1"], "n2": ["/n2/damaged-1"], "n3": []}
 
 class FakeDatabase:
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
-        self._capsys, self.printed_before_forcing = capsys, None
+        self._capsys, self.printed_before_change = capsys, None
 
     def view(self):
         return SimpleNamespace(ring=None, tables={})
@@ -31,7 +31,7 @@ class FakeDatabase:
         return SimpleNamespace(status={"state": STATES[node], "protocol": protocol})
 
     async def change_members(self, *fields, epoch, timeout_ms=None):
-        self.printed_before_forcing = self._capsys.readouterr().err
+        self.printed_before_change = self._capsys.readouterr().err
         return SimpleNamespace(verdict="won", epoch=1001, text="forced")
 
 
@@ -41,14 +41,15 @@ async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, cap
     result = await force(db, ["n2", "n3", "n4"], yes)
     assert result.status == (DONE if yes else NOT_APPLIED)
     assert result.json["quarantined"] == {"n2": ["/n2/damaged-1"], "n3": [], "n4": None}
-    found, unchecked = db.printed_before_forcing.splitlines() if yes else result.lines[-2:]
+    found, unchecked = db.printed_before_change.splitlines() if yes else result.lines[-2:]
     assert all(part in found for part in ("/n2/damaged-1", "`dynamo-node recover`"))
     assert unchecked.startswith("n4 could not be checked")
 
 
 @pytest.mark.parametrize("action", ["leave", "replace"])
 @pytest.mark.parametrize("node", ["n1", "n4"])
-async def test_removing_an_unreachable_member_warns(action, node, capsys):
-    result = await commit(FakeDatabase(capsys), action, [node], 1, wait=False)
+async def test_removing_an_unreachable_member_warns_beforehand(action, node, capsys):
+    db = FakeDatabase(capsys)
+    result = await commit(db, action, [node], 1, wait=False)
     assert result.status == DONE
-    assert (f"{node} cannot hand over its data" in capsys.readouterr().err) == (node == "n4")
+    assert (f"{node} cannot hand over its data" in db.printed_before_change) == (node == "n4")

@@ -300,6 +300,9 @@ def _show_plan(context: typer.Context, change: MemberChange, address: str = "") 
             ring = ring.at(ring.epoch, n)
             notes.append(f"the system tables first drop to N={n}")
         change_plan = plan_change(placed, ring, db.target())
+        match change:
+            case Leave(leaver) | Replace(leaver, _):
+                notes += await member_change.warn_of_lost_copies(db, leaver)
         space, lines = await describe_space(db, change_plan)
         report = {**_as_json(change_plan), **space}
         return CommandResult(DONE, report, [*change_plan.show(), *lines], tuple(notes))
