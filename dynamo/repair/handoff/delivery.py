@@ -6,6 +6,10 @@ from the first remaining hint.
 
 Invariant: a hint is deleted only after the owner's durable acknowledgement. Delivery is a merge, so
 repeating it after a crash is harmless.
+
+A co-owner that was disconnected while the hint waited may have lost its disk, and been rebuilt
+without the write. The hint then also goes to W-1 co-owners before it is deleted. If one of them
+does not store it, this node keeps a hint for that one (decision 011).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -37,16 +41,27 @@ lowering it takes more time from clients."""
 
 
 class _SentHint:
-    __slots__ = ("hint", "sent_ms")
+    __slots__ = ("hint", "next_nodes", "node", "sent_ms")
 
-    def __init__(self, hint: Hint, sent_ms: float) -> None:
-        self.hint, self.sent_ms = hint, sent_ms
+    def __init__(self, hint: Hint, node: NodeId, next_nodes: list[NodeId], sent_ms: float) -> None:
+        """`node` is the hint's owner or a co-owner; `next_nodes` are the remaining co-owners."""
+        self.hint, self.node, self.next_nodes, self.sent_ms = hint, node, next_nodes, sent_ms
 
 
 class _Delivery:
     """The cursor and send window for one owner."""
 
-    __slots__ = ("after", "began_ms", "bytes", "cut_ms", "in_flight", "page", "resume_ms", "window")
+    __slots__ = (
+        "after",
+        "began_ms",
+        "bytes",
+        "cut_ms",
+        "failed",
+        "in_flight",
+        "page",
+        "resume_ms",
+        "window",
+    )
 
     def __init__(self, resume_ms: float) -> None:
         self.resume_ms = self.began_ms = resume_ms
@@ -54,6 +69,8 @@ class _Delivery:
         self.cut_ms = resume_ms
         self.in_flight: dict[int, _SentHint] = {}
         self.bytes = 0
+        self.failed: set[NodeId] = set()
+        """The nodes that refused a hint or timed out. Such a co-owner is not tried again."""
         self.restart()
 
     def restart(self) -> None:
@@ -65,6 +82,11 @@ class _Delivery:
         self.in_flight.clear()
         self.bytes = 0
         self.restart()
+
+    def pop(self, id: int) -> _SentHint:
+        sent = self.in_flight.pop(id)
+        self.bytes -= len(sent.hint.record)
+        return sent
 
     def may_send(self, share: float) -> bool:
         """Return whether the throttled window has room. It always allows one hint."""
@@ -105,6 +127,9 @@ class HintDelivery(Component):
         self._share = 1.0
         self._oldest_ms: dict[NodeId, float] = {}
         """By owner, since when its oldest hint may have waited in this epoch."""
+        self._linked: set[NodeId] = set()
+        self._always_linked: dict[NodeId, set[NodeId]] = {}
+        """By owner, the peers whose links have stayed open for as long as it has had hints."""
 
     def pace(self, share: float) -> None:
         assert 0 < share <= 1, "share out of range"
@@ -117,10 +142,7 @@ class HintDelivery(Component):
         """Store a hint. If its owner is linked (so only slow or full), schedule delivery."""
         self._note_waiting(now.monotonic_ms)
         effects = self._hints.keep(source, message, now.monotonic_ms)
-        self._note_waiting(now.monotonic_ms)
-        owner = message.owner
-        if owner in self._up and owner in self._hints.kept() and owner not in self._deliveries:
-            self._deliveries[owner] = _Delivery(now.monotonic_ms + NEXT_PASS_MS)
+        self._schedule(message.owner, now.monotonic_ms)
         return effects
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
@@ -132,11 +154,13 @@ class HintDelivery(Component):
             self._hints.readdress(self._absorb)
             self._readdress_ms = now_ms + READDRESS_MS
             return []
+        self._linked = set(up)
         for owner in sorted(self._hints.kept()):
             if owner in up and owner not in self._deliveries:
                 self._deliveries[owner] = _Delivery(now_ms)
         for owner, delivery in list(self._deliveries.items()):
-            if _has_timed_out(delivery, now_ms):
+            if (late := _find_timed_out(delivery, now_ms)) is not None:
+                delivery.failed.add(late.node)
                 self._pause(delivery, now_ms)
             effects += self._fill_window(owner, delivery, now_ms)
         return effects
@@ -144,19 +168,20 @@ class HintDelivery(Component):
     def acknowledged(
         self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
     ) -> list[Effect]:
-        """Delete the delivered hint and send more."""
-        owner, delivery = node, self._deliveries.get(node)
-        sent = self._pop_in_flight(delivery, id)
-        if delivery is None or sent is None:
+        """Finish with the delivered hint and send more."""
+        if (delivery := self._find_delivery(node, id)) is None:
             return []
-        self._hints.delivered(sent.hint)
+        sent = delivery.pop(id)
         delivery.adjust_window(sent.sent_ms, now_ms)
-        return self._fill_window(owner, delivery, now_ms)
+        is_owner = node == sent.hint.owner
+        co_owners = self._choose_co_owners(sent.hint, delivery) if is_owner else sent.next_nodes
+        return self._copy_to_co_owners(sent.hint, co_owners, delivery, now_ms)
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Effect]:
         """Shrink the window and restart after a pause."""
-        delivery = self._deliveries.get(node)
-        if delivery is not None and self._pop_in_flight(delivery, id) is not None:
+        if (delivery := self._find_delivery(node, id)) is not None:
+            delivery.pop(id)
+            delivery.failed.add(node)
             delivery.window = float(WINDOW_MIN)
             delivery.resume_ms = now_ms + PAUSE_MS
             delivery.restart()
@@ -164,6 +189,11 @@ class HintDelivery(Component):
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         self._deliveries.pop(node, None)
+        for linked in (self._linked, *self._always_linked.values()):
+            linked.discard(node)
+        for delivery in self._deliveries.values():
+            if any(sent.node == node for sent in delivery.in_flight.values()):
+                self._pause(delivery, now_ms)
         return []
 
     def deadline(self) -> float | None:
@@ -196,6 +226,43 @@ class HintDelivery(Component):
     def _note_waiting(self, now_ms: float) -> None:
         if (owners := self._hints.kept().keys()) != self._oldest_ms.keys():
             self._oldest_ms = {owner: self._oldest_ms.get(owner, now_ms) for owner in owners}
+            known = self._always_linked
+            self._always_linked = {owner: known.get(owner, {*self._linked}) for owner in owners}
+
+    def _schedule(self, owner: NodeId, now_ms: float) -> None:
+        """Call after storing a hint."""
+        self._note_waiting(now_ms)
+        if owner in self._up and owner in self._hints.kept() and owner not in self._deliveries:
+            self._deliveries[owner] = _Delivery(now_ms + NEXT_PASS_MS)
+
+    def _choose_co_owners(self, hint: Hint, delivery: _Delivery) -> list[NodeId]:
+        """Return W-1 co-owners, usable ones first; none if no co-owner can have lost its disk."""
+        co_owners, needed = self._hints.list_co_owners(hint)
+        if self._always_linked.get(hint.owner, set()).issuperset(co_owners):
+            return []
+        usable = {self._hints.me, *self._up} - delivery.failed
+        return sorted(co_owners, key=lambda node: node not in usable)[:needed]
+
+    def _copy_to_co_owners(
+        self, hint: Hint, co_owners: list[NodeId], delivery: _Delivery, now_ms: float
+    ) -> list[Effect]:
+        """Send a delivered hint to the next co-owner. After the last, delete it and send more."""
+        for at, node in enumerate(co_owners):
+            if node == self._hints.me:
+                self._absorb(hint.key, hint.record)
+            elif node in self._up and node not in delivery.failed:
+                return [self._send(_SentHint(hint, node, co_owners[at + 1 :], now_ms), delivery)]
+            else:
+                self._hints.take(hint._replace(owner=node), b"", None, bounded=False)
+                self._schedule(node, now_ms)
+        self._hints.delivered(hint)
+        return self._fill_window(hint.owner, delivery, now_ms)
+
+    def _send(self, sent: _SentHint, delivery: _Delivery) -> Send:
+        id, hint = self._next_id(), sent.hint
+        delivery.in_flight[id] = sent
+        delivery.bytes += len(hint.record)
+        return Send(sent.node, ReplicaPut(REPLICA_PUT, id, hint.key, hint.record, b""))
 
     def _fill_window(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> list[Effect]:
         """Send hints until the window is full or the pass ends."""
@@ -206,10 +273,7 @@ class HintDelivery(Component):
                 if not delivery.in_flight:
                     self._end_pass(owner, delivery, now_ms)
                 break
-            id = self._next_id()
-            delivery.in_flight[id] = _SentHint(hint, now_ms)
-            delivery.bytes += len(hint.record)
-            effects.append(Send(owner, ReplicaPut(REPLICA_PUT, id, hint.key, hint.record, b"")))
+            effects.append(self._send(_SentHint(hint, owner, [], now_ms), delivery))
         return effects
 
     def _next_hint(self, owner: NodeId, delivery: _Delivery) -> Hint | None:
@@ -233,7 +297,7 @@ class HintDelivery(Component):
             self._oldest_ms[owner] = delivery.began_ms
             delivery.resume_ms = delivery.began_ms = now_ms + NEXT_PASS_MS
         else:
-            self._oldest_ms.pop(owner, None)
+            self._note_waiting(now_ms)
             del self._deliveries[owner]
 
     def _pause(self, delivery: _Delivery, now_ms: float) -> None:
@@ -241,16 +305,17 @@ class HintDelivery(Component):
         delivery.window = float(WINDOW_MIN)
         delivery.resume_ms = now_ms + PAUSE_MS
 
-    def _pop_in_flight(self, delivery: _Delivery | None, id: int) -> _SentHint | None:
-        sent = None if delivery is None else delivery.in_flight.pop(id, None)
-        if sent is not None and delivery is not None:
-            delivery.bytes -= len(sent.hint.record)
-        return sent
+    def _find_delivery(self, node: NodeId, id: int) -> _Delivery | None:
+        """Return the delivery that awaits this response."""
+        for delivery in self._deliveries.values():
+            if id in delivery.in_flight and delivery.in_flight[id].node == node:
+                return delivery
+        return None
 
 
-def _has_timed_out(delivery: _Delivery, now_ms: float) -> bool:
+def _find_timed_out(delivery: _Delivery, now_ms: float) -> _SentHint | None:
     oldest = next(iter(delivery.in_flight.values()), None)
-    return oldest is not None and now_ms - oldest.sent_ms >= ACK_TIMEOUT_MS
+    return oldest if oldest is not None and now_ms - oldest.sent_ms >= ACK_TIMEOUT_MS else None
 
 
 def _due_ms(delivery: _Delivery) -> float:

@@ -93,7 +93,7 @@ class HintStore:
     ) -> None:
         """Hints are in no Merkle tree, so `store` is the plain store. `dropped` is called with the
         partition of each deleted hint. `list_up` returns the responsive peers; by default all."""
-        self._me, self._rings, self._store, self._tables = me, rings, store, tables
+        self.me, self._rings, self._store, self._tables = me, rings, store, tables
         self._members = frozenset(rings.members) - {me}
         self._leaving = leaving(rings.ring, rings.target)
         self._is_leaving = me in self._leaving
@@ -184,7 +184,7 @@ class HintStore:
         Without a hint the read is refused: that does not show that the item is absent.
         """
         owners = self._owners(message.key)
-        if owners is None or self._me in owners:
+        if owners is None or self.me in owners:
             return None
         try:
             return _build_response(source, message, self.held(message.key, owners))
@@ -204,7 +204,7 @@ class HintStore:
         if everything.refusal:
             return Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, everything.refusal))
         refused = type(answer.message) is ReplicaRefused
-        if self._me in owners and (refused or everything.record is None):
+        if self.me in owners and (refused or everything.record is None):
             return answer
         return _build_response(source, message, everything.record)
 
@@ -259,6 +259,18 @@ class HintStore:
         self._metrics.hints_delivered += 1
         return True
 
+    def list_co_owners(self, hint: Hint) -> tuple[list[NodeId], int]:
+        """Return the other owners in the ring and region of a hint's owner, and W-1."""
+        table, rings = self._tables.get(table_of_key(hint.key)), self._rings
+        if table is None:
+            return [], 0
+        for ring in rings.ring, rings.target or rings.ring:
+            for group in table.quorum_groups:
+                owners = ring.preference_list(partition_of_key(hint.key), group)
+                if hint.owner in owners:
+                    return [node for node in owners if node != hint.owner], table.w - 1
+        return [], 0
+
     def drop(self, hint: Hint) -> None:
         """Delete a hint of a dropped table."""
         self._remove(hint)
@@ -295,7 +307,7 @@ class HintStore:
             return
         current, final = rings.owners(partition, nearest), ring.preference_list(partition, nearest)
         for owner in final if hint.owner in current else current:
-            if owner == self._me:
+            if owner == self.me:
                 absorb(hint.key, hint.record)
             else:
                 self.take(hint._replace(owner=owner), b"", None, bounded=False)
@@ -305,10 +317,10 @@ class HintStore:
     def _is_last_resort(self, key: ItemKey) -> bool:
         """Return whether a write may depend on this node's hint.
 
-        An owner is sent a hint only as a stand-in (`dynamo.coordination.writes.joint_write`).
+        An owner is sent a hint only if no fallback is left (decision 013).
         """
         owners, table = self._owners(key), self._tables[table_of_key(key)]
-        if owners is None or self._me in owners:
+        if owners is None or self.me in owners:
             return owners is not None
         rings, place = self._rings, (partition_of_key(key), table.serving)
         others = {*rings.owners(*place), *rings.non_owners(*place)}.difference(self._leaving)

@@ -31,8 +31,8 @@ COPIED = "copied partitions"
 PAUSED = "copying is paused to leave disk space for writes; free some, or undo the change"
 EPOCH_BYTES = 8
 LEAVER_WAIT_MS = 5000.0
-"""How long copying waits for a linked leaving member to persist the epoch. After a lost disk, that
-member may have a write's only copy. Raising it lets a frozen member delay its removal longer."""
+"""How long copying waits for a linked leaving member to persist the epoch. If a call lowered W,
+it may have the write's only copy. Raising it lets a frozen member delay its removal longer."""
 PAGE_ROOM_BYTES = 2 << 20
 """The disk space that is set aside for each page in flight."""
 

@@ -234,8 +234,6 @@ class Cluster:
         """The initial ring."""
         self.first = self.topology = build_initial_topology(self.ring, config)
         """The newest topology that any node has adopted."""
-        self.has_lost_with_hints = False
-        """A rebuild does not read hints, so a write may then have one copy for some time."""
         self.compares_marks = True
         """False defeats the detection of an image that was taken since a node's last start."""
         self._decided = {1: self.topology.encoded()}

@@ -59,6 +59,7 @@ class DiskFaults:
         self.rng: Random = cluster.world.rng("disk faults")
         self._machines = list(cluster.machines.values())
         self._images: dict[str, Image] = {}
+        self._lost_with_hints = False
 
     def heal(self) -> None:
         for machine in self._machines:
@@ -151,7 +152,7 @@ class DiskFaults:
     def may_lose_data(self, while_changing: bool = False) -> bool:
         """Return whether a disk may lose data now. `while_changing` allows it in a ring change."""
         topology, machines = self._cluster.topology, self._cluster.machines
-        if self._cluster.has_lost_with_hints or (topology.is_changing_ring and not while_changing):
+        if self._lost_with_hints or (topology.is_changing_ring and not while_changing):
             return False
         return all(machines[member.node].is_intact() for member in topology.ring.members)
 
@@ -171,7 +172,7 @@ class DiskFaults:
 
     def note_data_loss(self) -> None:
         """Call before destroying data."""
-        self._cluster.has_lost_with_hints = self._cluster.has_hints()
+        self._lost_with_hints = self._cluster.has_hints()
 
     def _owns(self, machine: Machine, key: ItemKey) -> bool:
         """Exclude hints, dropped tables and records left over from an earlier ring."""

@@ -73,10 +73,7 @@ class MemberFaults:
         removable = [each.node for each in ring.members if can_shrink(ring, each.node)]
         if not removable:
             return None
-        leaver = self.rng.choice(removable)
-        if self._cluster.has_lost_with_hints and not self._cluster.machines[leaver].is_serving():
-            return None  # Removing a member that is cut off would be a second lost disk.
-        self.send_command(operator, "leave", node_of(leaver))
+        self.send_command(operator, "leave", node_of(self.rng.choice(removable)))
         return self.rng.uniform(*CHANGE_MS), lambda: None
 
     def weight(self) -> Episode | None:

@@ -139,7 +139,7 @@ def test_strict_write_requires_owners(table: int) -> None:
 
 
 def test_fallback_does_not_supersede_its_delivered_hint() -> None:
-    """The first hint reaches one owner and is deleted before the second write."""
+    """The first hint reaches W owners and is deleted before the second write."""
     world = OwnerOutage().crash_owners()
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"first"))
@@ -147,8 +147,12 @@ def test_fallback_does_not_supersede_its_delivered_hint() -> None:
     cluster.pass_ms(3000)
     record = cluster.record(world.owners[0], KEY)
     assert [value.payload for value in record.values] == [b"first"]
+    assert world.hint_count(world.one) == 1, "the absent owners may have lost their disks"
+    cluster.start(world.owners[1])
+    cluster.pass_ms(3000)
     assert world.hint_count(world.one) == 0
     cluster.crash(world.owners[0])
+    cluster.crash(world.owners[1])
     done(cluster.put(world.one, KEY, b"second"))
     world.heal()
     assert world.owner_values() == [[b"first", b"second"]] * 3

@@ -26,16 +26,17 @@ TAG = 4
 
 
 class DeliveryHarness:
-    """Hints for n1 and n2, and what is sent to them."""
+    """Hints for n1, which arrive while its co-owner n2 is linked, and what is sent to them."""
 
     def __init__(self, hints: int = 0, size: int = 1) -> None:
         self.kept = HintHolder(1 << 30)
-        for number in range(hints):
-            self.kept.keep(N1, key_of(b"%05d" % number), record_of("a1", 1, bytes(size)))
         self.up: set[NodeId] = set()
         self.absorbed: list[ItemKey] = []
         self.now_ms = 1000.0
         self.begin(self.kept.rings)
+        self.connect(N2)
+        for number in range(hints):
+            self.kept.keep(N1, key_of(b"%05d" % number), record_of("a1", 1, bytes(size)))
 
     def begin(self, rings: Rings) -> None:
         """The node serves these rings from now on."""
@@ -49,6 +50,10 @@ class DeliveryHarness:
     def connect(self, node: NodeId) -> None:
         self.up.add(node)
         self.advance()
+
+    def disconnect(self, node: NodeId) -> None:
+        self.up.discard(node)
+        self.handoff.lost(node, "link lost", self.now_ms)
 
     def advance(self, ms: float = 0.0) -> int:
         """Advance time and return the number of hints sent."""
@@ -173,8 +178,7 @@ def test_refusal_pauses_and_restarts() -> None:
 def test_reconnect_resends_everything() -> None:
     world = DeliveryHarness(hints=3)
     world.connect(N1)
-    world.up.discard(N1)
-    world.handoff.lost(N1, "link lost", world.now_ms)
+    world.disconnect(N1)
     late = [put.id for _, put in world.sent]
     assert not world.handoff.acknowledged(N1, late[0], None, True, world.now_ms)
     assert (world.left, world.handoff.deadline()) == (3, None)
@@ -215,6 +219,7 @@ def test_hint_changed_in_flight_is_sent_again() -> None:
 
 def test_status_reports_hints_per_owner() -> None:
     world = DeliveryHarness(hints=5)
+    world.disconnect(N2)
     world.kept.keep(N2, key_of(b"a"), record_of("a1", 1))
     world.connect(N1)
     status = world.handoff.status(0.0)
@@ -234,6 +239,43 @@ def hint_counts(world: DeliveryHarness) -> dict[NodeId, int]:
     return {owner: kept.hints for owner, kept in world.kept.hints.kept().items()}
 
 
+def deliver_after_a_co_owners_absence() -> DeliveryHarness:
+    """Return the state after n1 has acknowledged the only hint."""
+    world = DeliveryHarness(hints=1)
+    world.disconnect(N2)
+    world.connect(N2)
+    world.connect(N1)
+    world.acknowledge()
+    assert ([node for node, _ in world.sent], hint_counts(world)) == ([N2], {N1: 1})
+    return world
+
+
+def test_a_co_owner_that_was_away_gets_the_hint_before_it_is_deleted() -> None:
+    world = deliver_after_a_co_owners_absence()
+    world.acknowledge(N2)
+    assert (world.left, world.handoff.deadline()) == (0, None)
+
+
+@pytest.mark.parametrize("fault", ["refusal", "timeout", "lost link"])
+def test_a_hint_is_kept_for_a_co_owner_that_does_not_store_it(fault: str) -> None:
+    world = deliver_after_a_co_owners_absence()
+    _, put = world.sent.pop()
+    if fault == "refusal":
+        world.handoff.refused(N2, put.id, "disk full", world.now_ms)
+    elif fault == "timeout":
+        world.advance(ACK_TIMEOUT_MS)
+    else:
+        world.disconnect(N2)
+    world.advance(PAUSE_MS)
+    world.acknowledge()
+    assert hint_counts(world) == {N2: 1}
+    assert (world.handoff.deadline() is None) == (fault == "lost link")
+    world.connect(N2)
+    world.advance(NEXT_PASS_MS)
+    world.acknowledge(N2)
+    assert (world.left, world.sent) == (0, [])
+
+
 def test_hints_for_a_removed_member_are_readdressed() -> None:
     world = DeliveryHarness(hints=40)
     members = tuple(member for member in RING.members if member.node != N1)
@@ -248,7 +290,7 @@ def test_hints_for_a_removed_member_are_readdressed() -> None:
 
 def test_hints_for_a_former_owner_are_readdressed() -> None:
     world = DeliveryHarness(hints=40)
-    world.up.add(N1)
+    world.up = {N1}
     world.begin(rings((N2, N10)))
     world.readdress_all()
     assert hint_counts(world) == {N2: 40, N10: 40}

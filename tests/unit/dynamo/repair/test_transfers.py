@@ -123,7 +123,7 @@ def test_progress_counts_when_durable_and_only_in_its_epoch() -> None:
     ("fate", "source"), [("catches up", OLD[0]), ("stays frozen", OLD[1]), ("disconnects", OLD[1])]
 )
 def test_a_leaver_that_learns_the_epoch_last_is_copied_first(fate: str, source: NodeId) -> None:
-    """After another owner has lost its disk, the leaver may have a write's only copy."""
+    """If a call lowered W, the leaver may have the write's only copy."""
     joiner = JoiningNode(is_leaving=True)
     joiner.holding.remove(OLD[0])
     joiner.advance()
