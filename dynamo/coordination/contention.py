@@ -51,9 +51,10 @@ class Contention:
             if kind in BATCHES:
                 items = count_items(raw)
                 is_bulk = items > SMALL_READ_ITEMS or kind in (BATCH_PUT, STRONG_PUTS)
+                may_yield = items != 1
             elif kind in (QUERY, QUERY_KEYS):
                 is_bulk = raw[4][:6] != raw[5][:6]
-                items = 1
+                may_yield = bool(raw[7] > SMALL_READ_ITEMS)  # only its client knows if it is long
             else:  # a new client learns of the others before its first batch
                 return kind == CLUSTER_REQUEST and self.has_others(source, now_ms)
         except MALFORMED:
@@ -62,7 +63,7 @@ class Contention:
             self._bulk_ms[source] = now_ms
         elif now_ms - self._bulk_ms.get(source, -inf) > RECENT_MS:  # else the end of a batch
             self._record_small(source, now_ms)
-        if (items == 1 and not is_bulk) or not self.has_others(source, now_ms):
+        if not (is_bulk or may_yield) or not self.has_others(source, now_ms):
             return False
         if now_ms - self._notified_ms.get(source, -inf) < NOTICE_INTERVAL_MS:
             return False

@@ -1,4 +1,4 @@
-"""Sends batches and scans in slices while other requests use the nodes (decision 071).
+"""Sends batches, scans and long queries in slices beside other requests (decision 071).
 
 A slice takes a fixed time, for its round trips and its sync, plus a time per item. An occasional
 slice of one item measures the fixed time, and the others are sized to take a small multiple of it.
@@ -27,6 +27,10 @@ WRITE_SLICE_MIN: Final = 64
 READ_SLICE_MIN: Final = 128
 PAGE_SLICE_MIN: Final = 64
 """The smallest slices, in items. A batch or page of that size is not bulk work, and never waits."""
+LONG_QUERY_ITEMS: Final = 1024
+"""A query is bulk work after this many items. Lowering it slows queries that a user waits for."""
+QUERIES_KEPT: Final = 256
+"""The unfinished queries whose items are counted. The oldest is forgotten, and starts at 0."""
 ITEM_BYTES: Final = 4096
 """A value counts as one more item for each such part of it."""
 SLOTS: Final = 1024
@@ -47,6 +51,10 @@ T = TypeVar("T")
 def weigh(value_bytes: int) -> int:
     """Return how many items a value counts as."""
     return 1 + value_bytes // ITEM_BYTES
+
+
+def _weigh_first(page: QueryResponse) -> int:
+    return weigh(sum(map(len, page.items[0][1]))) if page.items else 0
 
 
 class SliceSize:
@@ -93,6 +101,8 @@ class BulkPacer:
         self._shared_ms = 0.0
         self._page_weight, self._item_weight = 0, 1
         """The weight of recent pages, which decays, and of the last page's first item."""
+        self._queries: dict[bytes, int] = {}
+        """The weight that each unfinished query has read, by the position of its next page."""
 
     def note_other_request(self) -> None:
         """Pace the next SHARED_WORK_MS of bulk work."""
@@ -122,15 +132,43 @@ class BulkPacer:
         limit: int,
         deadline_ms: float,
         read: Callable[[int], Awaitable[QueryResponse]],
+        *,
+        is_wide: bool = False,
     ) -> QueryResponse:
-        """Return `read(limit)`. A large scan may wait for its turn, and get a shorter page."""
-        size, is_query = self._pages, span.after[:6] == span.until[:6]
-        if is_query or limit <= size.minimum:
+        """Return `read(limit)`. A scan or long query may wait for its turn, and get a shorter page.
+
+        A scan that `is_wide` begins many partitions at once, and discards those behind a short
+        page. The first page of each partition is therefore not paced.
+        """
+        if limit <= self._pages.minimum:
             return await read(limit)
+        if span.after[:6] != span.until[:6]:
+            may_yield = not is_wide or len(span.after) > 6
+            return await self._read_bulk_page(limit, deadline_ms, read, may_yield=may_yield)
+        weight = self._queries.pop(span.edge, 0)
+        if weight < LONG_QUERY_ITEMS:
+            page = await read(limit)
+        else:
+            page = await self._read_bulk_page(limit, deadline_ms, read, may_yield=True)
+        if page.upto:
+            if len(self._queries) >= QUERIES_KEPT:
+                del self._queries[next(iter(self._queries))]
+            self._queries[page.upto] = weight + len(page.items) * _weigh_first(page)
+        return page
+
+    async def _read_bulk_page(
+        self,
+        limit: int,
+        deadline_ms: float,
+        read: Callable[[int], Awaitable[QueryResponse]],
+        *,
+        may_yield: bool,
+    ) -> QueryResponse:
+        size = self._pages
         self.running += 1
         try:
             reading = None
-            if self._shared_ms > 0 and self._page_weight >= size.minimum // 2:
+            if may_yield and self._shared_ms > 0 and self._page_weight >= size.minimum // 2:
                 chosen, until_ms = size.choose(), self._limit_yield(deadline_ms)
                 most = min(limit, ceil(chosen / self._item_weight))
                 weight = min(most * self._item_weight, 2 * self._page_weight)
@@ -139,7 +177,7 @@ class BulkPacer:
         finally:
             self.running -= 1
         if page.items:
-            self._item_weight = weigh(sum(map(len, page.items[0][1])))
+            self._item_weight = _weigh_first(page)
         self._page_weight = max(len(page.items) * self._item_weight, self._page_weight * 7 // 8)
         return page
 

@@ -164,10 +164,9 @@ class TableStream:
     async def read_page(self, span: KeyRange, limit: int, r: int) -> QueryResponse:
         """Return the first items of a span within one partition."""
         read = partial(self._request_page, span, r)
-        if self.table.regions:  # a wide scan discards what follows a short page
-            return await read(limit)
-        deadline_ms = ASYNCIO.now_ms() + self._left_ms()
-        return await self._api.prepare_pacer().read_page(span, limit, deadline_ms, read)
+        pacer, deadline_ms = self._api.prepare_pacer(), ASYNCIO.now_ms() + self._left_ms()
+        is_wide = bool(self.table.regions)
+        return await pacer.read_page(span, limit, deadline_ms, read, is_wide=is_wide)
 
     async def _request_page(self, span: KeyRange, r: int, limit: int) -> QueryResponse:
         timeout_ms = self._left_ms()

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from dynamo.operations.bulk_pacer import SliceSize
-from dynamo_client import Database, connect
+from dynamo_client import Database, connect, sync
 from dynamo_node import LocalCluster
 from dynamo_node.api.batches import BatchService
 from dynamo_node.api.operation_ids import OperationIds
@@ -71,6 +71,32 @@ async def test_bulk_work_yields_to_another_client_from_its_first_batch(cluster, 
     async with connect(cluster.seeds, timeout_ms=TIMEOUT_MS, reads="server") as db:
         assert [item.value for item in await db.table("session").batch_get(KEYS)] == KEYS
         assert was_sliced(slices)
+
+
+@pytest.mark.parametrize("yields", [False, True])
+@pytest.mark.parametrize("kind", ["lww", "strong", "transactional"])
+async def test_the_blocking_client_paces_every_table_kind(
+    cluster, slices, monkeypatch, kind: str, yields: bool
+) -> None:
+    monkeypatch.setattr("dynamo.operations.bulk_pacer.LONG_QUERY_ITEMS", 256)
+    values = [{"n": number} for number in range(400)]
+
+    def load_and_read() -> None:
+        with sync.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
+            table = db.strong("registers") if kind == "strong" else db.table("session")
+            if kind == "transactional":
+                table = db.transactions.table(db.transactions.create_table("rows"))
+            table.batch_put([("wide", each, None, b"%03d" % each["n"]) for each in values])
+            assert was_sliced(slices) == yields
+            for entries in table.scan(), table.query("wide"), table.query("wide", reverse=True):
+                assert sorted(entry.value["n"] for entry in entries) == [*range(400)]
+                assert was_sliced(slices) == yields
+            assert len([*table.query("wide", limit=200)]) == 200
+            assert not slices
+
+    if yields:
+        await read_once(cluster)
+    await asyncio.to_thread(load_and_read)
 
 
 async def test_a_client_yields_to_its_own_requests_only_if_they_overlap(cluster, slices) -> None:

@@ -22,8 +22,8 @@ def gets(count: int) -> tuple:
         ([(GET, 1)], True),
         ([(PUT, *[0] * 7, None)], True),
         ([gets(32)], True),
-        ([(QUERY, 1, 0, 0, b"prefix-a", b"prefix-z")], True),
-        ([(QUERY, 1, 0, 0, *table_bounds(0, 1))], False),
+        ([(QUERY, 1, 0, 0, b"prefix-a", b"prefix-z", False, 10)], True),
+        ([(QUERY, 1, 0, 0, *table_bounds(0, 1), False, 10)], False),
         ([(PUT, *[0] * 7, bytes(1 << 16))], False),
         ([gets(128), gets(5)], False),
         ([BATCH, (STATUS_REQUEST, 1)], False),
@@ -36,6 +36,13 @@ def test_only_small_requests_of_other_clients_count(requests: list, counts: bool
         contention.record(OTHER, request, 0.0)
     contention.record(LOADER, (GET, 1), 0.0)
     assert contention.record(LOADER, BATCH, 1.0) == counts
+
+
+@pytest.mark.parametrize(("limit", "is_told"), [(10, False), (1000, True)])
+def test_a_query_that_may_be_long_is_told_of_others(limit: int, is_told: bool) -> None:
+    contention, query = Contention(), (QUERY, 1, 0, 0, b"prefix-a", b"prefix-z", False, limit)
+    contention.record(OTHER, (GET, 1), 0.0)
+    assert contention.record(LOADER, query, 1.0) == is_told
 
 
 def test_notices_are_spaced_and_end_with_the_other_requests() -> None:

@@ -78,6 +78,22 @@ def test_bulk_work_yields_and_keeps_half_of_its_rate(job, fixed_ms: float) -> No
     assert delayed_ms > 30 + fixed_ms or fixed_ms > 2
 
 
+def test_a_wide_scan_yields_except_at_the_start_of_a_partition() -> None:
+    async def scenario() -> None:
+        pacer, start, limits = BulkPacer(now_ms), build_scan_range(1, 8).span, []
+
+        async def read(limit: int) -> SimpleNamespace:
+            limits.append(limit)
+            return SimpleNamespace(items=[(b"", (b"value",), b"")] * limit)
+
+        pacer.note_other_request()
+        for span in start, start.behind(start.after + b"key"), start:
+            await pacer.read_page(span, 256, 9000, read, is_wide=True)
+        assert [limit < 256 for limit in limits] == [False, True, False]
+
+    run_virtually(scenario())
+
+
 def test_pacing_outlasts_a_pause_but_ends_without_other_requests() -> None:
     async def scenario() -> None:
         server = Server()
