@@ -78,6 +78,13 @@ LATE_IMPORTS = {
 """The classes that a table's methods import from `sync` when called, with their modules."""
 TASKLESS = {"get", "put", "delete", "touch", "compare_and_set"}
 """Methods of tables that need no asyncio task, and so can run in the calling thread."""
+CACHED_GET = """\
+if self._cache is not None and not unsupported:
+    items = self._items
+    if items._cached and (hit := items._cached.find(key, sort_key, timeout_ms)):
+        return items._decode_cached(hit)
+"""
+"""Serves a transactional table's cache hits in the calling thread."""
 CALLBACK_TYPES = ("Callable[", "Condition", "Update")
 AWAITABLE = r"Awaitable\[\w+(\[\w+\])?\]"
 AWAITABLE_RESULT = re.compile(rf" \| {AWAITABLE}|{AWAITABLE} \| ")
@@ -138,7 +145,7 @@ def _render_wrapper(function: Function, target: Target) -> str:
     class_name = returns.strip("'").removeprefix("lazy.").partition("[")[0]
     if class_name == "Coroutine":
         returns = returns.removeprefix("Coroutine[Any, Any, ").removesuffix("]")
-    preamble = ""
+    preamble = CACHED_GET if (target.delegate, function.name) == ("self._items", "get") else ""
     if target.delegate == "self._table" and function.name in TASKLESS:
         preamble = "connection, table = self._binding.resolve()\n"
         if function.name == "get":

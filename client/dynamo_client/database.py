@@ -29,7 +29,7 @@ from dynamo.messages.membership import (
 from dynamo.model.ignored_settings import IgnoredSetting, describe_ignored
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, holds_rows
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import NodeId
+from dynamo.model.types import NodeId, TableId
 from dynamo.process import real_time as time
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
@@ -63,6 +63,7 @@ from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client._runtime.event_loop import find_green_selector_module
 from dynamo_client._runtime.forks import ForkGuard
+from dynamo_client.caching.own_writes import invalidate_table
 from dynamo_client.caching.read_cache import ReadCache, check_cache
 from dynamo_client.caching.reads import CachedReads
 from dynamo_client.codecs import CODECS, MSGPACK, Codec
@@ -239,7 +240,9 @@ class Database:
             assert self._operations is not None, "the database is open"
             store = ClusterStore(self, router, self._operations, self._lookup)
             transport = NodeTransport(router, has_tls=self._tls is not None)
-            self._transactions = Transactions(store, self.security, self._timeout_ms, transport)
+            self._transactions = Transactions(
+                store, self.security, self._timeout_ms, transport, open_cache=self._open_cache
+            )
             self._stack.push_async_callback(self._transactions._close)
         return self._transactions
 
@@ -358,7 +361,7 @@ class Database:
             name,
             self._choose_codec(config, codec),
             self._timeout_ms,
-            self._open_cache(cache, config, strict=False),
+            self._open_cache(cache, config.name, config.id),
         )
 
     def is_strong(self, name: str) -> bool:
@@ -618,6 +621,7 @@ class Database:
         """
         if not await self._is_only_transactional(name):
             await self._change_table("drop", name, {}, timeout_ms)
+            invalidate_table(name)
             return
         try:
             async with asyncio.timeout(as_timeout_ms(timeout_ms) / 1000):
@@ -779,17 +783,25 @@ class Database:
             merge=merge,
             has_ttl=lambda: bool(self.view().table_by_id(config.id).ttl_ms),
             renewal=TtlRenewal(self._require_router(), config.id),
-            cached=self._open_cache(cache, config, strict=strict),
+            cached=self._open_cache(
+                cache, config.name, config.id, strict=strict, is_crdt=documents
+            ),
         )
 
     def _open_cache(
-        self, cache: ReadCache | None, table: TableConfig, *, strict: bool
+        self,
+        cache: ReadCache | None,
+        name: str,
+        id: TableId | str,
+        *,
+        strict: bool = False,
+        is_crdt: bool = False,
     ) -> CachedReads | None:
         check_cache(cache)
         if cache is None or self._session is not None:
             return None
         assert self._operations is not None, "the database is open"
-        return CachedReads(cache, self, self._operations, table, strict=strict)
+        return CachedReads(cache, self, self._operations, name, id, strict=strict, is_crdt=is_crdt)
 
     async def _attach(self) -> Attachment | None:
         """Keep the embedded store, if there is one, running until this connection closes."""

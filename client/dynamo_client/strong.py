@@ -918,6 +918,8 @@ async def strong_outcome(
 ) -> str:
     """Return `applied`, `not applied` or `unknown`, and fence an unapplied write."""
     version = await _fence(operations, place, operation, deadline_ms)
+    if version:  # perhaps after the write had failed
+        record_write(place.table.name, place.key, place.sort_key)
     return "unknown" if version is None else "applied" if version else "not applied"
 
 

@@ -74,7 +74,6 @@ TRANSACTIONAL = TableKind(
         **_LINEARIZABLE,
         **_for_each("context if_version", _BY_VALUE),
         "ttl": _BY_FIELD,
-        "cache": "omit it: cached items could show part of a transaction",
     },
 )
 

@@ -26,7 +26,7 @@ class WriteMark(NamedTuple):
 
 
 CACHED_SINCE_S: Final[dict[str, float]] = {}
-"""When each table was first opened with a cache. Earlier writes left no mark."""
+"""When each table was first opened with a cache, or last invalidated. Compared by identity."""
 MARKS: Final = [WriteMark(-inf, inf)] * SLOTS
 
 
@@ -40,6 +40,12 @@ def record_write(table: str, key: bytes, sort_key: bytes, w: object = None) -> N
         slot, now_s = find_slot(table, key, sort_key), time.monotonic()
         lowest = MARKS[slot].w if now_s < MARKS[slot].at_s + RECENT_S else inf
         MARKS[slot] = WriteMark(now_s, min(w, lowest) if type(w) is int and w > 0 else lowest)
+
+
+def invalidate_table(table: str) -> None:
+    """Invalidate a table in every cache. Other connections learn of its change only later."""
+    if table in CACHED_SINCE_S:
+        CACHED_SINCE_S[table] = time.monotonic()
 
 
 def find_recent_w(table: str, marks: list[WriteMark], default: int) -> int | None:

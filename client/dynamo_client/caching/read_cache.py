@@ -14,12 +14,12 @@ ENTRY_OVERHEAD_BYTES = 700
 """The approximate size of the Python objects of one entry."""
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
-CacheKey: TypeAlias = tuple[int, bool, bytes, bytes]
+CacheKey: TypeAlias = tuple[int | str, bool, bytes, bytes]
 """The table's id, whether it was opened with `strict`, the key and the sort key."""
 
 
 class ReadCache:
-    """Keeps items that were read in this process. Pass it as `cache=` to `table` or `strong`.
+    """Keeps items that were read in this process. Pass it as `cache=` when opening a table.
 
     Create it once. Tables and threads may share it; each connection has entries of its own.
     """
@@ -72,8 +72,9 @@ class EncodedItem(NamedTuple):
 
 class CacheEntry(NamedTuple):
     item: EncodedItem
-    view: object
-    """Replaced when a table is dropped, altered or restored."""
+    generation: int
+    """The router's. It changes when a table is dropped, altered or restored."""
+    cached_since_s: float
     slot: int
     mark: WriteMark
     until_s: float
@@ -84,6 +85,14 @@ class CacheEntry(NamedTuple):
     size_bytes: int
 
 
+class SharedRead(NamedTuple):
+    """A read in flight, for which other callers may wait."""
+
+    waiters: list[Callable[[], None]]
+    entries: dict[CacheKey, CacheEntry]
+    """Its results, including those that the cache does not keep."""
+
+
 class CacheEntries:
     """One connection's entries. Any thread may look them up, but only its loop adds and removes."""
 
@@ -91,8 +100,7 @@ class CacheEntries:
         self._max_bytes, self.size_bytes = max_bytes, 0
         self.by_key: OrderedDict[CacheKey, CacheEntry] = OrderedDict()
         """The least recently used comes first."""
-        self.waiters: dict[CacheKey, list[Callable[[], None]]] = {}
-        """For each item that is being read, what to call afterwards."""
+        self.reads: dict[CacheKey, SharedRead] = {}
 
     def add(self, key: CacheKey, entry: CacheEntry) -> None:
         if (replaced := self.by_key.pop(key, None)) is not None:

@@ -5,6 +5,7 @@ from typing import Never
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.transactions.schema import TableInfo
+from dynamo_client.caching.read_cache import ReadCache, check_cache
 from dynamo_client.codecs import Codec
 from dynamo_client.database import Database
 from dynamo_client.lazy.tables import LazyGroups, forward, forward_iterator
@@ -22,12 +23,18 @@ class LazyTransactions:
         self._connect, self._uses_nodes = connect, False
 
     def table(
-        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None, **unsupported: Never
+        self,
+        table: str | TableInfo,
+        codec: Codec[V, MaybeV] | None = None,
+        *,
+        cache: ReadCache | None = None,
+        **unsupported: Never,
     ) -> "LazyTransactionalTable[V, MaybeV]":
         """Return a table without connecting."""
         if unsupported:
             refuse_options("this", TRANSACTIONAL, unsupported)
-        return LazyTransactionalTable(self, table, codec)
+        check_cache(cache)
+        return LazyTransactionalTable(self, table, codec, cache)
 
     def use_nodes(self) -> None:
         """Let the nodes run the transactions that are requested here."""
@@ -67,10 +74,14 @@ class LazyTransactionalTable(UnboundTable[V, MaybeV], LazyGroups[TransactionalCh
     """Has the methods, arguments and errors of `TransactionalTable`."""
 
     def __init__(
-        self, transactions: LazyTransactions, table: str | TableInfo, codec: Codec | None
+        self,
+        transactions: LazyTransactions,
+        table: str | TableInfo,
+        codec: Codec | None,
+        cache: ReadCache | None = None,
     ) -> None:
         super().__init__(table, codec)
-        self._transactions = transactions
+        self._transactions, self._cache = transactions, cache
 
     get = forward(TransactionalTable[V, MaybeV].get)
     put = forward(TransactionalTable[V, MaybeV].put)
@@ -86,4 +97,5 @@ class LazyTransactionalTable(UnboundTable[V, MaybeV], LazyGroups[TransactionalCh
     scan = forward_iterator(TransactionalTable[V, MaybeV].scan)
 
     async def _resolve(self) -> TransactionalTable:
-        return self._bind(await self._transactions._resolve())
+        transactions = await self._transactions._resolve()
+        return transactions.table(self._target, self.codec, cache=self._cache)

@@ -13,6 +13,7 @@ from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.codec_checks import check_codec
 from dynamo_client._runtime.connector import Connector
+from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.streams.group import GroupOptions
 from dynamo_client.sync.calls import Caller
@@ -51,15 +52,20 @@ class TransactionalTable(Generic[V, MaybeV]):
     """See `dynamo_client.TransactionalTable`. Functions run in the client's own thread."""
 
     def __init__(
-        self, connector: Connector, target: str | TableInfo, codec: Codec | None = None
+        self,
+        connector: Connector,
+        target: str | TableInfo,
+        codec: Codec | None = None,
+        cache: ReadCache | None = None,
     ) -> None:
         self.codec = MSGPACK if codec is None else check_codec(codec)
-        self._connector, self._target = connector, target
+        self._connector, self._target, self._cache = connector, target, cache
         self.name = target.name if isinstance(target, TableInfo) else target
 
     @property
     def _items(self) -> table.TransactionalTable[V, MaybeV]:
-        return self._connector.connection().database.transactions.table(self._target, self.codec)
+        transactions = self._connector.connection().database.transactions
+        return transactions.table(self._target, self.codec, cache=self._cache)
 
     def __contains__(self, key: Key | tuple[Key, Key]) -> bool:
         """Return whether `get` finds the item with this key, or this key and sort key."""
@@ -83,6 +89,10 @@ class TransactionalTable(Generic[V, MaybeV]):
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
+        if self._cache is not None and not unsupported:
+            items = self._items
+            if items._cached and (hit := items._cached.find(key, sort_key, timeout_ms)):
+                return items._decode_cached(hit)
         return self._connector.wait(
             lambda: self._items.get(key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported)
         )

@@ -19,6 +19,7 @@ from dynamo.transactions.values import LogPage, Update, Updated, Written
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._runtime.connector import Connector
+from dynamo_client.caching.read_cache import ReadCache, check_cache
 from dynamo_client.codecs import Codec
 from dynamo_client.security import AccessLevel
 from dynamo_client.sync.transactional import TransactionalTable
@@ -105,7 +106,12 @@ class Transactions:
         return self._connector.connection().database.transactions
 
     def table(
-        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None, **unsupported: Never
+        self,
+        table: str | TableInfo,
+        codec: Codec[V, MaybeV] | None = None,
+        *,
+        cache: ReadCache | None = None,
+        **unsupported: Never,
     ) -> TransactionalTable[V, MaybeV]:
         """Open a table without I/O. Given a TableInfo, it excludes a later table of that name.
 
@@ -113,10 +119,13 @@ class Transactions:
         `codec`: by default MSGPACK, whatever the connection's is. Indexes and expiry can read the
           fields of MSGPACK, JSON and typed values; other codecs cannot write to a table with
           either.
+        `cache`: a `ReadCache` that serves the table's `get` and `batch_get`, which are then not
+          linearizable. Transactions bypass it.
         """
         if unsupported:
             refuse_options("this", TRANSACTIONAL, unsupported)
-        return TransactionalTable(self._connector, table, codec)
+        check_cache(cache)
+        return TransactionalTable(self._connector, table, codec, cache)
 
     def write(
         self,

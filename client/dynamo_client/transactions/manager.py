@@ -39,6 +39,9 @@ from dynamo.transactions.values import LogPage, Written
 from dynamo_client._requests.arguments import as_flag, as_key, as_timeout_ms
 from dynamo_client._requests.callbacks import Deferred, run_deferred
 from dynamo_client._requests.existing_tables import compare_specs, require_same
+from dynamo_client.caching.own_writes import CACHED_SINCE_S, invalidate_table, record_write
+from dynamo_client.caching.read_cache import ReadCache
+from dynamo_client.caching.reads import CachedReads
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.security import AccessLevel, Security
 from dynamo_client.table import Key
@@ -73,10 +76,12 @@ class Transactions:
         security: Security | None = None,
         timeout_ms: float = TIMEOUT_MS,
         transport: Transport | None = None,
+        *,
+        open_cache: Callable[[ReadCache, str, str], CachedReads | None] | None = None,
     ) -> None:
         self.timeout_ms = max(timeout_ms, TIMEOUT_MS)
         self._latest_engine, self._security = Engine(store), security
-        self._transport = transport
+        self._transport, self._open_cache = transport, open_cache
         self._remote = None if transport is None else RemoteTables(transport, store)
         self._uses_nodes = False
         self._local = EngineTables(self._latest_engine)
@@ -121,7 +126,12 @@ class Transactions:
         return TableLifecycle(self._engine)
 
     def table(
-        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None, **unsupported: Never
+        self,
+        table: str | TableInfo,
+        codec: Codec[V, MaybeV] | None = None,
+        *,
+        cache: ReadCache | None = None,
+        **unsupported: Never,
     ) -> TransactionalTable[V, MaybeV]:
         """Open a table without I/O. Given a TableInfo, it excludes a later table of that name.
 
@@ -129,12 +139,17 @@ class Transactions:
         `codec`: by default MSGPACK, whatever the connection's is. Indexes and expiry can read the
           fields of MSGPACK, JSON and typed values; other codecs cannot write to a table with
           either.
+        `cache`: a `ReadCache` that serves the table's `get` and `batch_get`, which are then not
+          linearizable. Transactions bypass it.
         """
         if unsupported:
             refuse_options("this", TRANSACTIONAL, unsupported)
         ref = TableRef(table.name, table.id) if isinstance(table, TableInfo) else TableRef(table)
         check_name(ref.name)
-        return TransactionalTable(self, ref, MSGPACK if codec is None else codec)
+        cached = None
+        if cache is not None and self._open_cache is not None:
+            cached = self._open_cache(cache, QUALIFIER + ref.name, f"{ref.name}/{ref.id}")
+        return TransactionalTable(self, ref, MSGPACK if codec is None else codec, cached)
 
     async def create_table(
         self,
@@ -234,7 +249,10 @@ class Transactions:
         `wait`: False to return while the pass over the table still runs.
         """
         tables = await self._choose_tables()
-        info = await self._run_deferred(partial(tables.alter, name, Deferred(change)))
+        try:
+            info = await self._run_deferred(partial(tables.alter, name, Deferred(change)))
+        finally:
+            invalidate_table(f"{QUALIFIER}{name}")  # its expiry field may have changed
         if not needs_backfill(info):
             return info
         await tables.fill(info, wait=wait)
@@ -296,7 +314,10 @@ class Transactions:
         if not readers and isinstance(tables, EngineTables):
             readers = await self._list_readers(name)
         deferred = None if check is None else Deferred(check)
-        return await self._run_deferred(partial(tables.drop, name, deferred, readers))
+        try:
+            return await self._run_deferred(partial(tables.drop, name, deferred, readers))
+        finally:
+            invalidate_table(f"{QUALIFIER}{name}")
 
     async def write(
         self,
@@ -334,7 +355,12 @@ class Transactions:
                 # The user may have become an administrator; only the nodes know its earlier tokens.
                 tables = self._remote
         write = partial((tables or await self._choose_tables()).write, request, deadline_ms)
-        if (results := await self._run_deferred(write, deadline_ms)) is None:
+        try:
+            results = await self._run_deferred(write, deadline_ms)
+        finally:
+            for ref, key, sort_key in targets if CACHED_SINCE_S else ():
+                record_write(QUALIFIER + ref.name, key, sort_key)
+        if results is None:
             return None
         return [
             table._conversion.load_written(each)

@@ -30,7 +30,10 @@ from dynamo_client._requests.bounds import Bounds as Bounds
 from dynamo_client._requests.bounds import merge_bounds
 from dynamo_client._requests.callbacks import Deferred
 from dynamo_client._runtime import lazy_types as lazy
-from dynamo_client.codecs import MSGPACK, Codec, encode_value
+from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
+from dynamo_client.caching.read_cache import EncodedItem
+from dynamo_client.caching.reads import CachedReads, Loaded
+from dynamo_client.codecs import MSGPACK, Codec, decode_value, encode_value
 from dynamo_client.item import report_expiry
 from dynamo_client.streams.group import Group, GroupOptions, Leases
 from dynamo_client.table import Condition as Condition
@@ -71,11 +74,15 @@ class TransactionalTable(Generic[V, MaybeV]):
     """
 
     def __init__(
-        self, transactions: "lazy.Transactions", ref: TableRef, codec: Codec = MSGPACK
+        self,
+        transactions: "lazy.Transactions",
+        ref: TableRef,
+        codec: Codec = MSGPACK,
+        cached: CachedReads | None = None,
     ) -> None:
         self.name, self._ref, self._transactions = ref.name, ref, transactions
         self.codec, self._conversion = codec, IDENTITY if codec is MSGPACK else Conversion(codec)
-        self._start = transactions._start
+        self._start, self._cached = transactions._start, cached
 
     async def get(
         self,
@@ -95,6 +102,11 @@ class TransactionalTable(Generic[V, MaybeV]):
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
         target = new_tuple(Target, (self._ref, *parse_keys(key, sort_key)))
+        if self._cached is not None:
+            timeout_ms = self._transactions.timeout_ms if timeout_ms is None else timeout_ms
+            return self._decode_cached(
+                await self._cached.get(key, sort_key, timeout_ms, self._load)
+            )
         deadline_ms, conversion = self._start(timeout_ms), self._conversion
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
         stored = await tables.get(target, deadline_ms)
@@ -125,6 +137,39 @@ class TransactionalTable(Generic[V, MaybeV]):
         pairs = [parse_keys(*pair) for pair in as_key_pairs(keys)]
         check_count(len(pairs))
         allow_stale, deadline_ms = as_flag("allow_stale", allow_stale), self._start(timeout_ms)
+        if self._cached is not None:  # without `allow_stale`, which would add to the maximum age
+            timeout_ms = self._transactions.timeout_ms if timeout_ms is None else timeout_ms
+            return await self._cached.get_batch(pairs, timeout_ms, self._load, self._decode_cached)
+        found = await self._read_all(pairs, allow_stale, deadline_ms)
+        return found if self._conversion.is_identity else [*map(self._load_result, found)]
+
+    async def _load(
+        self, pairs: list[tuple[bytes, bytes]], _r: int | None, deadline_ms: float
+    ) -> list[Loaded]:
+        """Read the cache's misses."""
+        tables = await self._transactions._choose_tables()
+        if len(pairs) > 1:
+            found = await self._read_all(pairs, False, deadline_ms)
+        else:
+            found = [await tables.get(Target(self._ref, *pairs[0]), deadline_ms)]
+        spec = (await tables.describe(self.name, True, deadline_ms)).spec
+        now_ms = self._transactions._engine.store.wall_ms()
+
+        def encode(stored: Any) -> EncodedItem:
+            payloads = () if stored is None else (encode_value(MSGPACK, stored),)
+            return EncodedItem(payloads, None, find_expiry_ms(spec, stored, now_ms))
+
+        return [each if isinstance(each, DynamoError) else encode(each) for each in found]
+
+    def _decode_cached(self, item: EncodedItem) -> MaybeV:
+        stored = decode_value(MSGPACK, item.payloads[0]) if item.payloads else None
+        value: MaybeV = self._conversion.load(stored)
+        return value
+
+    async def _read_all(
+        self, pairs: list[tuple[bytes, bytes]], allow_stale: bool, deadline_ms: float
+    ) -> list[Any]:
+        """Like `_read_together`, in parts and within the size limit of a batch."""
         found, size = list[Any](), 0
         for first in range(0, len(pairs), BATCH_KEYS_MAX):
             earlier = (each for each in found[-BATCH_KEYS_MAX:] if not isinstance(each, Exception))
@@ -135,7 +180,7 @@ class TransactionalTable(Generic[V, MaybeV]):
                 break
             part = pairs[first : first + BATCH_KEYS_MAX]
             found += await self._read_together(part, allow_stale, deadline_ms)
-        return found if self._conversion.is_identity else [*map(self._load_result, found)]
+        return found
 
     async def _read_together(
         self, pairs: list[tuple[bytes, bytes]], allow_stale: bool, deadline_ms: float
@@ -221,7 +266,11 @@ class TransactionalTable(Generic[V, MaybeV]):
             )
         if self._conversion.hides_fields:
             await self._require_no_fields(deadline_ms)
-        return await self._write_all([(*item, fn) for item, fn in updates.items()], deadline_ms)
+        try:
+            return await self._write_all([(*item, fn) for item, fn in updates.items()], deadline_ms)
+        finally:
+            for item in updates if CACHED_SINCE_S else ():
+                record_write(QUALIFIER + self.name, *item)
 
     async def expires_at(
         self,
@@ -511,10 +560,16 @@ class TransactionalTable(Generic[V, MaybeV]):
         if conversion.hides_fields and not is_delete:
             await self._require_no_fields(deadline_ms)
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
-        if isinstance(fn, _DIRECT_UPDATES):
-            return conversion.load_written(await tables.update(target, fn, deadline_ms))
-        request = partial(tables.update, target, fn, deadline_ms)
-        return conversion.load_written(await self._transactions._run_deferred(request, deadline_ms))
+        try:
+            if isinstance(fn, _DIRECT_UPDATES):
+                written = await tables.update(target, fn, deadline_ms)
+            else:
+                request = partial(tables.update, target, fn, deadline_ms)
+                written = await self._transactions._run_deferred(request, deadline_ms)
+        finally:
+            if CACHED_SINCE_S:
+                record_write(QUALIFIER + self.name, target.key, target.sort_key)
+        return conversion.load_written(written)
 
     async def _write_all(
         self, changes: list[tuple[bytes, bytes, Update]], deadline_ms: float

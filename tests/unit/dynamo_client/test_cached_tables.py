@@ -1,8 +1,10 @@
 """The read cache, and `in`."""
 
 import asyncio
+import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -12,13 +14,17 @@ from uuid import uuid4
 
 import pytest
 
-from dynamo_client import Client, InvalidRequest, ReadCache, connect, sync
+from dynamo.errors import Code, Failure
+from dynamo_client import Client, Field, InvalidRequest, OutcomeUnknown, ReadCache, connect, sync
+from dynamo_client._requests.operations import write_error
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.caching import own_writes
+from dynamo_client.codecs import JSON
 from dynamo_node import Embedded, ThreadedCluster
 
 pytestmark = pytest.mark.slow
 each_kind = pytest.mark.parametrize("kind", ["lww", "strong"])
+with_transactional = pytest.mark.parametrize("kind", ["lww", "strong", "transactional"])
 
 
 @pytest.fixture(scope="module")
@@ -32,6 +38,7 @@ def db(cluster: ThreadedCluster) -> Iterator[sync.Database]:
     with sync.connect(cluster.seeds, timeout_ms=20_000) as db:
         for rule in ("siblings", "lww", "strong", "crdt"):
             db.create_table(rule, conflict_rule=rule)
+        db.transactions.create_table("transactional", expiry=Field("until", "number"))
         yield db
 
 
@@ -41,6 +48,8 @@ def key() -> str:
 
 
 def open_table(db: Any, kind: str, cache: ReadCache | None = None) -> Any:
+    if kind == "transactional":
+        return db.transactions.table(kind, cache=cache)
     return (db.strong if kind == "strong" else db.table)(kind, cache=cache)
 
 
@@ -122,6 +131,14 @@ def test_updates_sessions_conditions_and_locks_bypass_it(db: sync.Database, key:
         assert cache.hits + cache.misses == 0
 
 
+def test_fetching_the_same_ring_again_keeps_the_entries(db: sync.Database, key: str) -> None:
+    table = open_table(db, "lww", cache := ReadCache("1h"))
+    table.get(key)
+    db.tables()
+    table.get(key)
+    assert cache.hits == 1
+
+
 def test_documents_and_siblings(db: sync.Database, key: str) -> None:
     documents = db.table("crdt", cache=(cache := ReadCache("1h")))
     for count in 1, 2:
@@ -142,7 +159,7 @@ def test_the_least_recently_used_is_evicted(db: sync.Database) -> None:
     assert 10_000 < cache.size_bytes <= 12_000
 
 
-@each_kind
+@with_transactional
 async def test_concurrent_misses_share_a_read(
     cluster: ThreadedCluster, db: sync.Database, kind: str, key: str
 ) -> None:
@@ -226,5 +243,130 @@ def test_wrong_settings_are_refused(db: Any) -> None:
             ReadCache(*arguments)
     with pytest.raises(InvalidRequest, match="ReadCache"):
         db.table("lww", cache=True)
-    with pytest.raises(InvalidRequest, match="transactional"):
-        db.transactions.table("orders", cache=ReadCache("5s"))
+    with pytest.raises(InvalidRequest, match="ReadCache"):
+        db.transactions.table("orders", cache="5s")
+
+
+async def test_callers_share_the_read_after_a_cancelled_one(
+    cluster: ThreadedCluster, key: str
+) -> None:
+    async with connect(cluster.seeds, timeout_ms=20_000) as db:
+        table = open_table(db, "lww", cache := ReadCache("1h"))
+        load = table._load
+        table._load = lambda *_: asyncio.Future()
+        first = asyncio.create_task(table.get(key))
+        await table.get(key, r=2)  # meanwhile, it begins to read
+        table._load = load
+        others = asyncio.gather(*(table.get(key) for _ in range(10)))
+        await table.get(key, r=2)
+        first.cancel()
+        assert not any(await others)
+        assert (cache.hits, cache.misses) == (9, 2)
+
+
+@pytest.mark.parametrize("values", [[bytes(5000)], [1, 2]], ids=["too large", "siblings"])
+async def test_callers_share_a_read_that_is_not_kept(
+    cluster: ThreadedCluster, key: str, values: list[Any]
+) -> None:
+    async with connect(cluster.seeds, timeout_ms=20_000) as db:
+        table = open_table(db, "siblings", cache := ReadCache("1h", max_bytes=2000))
+        for value in values:
+            await table.put(key, value)
+        found = await asyncio.gather(*(table.get(key) for _ in range(10)))
+        assert [sorted(each.values) for each in found] == [values] * 10
+        assert (cache.hits, cache.misses, cache.size_bytes) == (9, 1, 0)
+
+
+@each_kind
+def test_a_late_write_is_seen_once_its_outcome_is_known(
+    db: sync.Database, kind: str, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table, operations = open_table(db, kind, ReadCache("1h")), db._database._operations
+    assert key not in table
+    operation = operations.new_operation(0)
+    with monkeypatch.context() as patch:
+        patch.setattr(type(operations.router.clock), "operation", lambda *_: operation)
+        put_elsewhere(table, key, 1)  # as if it had timed out before the get
+    place = operations.place(operations.router.view.by_name[kind].id, key, b"")
+    error = write_error(Failure(Code.DEADLINE_EXCEEDED, "", unknown=True), place, operation)
+    assert isinstance(error, OutcomeUnknown)
+    assert db.outcome(error.operation_id) == "applied"
+    assert key in table
+
+
+@pytest.mark.parametrize("is_transactional", [False, True])
+def test_a_drop_through_another_connection_is_seen(
+    cluster: ThreadedCluster, db: sync.Database, is_transactional: bool
+) -> None:
+    with sync.connect(cluster.seeds, timeout_ms=20_000) as reader:
+        tables = reader.transactions if is_transactional else reader
+        tables.create_table("dropped")
+        table = tables.table("dropped", cache=(cache := ReadCache("1h")))
+        table.put("key", 1)
+        assert "key" in table
+        db.drop_table("dropped", timeout_ms=20_000)
+        with suppress(sync.UnknownTable):  # unless the nodes that answer still have it
+            table.get("key")
+        assert cache.hits == 0
+        tables.create_table("dropped")
+        assert "key" not in tables.table("dropped", cache=cache)
+        db.drop_table("dropped", timeout_ms=20_000)
+
+
+@with_transactional
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_has_entries_of_its_own(db: sync.Database, kind: str, key: str) -> None:
+    table = open_table(db, kind, cache := ReadCache("1h"))
+    assert key not in table
+    put_elsewhere(table, key, 1)
+    if (child := os.fork()) == 0:
+        status = 1
+        try:
+            status = int((key in table, key in table, cache.hits) != (True, True, 1))
+        finally:
+            os._exit(status)
+    assert os.waitpid(child, 0)[1] == 0
+
+
+@pytest.mark.parametrize("uses_nodes", [False, True])
+def test_transactions_bypass_it_and_invalidate_at_their_commit(
+    cluster: ThreadedCluster, db: sync.Database, key: str, uses_nodes: bool
+) -> None:
+    with sync.connect(cluster.seeds, timeout_ms=20_000) as reader:
+        if uses_nodes:
+            reader.transactions.use_nodes()
+        table = open_table(reader, "transactional", ReadCache("1h"))
+        writer, keys = open_table(db, "transactional"), [key, (key, "s")]
+        assert table.batch_get(keys) == [None, None]
+        put_elsewhere(writer, key, 1)
+        assert reader.transactions.read([(table, key)]) == [1]
+
+        def move(transaction: Any) -> None:
+            transaction.put(table, key, transaction.get(table, key) + 1)
+            transaction.put(table, key, 7, sort_key="s")
+            assert table.batch_get(keys) == [None, None]
+
+        reader.transact(move)
+        assert table.batch_get(keys) == [2, 7]
+        writer.batch_put([(key, 3), (key, 4, None, "s")])
+        assert table.batch_get(keys) == [3, 4]
+        put_elsewhere(writer, key, 5)
+        assert table.update(key, lambda value: value + 1).new == table.get(key) == 6
+        writer.delete(key)
+        assert table.batch_get(keys) == [None, 4]
+
+
+def test_a_transactional_hit_is_a_copy_and_expires(
+    db: sync.Database, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table = db.transactions.table("transactional", JSON, cache=ReadCache("1h"))
+    key *= 60  # longer than the keys of other tables may be
+    value = {"until": db._database.transactions._engine.store.wall_ms() // 1000 + 600}
+    table.put(key, value)
+    table.get(key).clear()
+    monkeypatch.delattr(LoopThread, "wait")
+    assert table.get(key) == value
+    clock = SimpleNamespace(**vars(own_writes.time))
+    clock.monotonic = partial(float, clock.monotonic() + 601)
+    monkeypatch.setattr("dynamo_client.caching.reads.time", clock)
+    assert table._items._cached.find(key, b"") is None
