@@ -14,6 +14,8 @@ from dynamo.messages.query import QUERY_RESPONSE, QueryResponse
 from dynamo.model.keys import item_key, partition_of_key, table_bounds
 from dynamo.model.ranges import KeyRange, RangeScan, build_scan_range
 from dynamo.model.types import ItemKey, PartitionId, Stamp
+from dynamo.operations.bulk_pacer import BulkPacer
+from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.wide_scans import read_partitions
 from dynamo_node.api.streams import TableStream
 
@@ -82,7 +84,12 @@ def test_a_grpc_scan_takes_few_round_trips_and_resumes_at_each_cursor() -> None:
         return await pages.read(KeyRange(query.after, query.until), query.limit)
 
     node = SimpleNamespace(config=SimpleNamespace(partitions=256))
-    api: Any = SimpleNamespace(find_table=lambda _: ALARM, send=send, node=node)
+    api: Any = SimpleNamespace(
+        prepare_pacer=lambda: BulkPacer(ASYNCIO.now_ms),
+        find_table=lambda _: ALARM,
+        send=send,
+        node=node,
+    )
 
     async def scan(after: bytes) -> list[Any]:
         stream = TableStream(api, "alarm", 60_000)
