@@ -304,10 +304,13 @@ def test_a_drop_through_another_connection_is_seen(
         table = tables.table("dropped", cache=(cache := ReadCache("1h")))
         table.put("key", 1)
         assert "key" in table
-        db.drop_table("dropped", timeout_ms=20_000)
-        with suppress(sync.UnknownTable):  # unless the nodes that answer still have it
-            table.get("key")
+        with pytest.MonkeyPatch.context() as patch:  # the reader has yet to hear of the drop
+            patch.setattr(reader._database._router, "_install_view", lambda _: None)
+            db.drop_table("dropped", timeout_ms=20_000)
+            with suppress(sync.DynamoError):
+                table.get("key", timeout_ms=100)
         assert cache.hits == 0
+        reader.tables()
         tables.create_table("dropped")
         assert "key" not in tables.table("dropped", cache=cache)
         db.drop_table("dropped", timeout_ms=20_000)
