@@ -36,7 +36,7 @@ from dynamo_client._cluster.clock import FUTURE_MS
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._cluster.system_clocks import read_suspended_s, read_wall_offset_ms
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
-from dynamo_client._runtime.exit_guard import find_exit_stack, guard_exit, watch_statement
+from dynamo_client._runtime.exit_guard import guard_exit, watch_block
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import LeaseLost as LeaseLost
 from dynamo_client.errors import OutcomeUnknown
@@ -126,7 +126,7 @@ class Lock:
         """Why the lock is not held. Once the block has begun, it is never cleared."""
         self._renewer: asyncio.Task[None] | None = None
         self._has_block_ended: Callable[[], bool] = bool
-        self._cleanup: asyncio.Task[None] | None = None
+        self._cleanup: asyncio.Task[LeaseLost | None] | None = None
         self._block: asyncio.Task[Any] | None = None
         self._earlier_cancellations, self._has_cancelled = 0, False
 
@@ -150,9 +150,9 @@ class Lock:
             raise self._build_loss()
 
     async def __aenter__(self) -> Self:
-        stack = find_exit_stack()
+        has_block_ended, stack = watch_block(self)
         try:
-            await self._acquire(watch_statement(self))
+            await self._acquire(has_block_ended)
             if stack is not None:
                 stack.callback(self._abandon)
             if (task := asyncio.current_task()) is not None:
@@ -291,12 +291,13 @@ class Lock:
     def _abandon(self) -> None:
         """Release the lock in the background, because an interrupt kept its block from that."""
 
-        async def release() -> None:
+        async def release() -> LeaseLost | None:
             with suppress(DynamoError):  # the item then expires
-                await self._release()
+                return await self._end_lease()
+            return None
 
-        if self._loss is None:
-            self._block, self._loss = None, "its block was interrupted"
+        if self._loss is None and self._cleanup is None:
+            self._block = None
             self._cleanup = asyncio.create_task(release(), name="dynamo-lock")
 
     def _may_renew(self) -> bool:
@@ -311,6 +312,11 @@ class Lock:
 
     async def _release(self) -> LeaseLost | None:
         """Stop renewing and delete the item. Return the error if the lease ended before."""
+        if self._cleanup is not None:  # the renewer may notice an explicit exit before it gets here
+            return await asyncio.shield(self._cleanup)
+        return await self._end_lease()
+
+    async def _end_lease(self) -> LeaseLost | None:
         if self._renewer is None:
             return None
         lost = None if self._may_renew() else self._build_loss()

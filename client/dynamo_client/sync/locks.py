@@ -6,12 +6,7 @@ from typing import Self
 
 from dynamo.errors import DynamoError
 from dynamo_client import locks
-from dynamo_client._runtime.exit_guard import (
-    find_exit_stack,
-    guard_exit,
-    watch_collection,
-    watch_statement,
-)
+from dynamo_client._runtime.exit_guard import guard_exit, watch_block, watch_explicit_exit
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.errors import Closed
 
@@ -42,10 +37,11 @@ class Lock:
         self._lock.check()
 
     def __enter__(self) -> Self:
-        stack = find_exit_stack()
-        has_block_ended = watch_statement(self) if stack is None else watch_collection(self)
+        has_ended, stack = watch_block(self)
+        # This also keeps the connection open for a lock that the program holds without a reference.
+        was_exited = watch_explicit_exit(self) if stack or has_ended is bool else bool
         try:
-            self._caller.wait(lambda: self._lock._acquire(has_block_ended))
+            self._caller.wait(lambda: self._lock._acquire(lambda: has_ended() or was_exited()))
             if stack is not None:
                 stack.callback(self._caller.schedule, self._lock._abandon)
         except DynamoError:
