@@ -177,6 +177,11 @@ def _parse_array(
         texts = None
     least = len(fields) if which == "each" else 1
     is_array = isinstance(texts, list) and least <= len(texts) <= len(fields)
+    if is_array:
+        texts = [
+            json.dumps(each) if isinstance(each, bool) and field.type == "boolean" else each
+            for each, field in zip(texts, fields, strict=False)
+        ]
     if not is_array or not all(isinstance(each, str) for each in texts):
         names = ", ".join(field.path[0] for field in fields)
         raise InvalidRequest(

@@ -135,7 +135,8 @@ def test_a_held_lock_keeps_its_connection_open() -> None:
         connection, lease = weakref.ref(lock._caller), lock._lock
         del lock
         gc.collect()
-        assert (caller := connection()) is not None
+        caller = connection()
+        assert caller is not None
         assert lease.is_held
         caller.close()
         assert not lease.is_held

@@ -98,9 +98,14 @@ class ClusterStore(RetryingStore):
             self._refresh_protocol_once, self.now_ms() + 2 * PROTOCOL_TIMEOUT_MS
         )
 
+    async def has_protocol(self, needed: int) -> bool:
+        if await self.refresh_protocol() < needed:
+            await self._fetch_protocol(PROTOCOL_TIMEOUT_MS)
+        return self._protocol >= needed
+
     async def _refresh_protocol_once(self) -> int:
         async with self._asking_protocol:
-            # The engine has no feature that a later version enables.
+            # Only table changes depend on a later version, and they call `has_protocol`.
             if self._protocol < PROTOCOL_11 and self.now_ms() >= self._protocol_due_ms:
                 await self._fetch_protocol(PROTOCOL_TIMEOUT_MS)
         if not self._protocol:

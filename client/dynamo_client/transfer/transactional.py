@@ -17,6 +17,7 @@ from dynamo.process.files import write_atomically
 from dynamo.records.expiry_times import NEVER
 from dynamo.table_model import DynamoDBModel, TableModel
 from dynamo.terminal import escape_controls
+from dynamo.transactions.expiry import check_expiry
 from dynamo.transactions.values import KEEP, Record
 from dynamo_client.database import Database
 from dynamo_client.transfer.export_files import (
@@ -73,10 +74,13 @@ class ItemWriter:
 
     def __init__(self, db: Database, model: TableModel) -> None:
         self._model, self._table = model, db.transactions.table(model.info)
+        self._started_ms = db.time_ms()
 
     def check(self, row: Row) -> None:
         """Raise InvalidRequest if the table cannot hold the row. Safe in the reader's thread."""
-        self._model.build_item(decode_row(row, self._model), (row.key, row.sort_key))
+        item = self._model.build_item(decode_row(row, self._model), (row.key, row.sort_key))
+        if (expiry := self._model.info.spec.expiry) is not None:
+            check_expiry(expiry, item.value, self._started_ms)
 
     async def write(self, rows: list[Row]) -> None:
         latest = {(row.key, row.sort_key): row for row in rows}

@@ -4,12 +4,13 @@ Each new index and each switch of the change log starts a *generation*. `filled`
 generation that a backfill has brought every item up to.
 """
 
-from typing import Final, Literal
+from typing import Final, Literal, cast
 
 from msgspec import UNSET, Struct, UnsetType, json
 
 from dynamo.codecs.values import MSGPACK, decode_value
 from dynamo.model.transactional_regions import Regions
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_13
 from dynamo.transactions.field_types import EXTENDED_TYPES
 from dynamo.transactions.schema import (
     Composite,
@@ -34,7 +35,15 @@ when it rewrites an entry, whereas it would drop a new member."""
 _UNREADABLE: Final = b"\xc1"
 """Starts the metadata of a table with such a key. It is invalid MessagePack, so release 0.2.0 lists
 the table, but cannot open, alter or drop it. It appears twice if a field has an extended type, with
-the same effect on releases up to 0.4.0. Such a field is stored like a composite key."""
+the same effect on releases up to 0.4.0."""
+_EXTENDED: Final = -1
+"""As `bytes_max`, it marks a field whose path starts with its extended type. Release 0.4.0 must get
+as far as the metadata: its jobs skip a table on CannotDecode, but end on any other error."""
+FEATURES: Final = {
+    PROTOCOL_11: "an index key of several attributes",
+    PROTOCOL_13: "a field that holds a time, a UUID or a boolean",
+}
+"""The reason for each result of `find_needed_protocol`."""
 
 
 class IndexDefinition(Struct, frozen=True):
@@ -121,8 +130,8 @@ class Definition(Struct, frozen=True):
 
 
 def load_field(field: StoredField | None) -> Field | None:
-    if field is not None and field[2] == _COMPOSITE:
-        field = json.decode(field[0][0], type=StoredField)
+    if field is not None and field[2] == _EXTENDED and field[0]:
+        return Field(field[0][1:], cast(FieldType, field[0][0]))
     return None if field is None else Field(*field)
 
 
@@ -131,7 +140,7 @@ def store_field(field: Field | str | None) -> StoredField | None:
     if not isinstance(field, Field):
         return None
     if field.type in EXTENDED_TYPES:
-        return _wrap_fields((field,))
+        return (field.type, *field.path), "bytes", _EXTENDED
     return tuple(field.path), field.type, field.bytes_max
 
 
@@ -150,17 +159,22 @@ def has_extended_type(spec: TableSpec) -> bool:
     return any(field.type in EXTENDED_TYPES for field in list_declared_fields(spec))
 
 
-def _wrap_fields(fields: tuple[Field, ...]) -> StoredField:
-    return tuple(json.encode(field).decode() for field in fields), "bytes", _COMPOSITE
+def find_needed_protocol(spec: TableSpec) -> int:
+    """Return the protocol that must be active for a normalized spec, or 0."""
+    if has_extended_type(spec):
+        return PROTOCOL_13
+    return PROTOCOL_11 if has_composite_key(spec) else 0
 
 
 def _store_key(key: Field | Composite | str | None) -> StoredField | None:
     if isinstance(key, Composite):
-        return _wrap_fields(list_fields(key))
+        path = tuple(json.encode(store_field(field)).decode() for field in list_fields(key))
+        return path, "bytes", _COMPOSITE
     return store_field(key)
 
 
 def _load_key(key: StoredField | None) -> Field | Composite | None:
-    if key is not None and key[2] == _COMPOSITE and len(key[0]) > 1:
-        return Composite(tuple(Field(*json.decode(each, type=StoredField)) for each in key[0]))
+    if key is not None and key[2] == _COMPOSITE:
+        fields = (load_field(json.decode(each, type=StoredField)) for each in key[0])
+        return Composite(tuple(filter(None, fields)))
     return load_field(key)

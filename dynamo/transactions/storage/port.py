@@ -142,6 +142,10 @@ class Store(Protocol):
         """Bring `protocol` up to date, and return it."""
         return self.protocol
 
+    async def has_protocol(self, needed: int) -> bool:
+        """Return whether that version is active. A negative result is never a cached one."""
+        return await self.refresh_protocol() >= needed
+
     async def has_node_upkeep(self) -> bool:
         """Return whether the nodes expire items, publish abandoned changes and run backfills."""
         return False

@@ -16,7 +16,7 @@ from dynamo.codecs.values import MSGPACK, encode_value
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable, ValueTooLarge
 from dynamo.model.transactional_regions import Regions
 from dynamo.operations.overload import is_disk_full
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_13
+from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.engine.background import TIMEOUT_MS, logger, run_all
 from dynamo.transactions.engine.backpressure import PAUSE_KEY
 from dynamo.transactions.engine.catalog import TableRef, unknown_table
@@ -26,11 +26,11 @@ from dynamo.transactions.errors import TableExists, TableNotReady
 from dynamo.transactions.schema import TableInfo, TableSpec, check_name, normalize_spec
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import (
+    FEATURES,
     Definition,
     IndexDefinition,
     LogDefinition,
-    has_composite_key,
-    has_extended_type,
+    find_needed_protocol,
     store_field,
     store_metadata,
 )
@@ -50,10 +50,6 @@ SWEPT_AT_ONCE_ITEMS = 256
 BACKFILL_PROGRESS, BACKFILL_FAILURE = "progress", "failure"
 JOBS = ("backfill", "items", "rows", BACKFILL_PROGRESS, BACKFILL_FAILURE)
 """A table's registers in `tx-heads`: the maintainers' leases, and those of the nodes' backfill."""
-_FEATURES = {
-    PROTOCOL_11: "an index key of several attributes",
-    PROTOCOL_13: "a field that holds a time, a UUID or a boolean",
-}
 
 
 class TableLifecycle:
@@ -78,7 +74,7 @@ class TableLifecycle:
             self._store.random.randbytes(16).hex(), "creating", self._store.wall_ms()
         )
         self._apply_spec(empty, spec)
-        if protocol := _find_needed_protocol(spec):
+        if protocol := find_needed_protocol(spec):
             await self._require_protocol(protocol)
         await self.create_shared(regions)
         if regions or self._store.has_regions:
@@ -117,8 +113,8 @@ class TableLifecycle:
         def edit(current: Definition | None) -> Definition:
             current = _require_active(name, current)
             spec = normalize_spec(change(current.describe(name).spec))
-            if _find_needed_protocol(spec) > protocol:
-                raise _ProtocolNeeded(_find_needed_protocol(spec))
+            if find_needed_protocol(spec) > protocol:
+                raise _ProtocolNeeded(find_needed_protocol(spec))
             if spec.indexes and not (current.indexes or has_rows_table):
                 raise _RowsTableNeeded()
             if spec.change_log and self._store.has_regions and not (current.log or own_log_id):
@@ -216,9 +212,9 @@ class TableLifecycle:
             await self._remove_logs(name, definition, former)
 
     async def _require_protocol(self, protocol: int) -> None:
-        if await self._store.refresh_protocol() < protocol:
+        if not await self._store.has_protocol(protocol):
             raise InvalidRequest(
-                f"{_FEATURES[protocol]} needs protocol {protocol}; upgrade all "
+                f"{FEATURES[protocol]} needs protocol {protocol}; upgrade all "
                 "nodes, gateways and clients, then run `dynamo upgrade finalize`"
             )
 
@@ -431,12 +427,6 @@ class _RowsTableNeeded(Exception):
 
 class _LogTablesNeeded(Exception):
     """Likewise for a log in a cluster with regions."""
-
-
-def _find_needed_protocol(spec: TableSpec) -> int:
-    if has_extended_type(spec):
-        return PROTOCOL_13
-    return PROTOCOL_11 if has_composite_key(spec) else 0
 
 
 class _ProtocolNeeded(Exception):

@@ -44,6 +44,7 @@ from dynamo_client.backups.restoring.restore_control import (
     request,
     wait_for_members,
 )
+from dynamo_client.backups.restoring.transactional import check_protocol
 from dynamo_client.backups.snapshots.manifest import Manifest, describe_resume
 from dynamo_client.backups.snapshots.table_settings import (
     fit_limits,
@@ -184,6 +185,7 @@ async def _restore(
             f"for it, run `dynamo region evict {away[0].name}`, or restore one --table"
         )
         raise Failure(Code.NOT_SERVING, problem).error()
+    await asyncio.to_thread(check_protocol, source, await db.active_protocol())
     if not await can_close_tables(db):
         return await _restore_without_epochs(
             db, source, regions, progress, discard_existing, finish
