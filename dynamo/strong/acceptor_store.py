@@ -393,8 +393,11 @@ class AcceptorStore(Component):
         self, source: Source, message: ReplicaVersionsRequest, now: Instant
     ) -> list[Decision]:
         state, _ = self._load_if_voter(source, message, message.epoch, writes=False)
+        is_absent = state is not None and state.accepted == NO_BALLOT
         state = state or Acceptor()
         held = state.accepted if state.is_vote else NO_BALLOT
+        if is_absent:
+            held = self._find_collected_vote(message.key)
         promised = NO_BALLOT if self._is_joining else state.promised
         if state.accepted == NO_BALLOT:  # the fence may not be durable yet
             promised = min(promised, self.floors.of(table_of_key(message.key)).promised)
@@ -403,6 +406,20 @@ class AcceptorStore(Component):
             lambda _: _reply(source, self._read_versions(message, held, promised))
         )
         return self._once_durable(message.key, on_durable, now)
+
+    def _find_collected_vote(self, key: ItemKey) -> Ballot:
+        """Return the ballot of an absent register's tombstone, or NO_BALLOT if it is unknown.
+
+        It is still this node's last vote. Without it a change stream needs a no-op round, which
+        recreates the tombstone and is reported as another change. A vote of an earlier epoch does
+        not count, because the item may have had other owners since.
+        """
+        for record in reversed(self._store.written(register_key(key), 0).records):
+            if not _is_only_promise(record):
+                last = Acceptor.decoded(record)
+                is_current = last.is_vote and last.accepted.epoch == self._epoch
+                return last.accepted if is_current and _is_deleted(last) else NO_BALLOT
+        return NO_BALLOT
 
     def _read_versions(
         self, message: ReplicaVersionsRequest, held: Ballot, promised: Ballot
