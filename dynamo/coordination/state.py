@@ -19,7 +19,6 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.kv import CLUSTER_RESPONSE, ClusterResponse
 from dynamo.metrics import Metrics
 from dynamo.model.cursors import OldMajorities
-from dynamo.model.effective_tables import table_as_value
 from dynamo.model.keys import item_key, parse_item_key, partition_of_key, table_of_key
 from dynamo.model.placements import restrict
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
@@ -157,10 +156,8 @@ class CoordinatorState:
         self.versions = ProtocolVersions()
         self.limits, self.timing = config.limits, config.timing
         self.tables: dict[TableId, TableConfig] = Tables(config.tables)
-        self._described: (
-            tuple[int, ClusterConfig, tuple[Any, ...], tuple[dict[str, Any], ...]] | None
-        ) = None
-        """An epoch and its configuration, with the ring and the tables as clients get them."""
+        self._described: tuple[int, tuple[Any, ...]] | None = None
+        """An epoch, and its ring as clients get it."""
         self.resized: dict[int, OldMajorities] = {}
         """The earlier majorities of strong tables whose N has changed, by id."""
         self.epoch = rings.epoch
@@ -221,19 +218,21 @@ class CoordinatorState:
         return ttl_ms + self.peers.clocks.measure_ttl_margin_ms(ttl_ms, may_roll_back=may_roll_back)
 
     def describe_cluster(
-        self, id: int, addresses: dict[NodeId, tuple[str, int]], wall_ms: int
+        self,
+        id: int,
+        tables: tuple[object, ...],
+        addresses: dict[NodeId, tuple[str, int]],
+        wall_ms: int,
     ) -> ClusterResponse:
         """Build the response to a ClusterRequest."""
         target, described = self.rings.target, self._described
-        if described is None or described[0] != self.epoch or described[1] is not self.config:
-            ring = self.ring.at(self.epoch).as_value()
-            tables = tuple(map(table_as_value, self.config.tables))
-            described = self._described = self.epoch, self.config, ring, tables
+        if described is None or described[0] != self.epoch:
+            described = self._described = self.epoch, self.ring.at(self.epoch).as_value()
         return ClusterResponse(
             CLUSTER_RESPONSE,
             id,
-            described[2],
-            tuple([table.copy() for table in described[3]]),
+            described[1],
+            tables,
             astuple(self.limits),
             {str(node): address for node, address in addresses.items()},
             wall_ms,

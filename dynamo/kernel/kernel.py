@@ -20,6 +20,7 @@ from dynamo.coordination.identity import Identity
 from dynamo.coordination.item_requests import BATCHES
 from dynamo.coordination.writes.grouped import COALESCED_MIN
 from dynamo.errors import ProtocolViolation
+from dynamo.kernel.table_descriptions import TableDescriptions
 from dynamo.kernel.wiring import Components, EpochContext
 from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.batch import BatchPut, ReplicaRecords
@@ -69,7 +70,6 @@ from dynamo.model.keys import (
     partition_of_key,
     table_of_key,
 )
-from dynamo.model.system_tables import ITEMS_PREFIX, SOLE_NAME_FLAG
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_12
@@ -115,6 +115,7 @@ class Kernel:
         self._change_reader = components.change_reader
         self._all: list[Component] = [*components.foreground, components.scheduler]
         self._hot_keys = HotKeys(self.state)
+        self._descriptions = TableDescriptions()
         self._handlers = self._build_handlers()
         self._client_handlers = dict(self._handlers)
         for spec in SPECS.values():
@@ -434,12 +435,10 @@ class Kernel:
 
     def _send_cluster(self, source: Source, message: ClusterRequest, now: Instant) -> list[Effect]:
         addresses = self._reconfiguration.addresses()
-        cluster = self.state.describe_cluster(message.id, addresses, now.wall_ms)
-        if self.state.protocol >= PROTOCOL_12:
-            shadowed = self._reconfiguration.topology.schema.shadowed
-            for table in cluster.tables:
-                if table["name"].startswith(ITEMS_PREFIX) and table["id"] not in shadowed:
-                    table[SOLE_NAME_FLAG] = True
+        schema = self._reconfiguration.topology.schema
+        shadowed = schema.shadowed if self.state.protocol >= PROTOCOL_12 else None
+        tables = self._descriptions.describe(self.state.config.tables, shadowed)
+        cluster = self.state.describe_cluster(message.id, tables, addresses, now.wall_ms)
         return [Send(source, self._fence.flag_tables(cluster))]
 
     def _send_status(self, source: Source, message: StatusRequest, now: Instant) -> list[Effect]:

@@ -291,7 +291,8 @@ class NodeCore:
         if self.topology.is_evicted(source):
             return Received(source, []), []
         is_behind = self.reconfiguration.is_behind_barrier(source)
-        sloppy = frozenset(table.id for table in self.config.tables if table.sloppy)
+        guarded = () if self.reconfiguration.is_epoch_confirmed else self.config.tables
+        sloppy = frozenset(table.id for table in guarded if table.sloppy)
         accepted: list[tuple[Any, ...]] = []
         refused: list[Effect] = []
         for raw in event.messages:

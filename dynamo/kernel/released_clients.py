@@ -158,9 +158,9 @@ class ReleasedClients:
         ring = state.ring.at(state.epoch).of_region(name)
         members = {member.node for each in (ring, part or ring) for member in each.members}
         addresses = {node: at for node, at in self._core.members().items() if node in members}
-        response = state.describe_cluster(id, addresses, self._wall_ms)._replace(
+        tables = tuple(map(_describe_table, state.config.tables))
+        response = state.describe_cluster(id, tables, addresses, self._wall_ms)._replace(
             ring=ring.as_value(),
-            tables=tuple(map(_describe_table, state.config.tables)),
             target=() if part is None else part.at(part.epoch, ring.n_max).as_value(),
         )
         return self._core.kernel.components.fence.flag_tables(response)

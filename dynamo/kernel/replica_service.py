@@ -72,11 +72,9 @@ class ReplicaService(Component):
     def tables_changed(self) -> None:
         state = self._state
         slot, widest = state.region.slot if state.region else 0, state.ring.widest
-        self._narrow = {
-            id
-            for id, table in state.tables.items()
-            if count_in(table.placement, slot) < count_in(widest, slot)
-        }
+        placements = {table.placement for table in state.tables.values()}
+        narrow = {each for each in placements if count_in(each, slot) < count_in(widest, slot)}
+        self._narrow = {id for id, table in state.tables.items() if table.placement in narrow}
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {

@@ -81,12 +81,15 @@ class RestoreFence(Component):
     def flag_tables(self, response: ClusterResponse) -> ClusterResponse:
         """Tell a client which tables a restore has created, and which it has yet to finish."""
         restores = self._restores
-        for table in response.tables if restores.open or restores.end_id else ():
+        if not (restores.open or restores.end_id):
+            return response
+        tables = tuple(dict(table) for table in response.tables)  # responses share the originals
+        for table in tables:
             if restores.has_created(table["id"]):
                 table[RESTORED_FLAG] = True
             if restores.find(table["name"]) is not None:
                 table[RESTORING_FLAG] = True
-        return response
+        return response._replace(tables=tables)
 
     def filter(
         self, client: int, messages: Sequence[tuple[Any, ...]]

@@ -137,7 +137,8 @@ class TableProtection(Component):
     def admit(self, source: Source, command: AdminRequest, now: Instant) -> Sequence[Decision]:
         """Pass an admin command on, refuse it, or first read the catalog."""
         name = command.fields[0] if command.fields else None
-        if type(name) is not str or not system_tables.is_internal(name):
+        is_creation = command.action == "create table"
+        if is_creation or type(name) is not str or not system_tables.is_internal(name):
             return self._propose(source, command, now)
         tables = {table.name: table for table in self._state.tables.values()}
         table, catalog = tables.get(name), tables.get(CATALOG)

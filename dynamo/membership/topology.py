@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from dynamo.config import check_table_regions, format_regions
+from dynamo.config import TableConfig, check_table_regions, format_regions
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError
 from dynamo.membership.reconfiguration.paxos import Voter
@@ -32,6 +32,8 @@ from dynamo.model.workers import has_workers, one_per_node
 from dynamo.ring.joint import PENDING
 from dynamo.ring.regions import name_ring, without_region
 from dynamo.ring.ring import MEMBERS_MAX, Ring
+from dynamo.util.packed_arrays import join_array, split_array
+from dynamo.util.tuples import list_appended
 
 FORMAT_VERSION = 5
 REVISION_FORMAT = 6
@@ -48,12 +50,14 @@ _EXTENSION_TYPES: dict[object, list[type]] = {
     2: [bool],
     3: [bool, list],
     4: [bool, list, list],
-    FORMAT_VERSION: [bool, list, list, list],
-    REVISION_FORMAT: [bool, list, list, list, int],
-    RESIZE_FORMAT: [bool, list, list, list, int],
-    DEPARTURE_FORMAT: [bool, list, list, list, int, list, list],
+    FORMAT_VERSION: [bool, list, list, Schema],
+    REVISION_FORMAT: [bool, list, list, Schema, int],
+    RESIZE_FORMAT: [bool, list, list, Schema, int],
+    DEPARTURE_FORMAT: [bool, list, list, Schema, int, list, list],
 }
 """Types of the fields after `addresses`, by format version. Older formats remain readable."""
+_SCHEMA_INDEX = 9
+"""The position of the schema among the encoded fields."""
 FORCED_STEP = 1000
 """Epochs that a forced change skips, to avoid numbers that a majority may still decide."""
 
@@ -187,7 +191,7 @@ class Topology(NamedTuple):
     def decoded(data: bytes) -> "Topology":
         """Decode untrusted bytes. Raises InvalidRequest."""
         try:
-            version, ring, target, voters, change, addresses, *extensions = msgpack.unpackb(data)
+            version, ring, target, voters, change, addresses, *extensions = _unpack_fields(data)
             if [*map(type, extensions)] != _EXTENSION_TYPES.get(version) or not isinstance(
                 change, str
             ):
@@ -203,7 +207,7 @@ class Topology(NamedTuple):
                 tuple(
                     (NodeId(str(node)), int(at)) for each in extensions[2:3] for node, at in each
                 ),
-                Schema.from_value(extensions[3]) if len(extensions) > 3 else NO_SCHEMA,
+                extensions[3] if len(extensions) > 3 else NO_SCHEMA,
                 extensions[4] if len(extensions) > 4 else 0,
                 tuple(NodeId(str(node)) for nodes in extensions[5:6] for node in nodes),
                 tuple(str(name) for names in extensions[6:7] for name in names),
@@ -241,7 +245,7 @@ def _encode(topology: Topology) -> bytes:
         topology.change,
         topology.addresses,
     )
-    extensions = (topology.moved, topology.given_up, topology.entered, topology.schema.as_value())
+    extensions = (topology.moved, topology.given_up, topology.entered, topology.schema)
     value: tuple[object, ...] = (FORMAT_VERSION, *fields, *extensions)
     if topology.evicted or topology.former_regions:
         departures = topology.evicted, topology.former_regions
@@ -250,8 +254,16 @@ def _encode(topology: Topology) -> bytes:
         value = (RESIZE_FORMAT, *fields, *extensions, topology.revision)
     elif topology.revision:
         value = (REVISION_FORMAT, *fields, *extensions, topology.revision)
-    packed: bytes = msgpack.packb(value)
-    return packed
+    return join_array(
+        [each.pack() if isinstance(each, Schema) else msgpack.packb(each) for each in value]
+    )
+
+
+def _unpack_fields(data: bytes) -> list[Any]:
+    return [
+        Schema.unpack(field) if index == _SCHEMA_INDEX else msgpack.unpackb(field)
+        for index, field in enumerate(split_array(data))
+    ]
 
 
 def initial_topology(ring: Ring) -> Topology:
@@ -296,13 +308,10 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     epoch = before.epoch + 1
     schema = schema._replace(version=epoch, slots=before.ring.slots).with_vacated(before.schema)
     _check_regions(schema, before.ring)
-    copies = {table.id: table.placement for table in schema.effective_tables()}
-    changes = {
-        (copies.get(table.id, table.placement), table.placement)
-        for table in before.schema.effective_tables()
-    }
-    fewer = not all(includes(new, old) for new, old in changes)
-    widest = unite(*copies.values()) if schema.slots else max(copies.values(), default=1)
+    tables = schema.effective_tables()
+    fewer = _loses_owners(before.schema.effective_tables(), tables)
+    placements = {table.placement for table in tables}
+    widest = unite(*placements) if schema.slots else max(placements, default=1)
     ring, is_resizing = before.ring.at(epoch, widest), bool(schema.resizes)
     if before.target is not None and before.is_changing_ring:
         return before._replace(ring=ring, target=before.target.at(epoch, widest), schema=schema)
@@ -316,6 +325,14 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     )
 
 
+def _loses_owners(before: tuple[TableConfig, ...], after: tuple[TableConfig, ...]) -> bool:
+    if list_appended(before, after) is not None:
+        return False
+    copies = {table.id: table.placement for table in after}
+    changes = {(copies.get(table.id, table.placement), table.placement) for table in before}
+    return not all(includes(new, old) for new, old in changes)
+
+
 def only_drops(before: Schema, after: Schema) -> bool:
     """Return whether `after` lacks some of the tables, and leaves the others as they were."""
     return set(after.tables) < set(before.tables) and set(after.before) <= set(before.before)
@@ -323,7 +340,7 @@ def only_drops(before: Schema, after: Schema) -> bool:
 
 def _check_regions(schema: Schema, ring: Ring) -> None:
     holders = ring.count_holders()
-    for table in schema.tables:
+    for table in {table.regions: table for table in schema.tables}.values():
         if holders and not table.regions:
             raise InvalidRequest(f"{table.name} needs `regions`; choose from {', '.join(holders)}")
         try:

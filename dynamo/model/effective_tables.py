@@ -13,6 +13,8 @@ from dataclasses import dataclass, fields, replace
 from functools import cached_property, lru_cache
 from typing import Any
 
+import msgpack
+
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError
 from dynamo.model.placements import (
@@ -119,14 +121,6 @@ _FIELD_NAMES = {
     kind: [field.name for field in fields(kind)]
     for kind in (TableConfig, TargetedTable, TransitionalTable, RegionalTable)
 }
-_OMITTED_DEFAULTS = {
-    "compression": "none",
-    "regions": (),
-    "quorum": "local",
-    "target": (),
-    "codec": None,
-}
-"""Omitting them keeps an epoch's bytes equal to those of protocol 9."""
 
 
 def get_settings(table: TableConfig) -> dict[str, Any]:
@@ -223,16 +217,14 @@ def find_nearest_owners(table: TableConfig) -> Placement:
 
 
 def table_as_value(table: TableConfig) -> dict[str, Any]:
-    return _describe_table(table).copy()
+    """Return a table's fields in a dict that the caller may change."""
+    return dict(table.wire_fields)
 
 
 @lru_cache(maxsize=_INTERNED_MAX)
-def _describe_table(table: TableConfig) -> dict[str, Any]:
-    value = {name: getattr(table, name) for name in _FIELD_NAMES[type(table)]}
-    for name, default in _OMITTED_DEFAULTS.items():
-        if name in value and value[name] == default:
-            del value[name]
-    return value
+def unpack_table(data: bytes) -> TableConfig:
+    """Parse `TableConfig.packed`. Raises InvalidRequest, or msgpack's errors."""
+    return _parse_table(msgpack.unpackb(data))
 
 
 def table_from(value: Any) -> TableConfig:

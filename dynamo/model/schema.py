@@ -17,6 +17,8 @@ from dataclasses import fields, replace
 from functools import lru_cache
 from typing import Any, NamedTuple, TypeAlias
 
+import msgpack
+
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, Limits
 from dynamo.model.cursors import OldMajorities
@@ -26,8 +28,7 @@ from dynamo.model.effective_tables import (
     lacks_copies,
     place_table,
     stricter,
-    table_as_value,
-    table_from,
+    unpack_table,
 )
 from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.placements import Placement, count_majority
@@ -35,6 +36,8 @@ from dynamo.model.restores import NO_RESTORES, Restores
 from dynamo.model.system_tables import ITEMS_PREFIX, map_visible_names, shorten_name
 from dynamo.model.table_config import TABLES_MAX, TableConfig, format_regions, parse_regions
 from dynamo.model.types import TableId
+from dynamo.util.packed_arrays import join_array, split_array
+from dynamo.util.tuples import list_appended
 
 FIXED = ("id", "name", "conflict_rule")
 """Immutable fields: data is keyed by the id, clients use the name, and another conflict rule would
@@ -120,6 +123,8 @@ class Schema(NamedTuple):
 
     def with_vacated(self, previous: "Schema") -> "Schema":
         """Return the schema with the regions that its tables have left, up to `previous`."""
+        if not self.slots:
+            return self._replace(vacated=())
         held = set(previous.vacated)
         held.update((table.id, name) for table in previous.tables for name, _ in table.regions)
         possible = {(table.id, name) for table in self.tables for name, _ in self.slots}
@@ -147,7 +152,7 @@ class Schema(NamedTuple):
 
         `holders`, the number of nodes that store data, bounds N and its default.
         """
-        if any(table.name == name for table in self.tables):
+        if name in [table.name for table in self.tables]:
             raise InvalidRequest(f"table {name} already exists; choose another name")
         if len(self.tables) >= TABLES_MAX:
             raise InvalidRequest(f"the limit of {TABLES_MAX} tables is reached; drop one first")
@@ -222,13 +227,15 @@ class Schema(NamedTuple):
 
     def has_same_quorums(self, other: "Schema") -> bool:
         """Return whether both use the same placements, and common tables the same quorums."""
+        if self.before or other.before:
+            return False
+        if (added := list_appended(self.tables, other.tables)) is not None:
+            return all(_owners(table) in map(_owners, self.tables) for table in added)
+        if set(map(_owners, self.tables)) != set(map(_owners, other.tables)):
+            return False
         own = {table.id: table for table in self.tables}
         altered = [each for each in other.tables if own.get(each.id, each) is not each]
-        return (
-            not (self.before or other.before)
-            and set(map(_owners, self.tables)) == set(map(_owners, other.tables))
-            and all(_quorums(own[each.id]) == _quorums(each) for each in altered)
-        )
+        return all(_quorums(own[each.id]) == _quorums(each) for each in altered)
 
     def finish_transitions(self) -> "Schema":
         """Return the schema with all quorum transitions finished."""
@@ -271,10 +278,15 @@ class Schema(NamedTuple):
             before=tuple(t for t in self.before if t.id not in old or lacks_copies(t)),
         )
 
-    def as_value(self) -> tuple[Any, ...]:
-        """Convert to plain values for msgpack."""
-        tables, before = ([table_as_value(t) for t in each] for each in (self.tables, self.before))
-        value = self.version, tables, before, self.next_id, self.dropped
+    def pack(self) -> bytes:
+        """Encode as a msgpack array. Only new and altered tables are encoded again."""
+        lists = [join_array([t.packed for t in each]) for each in (self.tables, self.before)]
+        rest = map(msgpack.packb, self._list_trailing_fields())
+        return join_array([msgpack.packb(self.version), *lists, *rest])
+
+    def _list_trailing_fields(self) -> tuple[object, ...]:
+        """Return the fields after the tables, up to the last one that is in use."""
+        value = self.next_id, self.dropped
         if self.shadowed:
             return *value, self.resized, self.restores, self.slots, self.vacated, self.shadowed
         if self.slots:
@@ -284,14 +296,15 @@ class Schema(NamedTuple):
         return (*value, self.resized) if self.resized else value
 
     @staticmethod
-    def from_value(value: Any) -> "Schema":
-        """Parse the result of `as_value`, as lists or tuples. Raises InvalidRequest."""
+    def unpack(data: bytes) -> "Schema":
+        """Parse the result of `pack`. Raises InvalidRequest."""
         try:
-            version, tables, before, next_id, dropped, *more = value
+            version, tables, before, *rest = split_array(data)
+            next_id, dropped, *more = map(msgpack.unpackb, rest)
             return Schema(
-                int(version),
-                tuple(map(table_from, tables)),
-                tuple(map(table_from, before)),
+                int(msgpack.unpackb(version)),
+                tuple(map(unpack_table, split_array(tables))),
+                tuple(map(unpack_table, split_array(before))),
                 int(next_id),
                 tuple((int(first), int(last)) for first, last in dropped),
                 tuple(
@@ -304,7 +317,7 @@ class Schema(NamedTuple):
                 tuple((int(id), str(name)) for each in more[3:4] for id, name in each),
                 tuple(int(id) for each in more[4:5] for id in each),
             )
-        except (TypeError, ValueError) as error:
+        except (TypeError, ValueError, msgpack.UnpackException) as error:
             raise InvalidRequest(f"malformed schema: {error}") from error
 
 
@@ -344,10 +357,17 @@ def _effective_tables(
         for id, name in vacated:
             left.setdefault(id, []).append(name)
         return tuple(
-            place_table(previous.get(t.id), t, dict(slots), region, left.get(t.id, ()))
+            _place_table(previous.get(t.id), t, slots, region, tuple(left.get(t.id, ())))
             for t in tables
         )
     return tuple(stricter(previous[t.id], t) if t.id in previous else t for t in tables)
+
+
+@lru_cache(maxsize=4 * TABLES_MAX)  # a node sees each table from its region and from none
+def _place_table(
+    before: TableConfig | None, after: TableConfig, slots: Slots, region: str, left: tuple[str, ...]
+) -> TableConfig:
+    return place_table(before, after, dict(slots), region, left)
 
 
 def _owners(table: TableConfig) -> object:

@@ -5,9 +5,11 @@ configuration. Field docstrings generate docs/reference/configuration.md.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from functools import cached_property
-from typing import Literal, get_args
+from typing import Any, Literal, get_args
+
+import msgpack
 
 from dynamo.limits import (
     ConfigError,
@@ -35,6 +37,15 @@ N_LIMIT = 32
 """The most replicas in one region: more only make every write slower."""
 
 STRONG_IS_GLOBAL = "a strong or transactional table always has a global quorum; omit quorum=local"
+
+_OMITTED_DEFAULTS: dict[str, object] = {
+    "compression": "none",
+    "regions": (),
+    "quorum": "local",
+    "target": (),
+    "codec": None,
+}
+"""Omitting them keeps an epoch's bytes equal to those of protocol 9."""
 
 
 @dataclass(frozen=True)
@@ -207,6 +218,18 @@ class TableConfig:
     def ttl_ms(self) -> int:
         """The TTL in milliseconds, or 0 for no expiry."""
         return 0 if self.ttl is None else duration_ms(self.ttl)
+
+    @cached_property
+    def wire_fields(self) -> Mapping[str, Any]:
+        """The fields as every epoch and cluster view repeats them."""
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        return dict(each for each in values.items() if each not in _OMITTED_DEFAULTS.items())
+
+    @cached_property
+    def packed(self) -> bytes:
+        """`wire_fields` in msgpack."""
+        packed: bytes = msgpack.packb(self.wire_fields)
+        return packed
 
 
 def parse_regions(path: str, value: object) -> tuple[tuple[str, int], ...]:

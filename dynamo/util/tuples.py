@@ -1,4 +1,4 @@
-"""Fast construction and type checks of named tuples, for the hot path.
+"""Fast construction, comparison and type checks of tuples, for the hot path.
 
 A named tuple's constructor is a Python function even in compiled modules. Calling `tuple.__new__`
 skips it but does not check the field count, so use the constructor everywhere else.
@@ -17,6 +17,14 @@ class _TupleConstructor(Protocol):
 
 
 new_tuple: Final = cast(_TupleConstructor, tuple.__new__)
+
+
+def list_appended(before: tuple[Kind, ...], after: tuple[Kind, ...]) -> tuple[Kind, ...] | None:
+    """Return what `after` appends to `before`, or None if it differs in any other way.
+
+    Elements that both share are compared by identity, which runs no Python code.
+    """
+    return after[len(before) :] if after[: len(before)] == before else None
 
 
 def has_types(fields: tuple[Any, ...], types: tuple[type, ...], others: tuple[type, ...]) -> bool:

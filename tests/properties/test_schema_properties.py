@@ -108,7 +108,7 @@ class TestTableCommands:
             assert all(schema.is_dropped(id) == (id in gone) for id in range(60))
             assert len(schema.dropped) <= len(schema.tables) + 2
             assert {table.id for table in schema.effective_tables()} == ids
-            assert Schema.from_value(schema.as_value()) == schema
+            assert Schema.unpack(schema.pack()) == schema
 
 
 def _done(schema: Schema, order: str, name: str, options: dict[str, int]) -> Schema:

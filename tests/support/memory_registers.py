@@ -85,6 +85,9 @@ class MemoryStore(Store):
     async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
         return self._cluster.ids.get(name)
 
+    def knows_table(self, name: str) -> bool:
+        return name in self._cluster.ids
+
     async def create_table(self, name: str, *, strong: bool, regions: tuple = ()) -> None:
         await self._travel("create", 0)
         cluster = self._cluster

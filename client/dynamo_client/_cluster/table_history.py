@@ -26,6 +26,9 @@ class TableHistory:
 
     def link(self, view: View, *, is_new_cluster: bool = False) -> View:
         """Record the next view, and return it with the successors of the tables that are gone."""
+        if not self._former and self._current.items() <= view.tables.items():
+            self._current = view.tables
+            return view
         # After an edit of cluster.yml, a new cluster may give a known id to another table.
         known = self._former | self._current
         tables = {

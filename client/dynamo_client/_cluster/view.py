@@ -15,6 +15,7 @@ from dynamo.model.types import NodeId, TableId
 from dynamo.records.record import RetryWindow
 from dynamo.ring import Ring
 from dynamo.ring.joint import Rings
+from dynamo.util.tuples import list_appended
 
 _LIMIT_FIELDS = 8
 """Fields that newer nodes append are ignored."""
@@ -101,18 +102,33 @@ def _see_table(table: TableConfig, here: int, avoided: Collection[int | None]) -
 
 
 _latest: list[tuple[ClusterResponse, View]] = []
-"""The last result of `parse_view`. One table change fetches the same view several times."""
+"""The last result of `parse_view`. The next view usually repeats it, or only adds tables."""
 
 
 def parse_view(message: ClusterResponse) -> View:
     """Parse a node's response. Raises ProtocolViolation."""
     content = message._replace(id=0, wall_ms=0)
+    base, added = None, message.tables
     for known, view in _latest:
         if known == content:
             return view
-    view = _build_view(message)
+        if (appended := list_appended(known.tables, message.tables)) is not None:
+            base, added = view, appended
+    view = _build_view(message._replace(tables=added))
+    if base is not None:
+        view = _prepend_tables(base, view)
     _latest[:] = [(content, view)]
     return view
+
+
+def _prepend_tables(base: View, view: View) -> View:
+    return view._replace(
+        tables=base.tables | view.tables,
+        by_name=base.by_name | view.by_name,
+        restored=base.restored | view.restored,
+        restoring=base.restoring | view.restoring,
+        solely_named=base.solely_named | view.solely_named,
+    )
 
 
 def _build_view(message: ClusterResponse) -> View:

@@ -101,7 +101,8 @@ class LogEndSampler:
         self.tables_changed()
 
     def tables_changed(self) -> None:
-        shared = [self._list_others(table) for table in self._state.tables.values()]
+        tables = self._state.tables.values() if self._state.ring.regions else ()
+        shared = [self._list_others(table) for table in tables]
         regions = dict.fromkeys(region for regions in shared for region in regions)
         self._members = tuple(node for region in regions for node in region.members)
 

@@ -23,6 +23,7 @@ from dynamo.messages.membership import AdminRequest
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX, SHARED, is_auxiliary
 from dynamo.ring.ring import Ring
+from dynamo.util.tuples import list_appended
 
 DEFAULT_N = 3
 CHECK_MS = 100.0
@@ -43,6 +44,17 @@ def find_required_sizes(schema: Schema, holders: int) -> dict[str, int]:
     }
     shared = max([min(DEFAULT_N, holders), *indexes.values()])
     return indexes | dict.fromkeys(SHARED, shared)
+
+
+def find_required_size(schema: Schema, name: str, holders: int) -> int:
+    """Return one table's least N that `holders` can provide; 0 if nothing depends on the table."""
+    if name not in SHARED:
+        prefix = next(filter(name.startswith, COMPANION_PREFIXES), None)
+        if prefix is None:
+            return 0
+        items = ITEMS_PREFIX + name.removeprefix(prefix)
+        schema = schema._replace(tables=tuple(t for t in schema.tables if t.name == items))
+    return min(find_required_sizes(schema, holders).get(name, 0), holders)
 
 
 def build_majority_options(n: int) -> Options:
@@ -113,8 +125,7 @@ class SystemReplication:
         if topology.ring.regions:
             self._follow_regions(before)
             return
-        sizes = {table.id: table.n for table in before.schema.tables if table.name in SHARED}
-        if any(table.n < sizes.get(table.id, 0) for table in topology.schema.tables):
+        if _lowers_shared_table(before.schema, topology.schema):
             self._held_at_holders, self._held_until_ms = topology.ring.holders, None
         elif topology.ring.holders != self._held_at_holders:
             self._held_at_holders = 0
@@ -173,6 +184,13 @@ class SystemReplication:
         return advance_moves(schema, spare, topology.ring.holders, self._limits)
 
 
+def _lowers_shared_table(before: Schema, after: Schema) -> bool:
+    if list_appended(before.tables, after.tables) is not None:
+        return False
+    sizes = {table.id: table.n for table in before.tables if table.name in SHARED}
+    return any(table.n < sizes.get(table.id, 0) for table in after.tables)
+
+
 def _list_shared_regions(topology: Topology) -> set[str]:
     tables = topology.schema.tables
     return {name for table in tables if table.name in SHARED for name, _ in table.regions}
@@ -180,7 +198,8 @@ def _list_shared_regions(topology: Topology) -> set[str]:
 
 def _list_shortfalls(schema: Schema, holders: int) -> list[tuple[TableConfig, int]]:
     """Return each table whose N is too low, with the required one."""
-    if all(table.n >= holders for table in schema.tables):
+    sizes = {table.n for table in schema.tables}
+    if min(sizes, default=holders) >= min(holders, max([DEFAULT_N, *sizes])):
         return []
     required = find_required_sizes(schema, holders)
     return [

@@ -21,7 +21,7 @@ from dynamo.membership.reconfiguration.system_regions import (
 from dynamo.membership.reconfiguration.system_replication import (
     DEFAULT_N,
     build_majority_options,
-    find_required_sizes,
+    find_required_size,
     raise_sizes,
 )
 from dynamo.membership.topology import Topology, as_revision, with_schema
@@ -53,9 +53,10 @@ def plan_table_command(
         raise Failure(Code.NOT_SERVING, reason).error()
     name, options = _parse(command)
     _check_regions(name, options, topology.ring)
-    rules = [table.conflict_rule for table in topology.schema.tables if table.name == name]
-    if options.get("quorum") == "local" and "strong" in (*rules, options.get("conflict_rule")):
-        raise InvalidRequest(f"{name}: {STRONG_IS_GLOBAL}")
+    if options.get("quorum") == "local":
+        rules = [table.conflict_rule for table in topology.schema.tables if table.name == name]
+        if "strong" in (*rules, options.get("conflict_rule")):
+            raise InvalidRequest(f"{name}: {STRONG_IS_GLOBAL}")
     topology = topology._replace(schema=topology.schema._replace(slots=topology.ring.slots))
     if options.get("compression", "none") != "none" and protocol < PROTOCOL_10:
         raise InvalidRequest("compression needs protocol 10; run `dynamo upgrade finalize` first")
@@ -136,6 +137,8 @@ def _check_regions(name: str, options: Options, ring: Ring) -> None:
 
 def _require_votes(before: Topology, after: Topology) -> None:
     """Raise Unavailable if a table gains owners that cannot vote yet, and so would stall it."""
+    if not before.ring.regions:
+        return
     voters = {voter.node for voter in before.voters}
     old = {table.id: table.placement for table in before.schema.effective_tables()}
     for name, slot, _, members in before.ring.regions:
@@ -154,7 +157,7 @@ def _apply_with_system_tables(
 ) -> Schema:
     """Apply a command, so that no table has more replicas than those that it depends on."""
     holders = topology.ring.holders
-    required = min(find_required_sizes(topology.schema, holders).get(name, 0), holders)
+    required = find_required_size(topology.schema, name, holders)
     if type(n := options.get("n")) is int and 0 < n < required and action == "alter table":
         raise InvalidRequest(
             f"{name} needs N={required} or more, because transactional tables depend on it; "

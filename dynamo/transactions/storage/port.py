@@ -162,7 +162,6 @@ class Store(Protocol):
 
     def knows_table(self, name: str) -> bool:
         """Return whether a table existed as of the last `find_table`."""
-        return False
 
     def list_tables(self) -> Sequence[TableConfig]:
         """Return the store's tables as of the last `find_table`, if the cluster has regions."""

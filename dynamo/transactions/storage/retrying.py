@@ -13,6 +13,7 @@ from dynamo.errors import (
     InvalidRequest,
     OutcomeUnknown,
     Overloaded,
+    PermissionDenied,
     Unavailable,
 )
 from dynamo.messages.query import PageItem, QueryResponse
@@ -188,10 +189,13 @@ class RetryingStore(Store):
         options: dict[str, object] = {"conflict_rule": rule, "sloppy": False}
         if regions:
             options["regions"] = dict(regions)
-        if (id := await self.find_table(name, refresh=True)) is None:
+        # A refresh fetches all tables. For an unknown name, the command itself is the check.
+        if (id := self._find_current_id(name)) is not None:
+            id = await self.find_table(name, refresh=True)
+        if id is None:
             try:
                 await self._create_table(name, options)
-            except InvalidRequest:
+            except (InvalidRequest, PermissionDenied, Unavailable):
                 if await self.find_table(name) is None:
                     raise
             id = await self.find_table(name)

@@ -394,8 +394,12 @@ class TableLifecycle:
 
     async def _check_name_is_free(self, name: str) -> None:
         """Refuse to adopt, and later drop, a table of the store that has data of its own."""
-        for table in (layout.name_items(name), layout.name_rows(name)):
-            id = await self._store.find_table(table, refresh=table == layout.name_items(name))
+        items, rows = layout.name_items(name), layout.name_rows(name)
+        has_items = await self._store.find_table(items, refresh=True) is not None
+        if not has_items and not self._store.knows_table(rows):
+            return
+        for table in (items, rows):
+            id = await self._store.find_table(table)
             if id is None:
                 continue
             before = await self._catalog.read(name, self._deadline_ms())

@@ -27,6 +27,7 @@ from dynamo_client import (
     connect,
     sync,
 )
+from dynamo_client._cluster.table_lookup import TableLookup
 
 pytestmark = pytest.mark.slow
 
@@ -133,6 +134,15 @@ async def test_opening_many_tables_shares_view_refreshes(
     before = len(cluster.requests(CLUSTER_REQUEST))
     await asyncio.gather(*(db.transactions.table(name).get("k") for name in names))
     assert len(cluster.requests(CLUSTER_REQUEST)) - before < len(names) * len(cluster.nodes)
+
+
+async def test_a_new_table_needs_one_lookup(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each lookup transfers the list of all tables from every node."""
+    await db.transactions.create_table("first")
+    lookups, refresh = [], TableLookup.refresh
+    monkeypatch.setattr(TableLookup, "refresh", lambda self: lookups.append(self) or refresh(self))
+    await db.transactions.create_table("second", indexes=[BY_PRICE])
+    assert len(lookups) == 1
 
 
 async def test_a_users_own_table_is_not_adopted(db: Database) -> None:
