@@ -298,10 +298,7 @@ class TrackedEngine:
 
     def delete(self, key: ItemKey, token: Hashable) -> None:
         """Delete a record, checking that a hint was delivered unless its table was dropped."""
-        try:
-            record = self.get(key)
-        except CorruptData:
-            record = None
+        record = self._read_intact(key)
         if record is not None and is_hint_key(key):
             if not self._disk.is_dropped(parse_hint_key(key)[1]):
                 self._disk.check_delivered(key, record, self._read_other_copies(key))
@@ -315,11 +312,17 @@ class TrackedEngine:
         self._unsynced.append((name, value))
         self.real.put_meta(name, value, token)
 
+    def _read_intact(self, key: ItemKey) -> bytes | None:
+        try:
+            return self.get(key)
+        except CorruptData:
+            return None
+
     def _read_other_copies(self, storage_key: ItemKey) -> list[bytes]:
         """Return the local record and the other hints of a hint's item."""
         owner, key = parse_hint_key(storage_key)
         others = [hint_key(NodeId(name), key) for name in self._disk.others if name != owner]
-        found = [self.get(other) for other in (key, *others)]
+        found = [self._read_intact(other) for other in (key, *others)]
         return [record for record in found if record is not None]
 
     def mark_durable(self, group: WriteGroup) -> None:
