@@ -44,6 +44,8 @@ CORRUPT = "corrupt data"
 """The replica's record is corrupt and will be repaired from the other owners."""
 OTHER_BASE = "it holds another record than the one before"
 """The replica cannot apply a patch (dynamo.records.patch) and needs the whole record."""
+NOT_READY = "rebuilding or not an owner"
+"""The replica has no complete copy of the partition."""
 NO_HINT = "not an owner, and no hint"
 """The node neither owns the item nor holds a hint for it."""
 

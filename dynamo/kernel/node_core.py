@@ -44,7 +44,16 @@ from dynamo.membership.topology import Topology, has_same_quorums, initial_topol
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.anti_entropy import STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE
 from dynamo.messages.batch import REPLICA_PUTS
-from dynamo.messages.events import ClientGone, Effect, Event, PeerDown, PeerUp, Received, Send
+from dynamo.messages.events import (
+    ClientGone,
+    Effect,
+    Event,
+    PeerDown,
+    PeerUp,
+    Received,
+    Send,
+    Source,
+)
 from dynamo.messages.kv import REPLICA_PUT, REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.registry import SPECS, Message
 from dynamo.messages.strong import ACCEPT_BATCH, ACCEPT_REQUEST, RESERVE_ACCEPT
@@ -55,7 +64,7 @@ from dynamo.model.placements import includes
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.model.workers import node_of
-from dynamo.ports import BEHIND, RecordStore
+from dynamo.ports import BEHIND, NO_HINT, NOT_READY, RecordStore
 from dynamo.repair.backup.archive import ArchiveService
 from dynamo.repair.handoff.transfers import COPIED, Transfers, decode_copied
 from dynamo.repair.recovery.boot import Boot
@@ -235,12 +244,13 @@ class NodeCore:
         """
         now = self.clock.convert(local)
         refused: list[Effect] = []
+        lagging: Source | None = None
         if isinstance(event, Received):
             if event.age_ms >= AGE_CHECK_MIN_MS:
                 event, refused = reject_late(event, self.kernel.state)
             if self.reconfiguration.needs_epoch_check(event.source):
                 event, rejected = self._filter_requests(event, now.monotonic_ms)
-                refused = refused + rejected
+                refused, lagging = refused + rejected, event.source
         elif isinstance(event, ClientGone):
             self.reconfiguration.forget(event.source)
         elif isinstance(event, PeerUp):
@@ -253,6 +263,8 @@ class NodeCore:
         if self.clock.has_changed:
             self._saved_clock.update()  # before any write that depends on it
         effects = self.kernel.handle(event, now)
+        if lagging is not None and self.reconfiguration.has_missed_ring(lagging):
+            effects = self._redirect_refusals(lagging, effects)
         if self.clock.has_changed or (isinstance(event, PeerUp) and self.clock.hold):
             effects = self._announce_clock(local) + effects
         if not self.reconfiguration.is_epoch_confirmed:
@@ -321,6 +333,21 @@ class NodeCore:
         if is_behind and refused and not isinstance(source, int):
             refused.insert(0, Send(source, self.reconfiguration.current_epoch_message()))
         return Received(source, accepted), refused
+
+    def _redirect_refusals(self, peer: Source, effects: list[Effect]) -> list[Effect]:
+        """Send the epoch to a peer that still counts this node as an owner, so that it retries."""
+        redirected: list[Effect] = []
+        is_refused = False
+        for effect in effects:
+            message = effect.message if isinstance(effect, Send) and effect.to == peer else None
+            if type(message) is ReplicaRefused and message.cause in (NO_HINT, NOT_READY):
+                redirected.append(Send(peer, message._replace(cause=BEHIND)))
+                is_refused = True
+            else:
+                redirected.append(effect)
+        if is_refused:
+            redirected.insert(0, Send(peer, self.reconfiguration.current_epoch_message()))
+        return redirected
 
     def _adopt(self, now: Instant) -> list[Effect]:
         """Switch to the newly adopted epoch: in place, or with a new kernel."""

@@ -40,7 +40,7 @@ from dynamo.model.keys import (
 from dynamo.model.ranges import KeyRange
 from dynamo.model.tombstone_runs import TombstoneRuns
 from dynamo.model.types import Instant, ItemKey, PartitionId, TableId
-from dynamo.ports import BEHIND, CORRUPT, DAMAGED_KEYS_MAX, RecordStore
+from dynamo.ports import BEHIND, CORRUPT, DAMAGED_KEYS_MAX, NOT_READY, RecordStore
 from dynamo.records.codec import decode_record, ends_with_payload, has_expired
 
 RANGE_ITEMS_MAX = 128
@@ -119,7 +119,7 @@ class RangeReader(Component):
         is_strong = table_of_key(after) in self._strong
         cause = self._abstains(partition_of_key(after)) if is_strong else ""
         if not cause and (partition_of_key(after) not in self._ready or not self._owns(after)):
-            cause = "rebuilding or not an owner"
+            cause = NOT_READY
         if isinstance(message, RegisterQuery) and message.epoch != self._epoch:
             cause = BEHIND
         if cause:

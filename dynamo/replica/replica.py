@@ -61,6 +61,7 @@ from dynamo.ports import (
     CORRUPT,
     DAMAGED_KEYS_MAX,
     DISK_FULL,
+    NOT_READY,
     OTHER_BASE,
     UNKNOWN_TABLE,
     RecordStore,
@@ -402,7 +403,7 @@ class Replica:
         _, id, key, known = message
         if partition_of_key(key) not in self._ready:
             self._metrics.replica_get_failed.count_instant()
-            return ReplicaRefused(REPLICA_REFUSED, id, "rebuilding or not an owner")
+            return ReplicaRefused(REPLICA_REFUSED, id, NOT_READY)
         try:
             if known is not None:
                 digest = self._store.head(key, DIGEST_BYTES)

@@ -159,6 +159,11 @@ class ReconfigurationManager(Component):
         """Return whether the source has not announced the barrier epoch."""
         return self._announced_epochs.get(source, 1) < self._barrier_epoch()
 
+    def has_missed_ring(self, source: Source) -> bool:
+        """Return whether a peer has not announced the epoch in which the owners last changed."""
+        topology, announced = self.topology, self._announced_epochs.get(source, 1)
+        return isinstance(source, str) and topology.moved and announced < topology.base_epoch
+
     def holds(self, node: Source) -> bool:
         """Return whether a node has persisted the current epoch, or a client uses it."""
         return self._announced_epochs.get(node, 0) >= self.topology.epoch
@@ -324,7 +329,8 @@ class ReconfigurationManager(Component):
     def _compute_barrier(self) -> int:
         if not self.is_epoch_confirmed:
             return UNREACHABLE_EPOCH
-        return max(self._barrier_epoch(), self.topology.schema.version)
+        topology = self.topology
+        return max(topology.base_epoch if topology.moved else 0, topology.schema.version)
 
     def _barrier_epoch(self) -> int:
         """Return the newest epoch that changed tables or may have been joint; 0 if none."""

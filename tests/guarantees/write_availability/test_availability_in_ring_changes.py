@@ -8,8 +8,10 @@ import pytest
 from membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster, address_of
 
 from dynamo.config import builtin
+from dynamo.errors import Code
 from dynamo.membership.reconfiguration.newcomers import ABSENT_MS, URGENT_MS, Newcomers
 from dynamo.messages.kv import FAILED, GET_RESPONSE, HINT_PUT, PUT_RESPONSE
+from dynamo.messages.membership import EPOCH_MESSAGE
 from dynamo.messages.query import QUERY, QUERY_RESPONSE, Query
 from dynamo.messages.ttl import TOUCH, TOUCH_RESPONSE, Touch
 from dynamo.model.keys import table_bounds
@@ -65,6 +67,18 @@ def find_key(cluster, leaving):
     return next(key for key in KEYS if leaving not in sides(cluster, key)[1])
 
 
+def list_requests(cluster, key):
+    """Return a request of each kind, with the kind of its response."""
+    bounds = table_bounds(cluster.place(key)[0], CART)
+    return [
+        (PUT_RESPONSE, cluster.put_message(key, b"v")),
+        (GET_RESPONSE, cluster.get_message(key)),
+        (GET_RESPONSE, cluster.get_message(key)._replace(blocking_repair=True)),
+        (QUERY_RESPONSE, Query(QUERY, cluster.next_id(), 0, 0, *bounds, False, 9, 0)),
+        (TOUCH_RESPONSE, Touch(TOUCH, cluster.next_id(), 0, 0, CART, key, b"", 9000, 0)),
+    ]
+
+
 def count_copies(cluster, key, owners):
     """Count the nodes that store the item as or for one of the owners, and those owners."""
     item = cluster.place(key)[1]
@@ -104,17 +118,37 @@ def test_a_strict_request_is_served_exactly_if_each_ring_has_its_quorum(change, 
         cluster = begin(change, sloppy=False)
         cluster.partition_network(*up)
         for key in one_key_per_partition(cluster):
-            bounds = table_bounds(cluster.place(key)[0], CART)
-            requests = [
-                (PUT_RESPONSE, cluster.put_message(key, b"v")),
-                (GET_RESPONSE, cluster.get_message(key)),
-                (GET_RESPONSE, cluster.get_message(key)._replace(blocking_repair=True)),
-                (QUERY_RESPONSE, Query(QUERY, cluster.next_id(), 0, 0, *bounds, False, 9, 0)),
-                (TOUCH_RESPONSE, Touch(TOUCH, cluster.next_id(), 0, 0, CART, key, b"", 9000, 0)),
-            ]
             is_served = all(len({*up} & {*side}) >= 2 for side in sides(cluster, key))
-            for kind, request in requests:
+            for kind, request in list_requests(cluster, key):
                 assert cluster.ask(up[0], request).kind == (kind if is_served else FAILED), request
+
+
+@pytest.mark.parametrize("ending", ["finished", "cancelled"])
+@pytest.mark.parametrize("sloppy", [True, False])
+@pytest.mark.parametrize("index", range(5))
+def test_a_former_owner_tells_the_coordinator_that_the_change_has_ended(
+    ending, sloppy, index, monkeypatch
+):
+    cluster = begin("join", sloppy)
+    key, send = find_key(cluster, leaving=N1), cluster.send
+    cluster.put_ok(N3, key, b"old")
+
+    def hide_decisions(source, to, message):
+        if to != N3 or message[0] != EPOCH_MESSAGE:
+            send(source, to, message)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(cluster, "send", hide_decisions)
+        if ending == "cancelled":
+            cluster.admin(N1, "cancel")
+        cluster.pass_ms(3000)
+    assert [cluster.cores[at].topology.is_joint for at in (N1, N3, N5)] == [False, True, False]
+    cluster.stop(N2)
+    kind, request = list_requests(cluster, key)[index]
+    response = cluster.ask(N3, request)
+    if response.kind == FAILED and response.code == Code.WRONG_RING:
+        response = cluster.ask(N3, request._replace(id=cluster.next_id()))
+    assert response.kind == kind, response
 
 
 def test_a_duplicated_acknowledgement_does_not_count_as_an_extra_hint(monkeypatch):
