@@ -31,10 +31,11 @@ FAILED_PAUSE_MS: Final = 500.0
 PROBE_TIMEOUT_MS: Final = 1000.0
 FAILURES_TO_EJECT: Final = 2
 PASSES_TO_TRUST: Final = 20
-"""Consecutive good probes that end the watch of a node that was not ejected."""
+"""Consecutive good probes that end the watch of a node that was not ejected. One failure after so
+many could not eject a node, so it does not keep one ejected either."""
 PASSES_TO_RETURN_MIN: Final = 40
 PASSES_TO_RETURN_MAX: Final = 160
-"""Consecutive good probes that end an ejection. The number doubles with each relapse. Raising them
+"""Good probes that end an ejection. The number doubles with each relapse. Raising them
 leaves a recovered node idle longer; lowering them lets a lossy one return by chance."""
 RELAPSE_MS: Final = 60_000.0
 """An ejection within this time of the node's last return is a relapse."""
@@ -74,7 +75,7 @@ class _Watch:
 
     def __init__(self) -> None:
         self.due_ms = -inf
-        self.passes = self.failures = 0
+        self.passes = self.consecutive_passes = self.failures = 0
         self.passes_needed = PASSES_TO_TRUST
         self.is_probing = self.has_reference_passed = False
         self.id = self.reference_id = 0
@@ -156,7 +157,8 @@ class OutlierDetector:
 
     def _start_probe(self, node: NodeId, watch: _Watch, now_ms: float) -> list[Probe]:
         if not self._candidates.is_linked(node):
-            watch.passes, watch.due_ms = 0, now_ms + FAILED_PAUSE_MS
+            watch.passes = watch.consecutive_passes = 0
+            watch.due_ms = now_ms + FAILED_PAUSE_MS
             if node not in self.ejected or node not in self._candidates.list_members():
                 self._forget(node)
             return []
@@ -183,8 +185,12 @@ class OutlierDetector:
         watch.due_ms = now_ms + max(PROBE_INTERVAL_MS - round_trip_ms, 0.0)
         if has_passed:
             watch.passes += 1
+            watch.consecutive_passes += 1
             if watch.passes >= watch.passes_needed:
                 self._trust(node, now_ms)
+            return
+        is_isolated, watch.consecutive_passes = watch.consecutive_passes >= PASSES_TO_TRUST, 0
+        if is_isolated:
             return
         watch.passes, watch.failures = 0, watch.failures + 1
         if node in self.ejected:

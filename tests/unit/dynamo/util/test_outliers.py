@@ -102,6 +102,18 @@ def test_a_sick_node_stays_ejected_until_it_recovers(fault: str) -> None:
     assert nodes.detector.deadline() is None
 
 
+@pytest.mark.parametrize(("late_probes", "ejected"), [(1, set()), (2, {N2})])
+def test_only_delays_that_would_eject_a_node_keep_it_ejected(late_probes, ejected) -> None:
+    nodes = Nodes()
+    nodes.latency[N2] = FAULTS["frozen"]
+    nodes.detector.watch(N2)
+    assert nodes.run(300) == {N2}
+    latencies = cycle([2.0] * 25 + [40.0] * late_probes)
+    nodes.latency[N2] = lambda _: next(latencies)
+    nodes.run(10_000)
+    assert nodes.detector.ejected == ejected
+
+
 def test_one_slow_request_costs_only_probes_of_its_node() -> None:
     nodes = Nodes()
     nodes.run(1000)
