@@ -168,7 +168,10 @@ def test_retries_back_off_with_jitter_within_the_deadline():
 
 
 @pytest.mark.slow
-async def test_gateway_retries_a_read_on_another_instance():
+async def test_gateway_retries_a_read_on_another_instance(monkeypatch):
+    # This instance still reports SERVING, so a late request's quorum checks could take every turn
+    # of the other one in the round robin.
+    monkeypatch.setattr("dynamo_shop.gateway.quorum_watch.LATE_S", 60)
     async with running_shop() as stopping, running_shop() as running:
         await stopping.server.running[0].servicer.calls.drain()
         addresses = ",".join(f"127.0.0.1:{each.server.port}" for each in (stopping, running))
