@@ -82,7 +82,9 @@ def _describe_impaired(members: ClusterReport) -> dict[str, str]:
     """A member that does not respond counts even if its peers reach it: it was not examined."""
     silent = {name: "no response" for name, node in members.nodes.items() if not node.is_reachable}
     rebuilding = {
-        at: "rebuilding" for at, status in members.statuses() if status.partitions_missing
+        at: "rebuilding"
+        for at, status in members.statuses()
+        if status.partitions_missing or status.state == "rebuilding"
     }
     return dict(sorted((rebuilding | members.find_sick() | silent).items()))
 

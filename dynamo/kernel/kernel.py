@@ -225,6 +225,10 @@ class Kernel:
         """Return the number of partitions still being rebuilt."""
         return self.components.rebuild.missing()
 
+    def is_rebuilding(self) -> bool:
+        """Return whether partitions are missing, or may be again once the vote is restored."""
+        return self.missing_partitions() > 0 or self._reconfiguration.is_regaining_vote
+
     def missing(self) -> tuple[PartitionId, ...]:
         """Return the partitions still being rebuilt."""
         return self.components.rebuild.missing_partitions()
@@ -246,7 +250,7 @@ class Kernel:
             "actor": state.identity.actor,
             "epoch": state.identity.boot_count,
             "ring_epoch": state.epoch,
-            "state": "rebuilding" if self.missing_partitions() else condition,
+            "state": "rebuilding" if self.is_rebuilding() else condition,
             "disk": disk,
             "partitions": len(self.components.owned),
             "peers": {node: "up" if node in state.peers.up else "down" for node in peers},

@@ -61,6 +61,7 @@ from dynamo.messages.membership import (
     TopologyRequest,
     TopologyResponse,
 )
+from dynamo.model.majorities import is_majority
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_MAX
@@ -181,6 +182,14 @@ class ReconfigurationManager(Component):
     def waits_for_vote(self) -> bool:
         """Whether this node is a member whose incarnation has no vote yet."""
         return not self._epochs.has_vote()
+
+    @property
+    def is_regaining_vote(self) -> bool:
+        """Whether this node has no vote, and is linked to enough voters to restore it."""
+        if not self.waits_for_vote:
+            return False
+        groups = [[voter.node for voter in group] for group in self.topology.group_voters()]
+        return is_majority(groups, self._up)
 
     def knows_nothing_after(self, epoch: int) -> bool:
         """Return whether this node is a voter of that epoch, and has accepted no next one."""

@@ -443,3 +443,23 @@ def test_a_replacement_can_reuse_the_dead_nodes_address() -> None:
     cluster.stop(N3)
     answer = cluster.admin(N1, "replace", N3, N4, "", "", 1.0, "127.0.0.1", 7402)
     assert answer is None or answer.verdict == "won"
+
+
+@pytest.mark.slow
+def test_a_new_disk_is_rebuilding_until_it_has_its_vote(monkeypatch) -> None:
+    """The vote restarts the rebuild, so the next node must not be replaced before."""
+    cluster = MembershipCluster()
+    with monkeypatch.context() as patched:
+        patched.setattr(
+            type(cluster.cores[N3].reconfiguration._epochs), "_on_promise", lambda *_: []
+        )
+        cluster.lose_disk(N3)
+        cluster.pass_ms(1000)
+        status = cluster.cores[N3].kernel.status()
+        assert (status["state"], status["partitions_missing"]) == ("rebuilding", 0)
+        cluster.partition_network(N1)
+        assert cluster.cores[N3].kernel.status()["state"] == "serving", "no vote can be decided"
+    cluster.partition_network()
+    cluster.pass_ms(5000)
+    status = cluster.cores[N3].kernel.status()
+    assert (status["state"], status.get("waits_for_vote")) == ("serving", None)
