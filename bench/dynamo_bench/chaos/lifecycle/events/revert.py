@@ -1,5 +1,6 @@
 """A disk that is reverted to an image with values whose tombstones have been collected."""
 
+import asyncio
 from functools import partial
 from random import Random
 
@@ -19,9 +20,26 @@ from dynamo_bench.harness.stores import StoredKey, map_table_ids
 
 QUICK_GC = {"tombstone_age_ms": Limits().retry_window_ms + 1000, "exchange_interval_ms": 1000}
 ITEMS_PER_TABLE = 6
+SESSION_S = QUICK_GC["tombstone_age_ms"] / 1000 / 2
 
 
 async def revert_disk(scenario: Scenario, rng: Random) -> str:
+    renewal = asyncio.create_task(_renew_sessions(scenario))
+    try:
+        return await _revert_after_collection(scenario, rng)
+    finally:
+        renewal.cancel()
+
+
+async def _renew_sessions(scenario: Scenario) -> None:
+    """Keep the sessions younger than the tombstone age, as that setting requires."""
+    while True:
+        for client in scenario.tables["siblings"].clients:
+            client.reopen()
+        await asyncio.sleep(SESSION_S)
+
+
+async def _revert_after_collection(scenario: Scenario, rng: Random) -> str:
     cluster = scenario.cluster
     nodes = [cluster.nodes[name] for name in rng.sample(cluster.members, len(cluster.members))]
     reverted = nodes[0]
@@ -49,9 +67,6 @@ async def revert_disk(scenario: Scenario, rng: Random) -> str:
         await stores.wait_until_deleted(deleted)
     cluster.timing = {}
     await cluster.restart(*cluster.members)
-    # A session cannot read an item whose tombstone was collected within the hour.
-    for client in scenario.tables["siblings"].clients:
-        client.reopen()
     return reverted.name
 
 
