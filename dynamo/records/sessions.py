@@ -44,7 +44,11 @@ that item like any other, so all releases can read each other's tokens."""
 Key: TypeAlias = tuple[int, bytes, bytes]
 """Table, key and sort key."""
 
-BEHIND = Failure(Code.QUORUM_NOT_REACHED, "no reachable replica has caught up with this session")
+BEHIND = Failure(
+    Code.QUORUM_NOT_REACHED,
+    "no reachable replica has caught up with this session; retry, or start a new session if "
+    "the item was deleted and `tombstone_age_ms` is below an hour",
+)
 BEHIND_REGION = Failure(
     Code.QUORUM_NOT_REACHED,
     "this region has not received all that the session wrote or read in another; "
