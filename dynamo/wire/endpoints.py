@@ -213,7 +213,9 @@ class LinkSet:
             if self._open_local_socket is None:
                 await loop.create_connection(lambda: protocol, address, port)
             else:
-                await loop.create_connection(lambda: protocol, sock=self._open_local_socket())
+                # If uvloop's `create_connection(sock=)` loses the peer at once, it leaves the
+                # socket with a closed descriptor, whose number another file then gets.
+                await loop.connect_accepted_socket(lambda: protocol, self._open_local_socket())
                 link.address = format_address(address, port)
         except asyncio.CancelledError:
             # uvloop closes the socket without telling the protocol, even after `connection_made`.

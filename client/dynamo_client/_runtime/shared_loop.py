@@ -61,8 +61,16 @@ class SharedLoop(BackgroundLoop):
             super().call_exception_handler(context)
 
     async def create_connection(self, *args: Any, **options: Any) -> tuple[asyncio.Transport, Any]:
-        """Connect, with a smaller read buffer."""
-        transport, protocol = await super().create_connection(*args, **options)
+        """Connect, and let the dispatcher read from the connection."""
+        return self._adopt(*await super().create_connection(*args, **options))
+
+    async def connect_accepted_socket(
+        self, *args: Any, **options: Any
+    ) -> tuple[asyncio.Transport, Any]:
+        """Like `create_connection`, for a socket to an embedded store."""
+        return self._adopt(*await super().connect_accepted_socket(*args, **options))
+
+    def _adopt(self, transport: asyncio.Transport, protocol: Any) -> tuple[asyncio.Transport, Any]:
         transport.max_size = READ_BYTES_MAX  # type: ignore[attr-defined]
         if isinstance(protocol, Link | TlsProtocol):
             self.dispatcher.add_link(transport, protocol)

@@ -48,8 +48,9 @@ class Relay(Connection):
                 self._own_path.unlink()
                 await self.loop.sock_connect(own, os.fspath(self._server_path))
                 connected = socket.socket(fileno=own.detach())
-                server, _ = await self.loop.create_unix_connection(
-                    lambda: _ServerSide(self), sock=connected
+                # uvloop's `create_unix_connection(sock=)` can close the descriptor twice.
+                server, _ = await self.loop.connect_accepted_socket(
+                    lambda: _ServerSide(self), connected
                 )
             except OSError as error:
                 log.warning("cannot relay a gRPC connection to grpcio", reason=str(error))

@@ -277,6 +277,28 @@ async def test_a_closed_set_hangs_up_on_a_local_socket(side: Make) -> None:
         assert not node.links.accepted
 
 
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+@pytest.mark.parametrize("cancel_after_turns", [1, 2, 3, None])
+def test_a_failed_dial_gives_up_the_descriptor_of_a_local_socket(run, cancel_after_turns) -> None:
+    """Otherwise collecting the socket would close whichever file has that number by then."""
+
+    async def dial() -> None:
+        callbacks = Callbacks(lambda _: CLIENT, *[lambda *_: None] * 3)
+        async with LinkSet(callbacks, QUICK, open_socket=lambda: ours) as links:
+            dialing = asyncio.create_task(links.dial("embedded", 0))
+            if cancel_after_turns is not None:
+                for _ in range(cancel_after_turns):
+                    await asyncio.sleep(0)
+                dialing.cancel()
+            with pytest.raises((ConnectionError, asyncio.CancelledError)):
+                await dialing
+
+    ours, theirs = socket.socketpair()
+    theirs.close()
+    run(dial())
+    assert ours.detach() == -1
+
+
 async def test_a_cancelled_close_releases_the_sockets(side: Make) -> None:
     node, client = await side(NODE), await side(CLIENT, LinkLimits(goodbye_timeout_ms=60_000))
     await client.links.dial("127.0.0.1", await node.links.listen())
