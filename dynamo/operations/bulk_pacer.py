@@ -31,6 +31,8 @@ LONG_QUERY_ITEMS: Final = 1024
 """A query is bulk work after this many items. Lowering it slows queries that a user waits for."""
 QUERIES_KEPT: Final = 256
 """The unfinished queries whose items are counted. The oldest is forgotten, and starts at 0."""
+TABLES_KEPT: Final = 256
+"""The tables whose values are known to be large. The one read longest ago is forgotten."""
 ITEM_BYTES: Final = 4096
 """A value counts as one more item for each such part of it."""
 SLOTS: Final = 1024
@@ -103,6 +105,8 @@ class BulkPacer:
         """The weight of recent pages, which decays, and of the last page's first item."""
         self._queries: dict[bytes, int] = {}
         """The weight that each unfinished query has read, by the position of its next page."""
+        self._read_weights: dict[int | str, int] = {}
+        """The weight of the last item that a batch read from each table, if it is above 1."""
 
     def note_other_request(self) -> None:
         """Pace the next SHARED_WORK_MS of bulk work."""
@@ -125,6 +129,36 @@ class BulkPacer:
             return await self._send_slices(size, weights, self._limit_yield(deadline_ms), send)
         finally:
             self.running -= 1
+
+    async def read_batch(
+        self,
+        size: SliceSize,
+        table: int | str,
+        count: int,
+        deadline_ms: float,
+        read: Callable[[int, int], Awaitable[list[T]]],
+        count_bytes: Callable[[T], int],
+    ) -> list[T]:
+        """Like `run`, for reads. An unread item is assumed to be as large as the last one read."""
+        if count <= 1:
+            return await read(0, count)
+        weights = [self._read_weights.get(table, 1)] * count
+
+        async def read_slice(start: int, end: int) -> list[T]:
+            results = await read(start, end)
+            weight = weigh(count_bytes(results[-1]))
+            weights[end:] = [weight] * (count - end)
+            self._record_read(table, weight)
+            return results
+
+        return await self.run(size, weights, deadline_ms, read_slice)
+
+    def _record_read(self, table: int | str, weight: int) -> None:
+        self._read_weights.pop(table, None)
+        if weight > 1:
+            if len(self._read_weights) >= TABLES_KEPT:
+                del self._read_weights[next(iter(self._read_weights))]
+            self._read_weights[table] = weight
 
     async def read_page(
         self,

@@ -90,10 +90,10 @@ async def read_in_slices(
 ) -> list[Outcome]:
     """Like `RegisterBatch.collect`, but a large batch yields to other requests."""
     bulk = router.calls.bulk
-    if len(keys) <= bulk.reads.minimum:
+    if len(keys) <= 1:
         return await RegisterBatch(router, table, keys, deadline_ms).collect()
     read = partial(_read_slice, router, table, keys, deadline_ms, [])
-    return await bulk.run(bulk.reads, [1] * len(keys), deadline_ms, read)
+    return await bulk.read_batch(bulk.reads, table, len(keys), deadline_ms, read, _count_bytes)
 
 
 async def _read_slice(
@@ -113,4 +113,8 @@ async def _read_slice(
 
 
 def _measure(outcomes: list[Outcome]) -> int:
-    return sum([len(each[0] or b"") for each in outcomes if type(each) is tuple])
+    return sum([_count_bytes(each) for each in outcomes])
+
+
+def _count_bytes(outcome: Outcome) -> int:
+    return len(outcome[0] or b"") if type(outcome) is tuple else 0

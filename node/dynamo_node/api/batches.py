@@ -175,8 +175,12 @@ class BatchService:
             return list(chain.from_iterable(parts))
 
         pacer, deadline_ms = self._api.prepare_pacer(), ASYNCIO.now_ms() + left_ms()
-        size = pacer.reads if isinstance(batch, BatchGet) else pacer.writes
-        responses = await pacer.run(size, [*map(weigh, sizes)], deadline_ms, send_slice)
+        if isinstance(batch, BatchGet):
+            responses = await pacer.read_batch(
+                pacer.reads, batch.table, len(sizes), deadline_ms, send_slice, _count_bytes
+            )
+        else:
+            responses = await pacer.run(pacer.writes, [*map(weigh, sizes)], deadline_ms, send_slice)
         stamps = [each.stamp for each in responses if not isinstance(each, Failed)]
         self._api.ids.observe_all(stamps)
         return responses
@@ -231,3 +235,7 @@ def _encode_write(write: ItemWrite, write_id: WriteId) -> BatchWriteFields:
         write_id.is_repeatable,
         encode_ttl(write.ttl_ms),
     )
+
+
+def _count_bytes(response: Any) -> int:
+    return 0 if isinstance(response, Failed) else sum(map(len, response.payloads))

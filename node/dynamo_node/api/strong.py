@@ -125,7 +125,11 @@ class StrongService:
             return response
 
         gets = [partial(get, index) for index in range(len(names))]
-        return await self._run_all(gets, self._read_size, [1] * len(gets), timeout_ms)
+        read, deadline_ms = self._prepare_slices(gets, timeout_ms), ASYNCIO.now_ms() + timeout_ms
+        table = names[0].table if names else ""
+        return await self._api.prepare_pacer().read_batch(
+            self._read_size, table, len(gets), deadline_ms, read, _count_bytes
+        )
 
     async def put_batch(
         self, writes: Sequence[StrongWrite], timeout_ms: int
@@ -134,15 +138,13 @@ class StrongService:
         check_writes([(write.item, write.payload) for write in writes])
         puts = [partial(self.put, write) for write in writes]
         weights = [weigh(len(write.payload or b"")) for write in writes]
-        return await self._run_all(puts, self._write_size, weights, timeout_ms)
+        send, deadline_ms = self._prepare_slices(puts, timeout_ms), ASYNCIO.now_ms() + timeout_ms
+        return await self._api.prepare_pacer().run(self._write_size, weights, deadline_ms, send)
 
-    async def _run_all(
-        self,
-        requests: Sequence[Callable[[int], Awaitable[T]]],
-        size: SliceSize,
-        weights: Sequence[int],
-        timeout_ms: int,
-    ) -> list[T | DynamoError]:
+    def _prepare_slices(
+        self, requests: Sequence[Callable[[int], Awaitable[T]]], timeout_ms: int
+    ) -> Callable[[int, int], Awaitable[list[T | DynamoError]]]:
+        """Return a function that runs a range of the requests. The timeout starts now."""
         left_ms = start_countdown(timeout_ms)
 
         async def run(request: Callable[[int], Awaitable[T]]) -> T | DynamoError:
@@ -156,5 +158,8 @@ class StrongService:
         async def run_slice(start: int, end: int) -> list[T | DynamoError]:
             return await asyncio.gather(*map(run, requests[start:end]))
 
-        deadline_ms = ASYNCIO.now_ms() + timeout_ms
-        return await self._api.prepare_pacer().run(size, weights, deadline_ms, run_slice)
+        return run_slice
+
+
+def _count_bytes(result: StrongResponse | DynamoError) -> int:
+    return 0 if isinstance(result, DynamoError) else len(result.payload or b"")

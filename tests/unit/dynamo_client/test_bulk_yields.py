@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from dynamo.operations.bulk_pacer import SliceSize
-from dynamo_client import Database, connect, sync
+from dynamo_client import RAW, Database, connect, sync
 from dynamo_node import LocalCluster
 from dynamo_node.api.batches import BatchService
 from dynamo_node.api.operation_ids import OperationIds
@@ -130,3 +130,43 @@ async def test_the_node_paces_the_bulk_work_of_its_api(cluster, slices, yields: 
     pages = stream.read_range(stream.plan_scan(), b"", 0, None)
     assert [item[1][0] async for page in pages for item in page.items] == KEYS
     assert was_sliced(slices) == yields
+
+
+@pytest.mark.parametrize("yields", [False, True])
+@pytest.mark.parametrize("path", ["lww", "server", "strong", "transactional", "api", "strong api"])
+async def test_a_short_batch_of_large_values_yields(
+    cluster, slices, path: str, yields: bool
+) -> None:
+    async def read() -> list[bytes]:
+        if path == "strong api":
+            found = await strong.get_batch(
+                [ItemName(table.name, key, b"") for key in keys], TIMEOUT_MS
+            )
+            return [each.payload for each in found]
+        if path == "api":
+            config = TableStream(api, table.name, TIMEOUT_MS).table
+            found = await plain.get(config, [(key, b"") for key in keys], ReadOptions(), TIMEOUT_MS)
+            return [each.payloads[0] for each in found]
+        found = await table.batch_get(keys)
+        return found if path == "transactional" else [each.value for each in found]
+
+    node, keys = cluster.node(cluster.names[0]), KEYS[:30]
+    api = ApiService(node, OperationIds(1, node.config.timing.skew_ms_max, node.wall_ms), 10)
+    plain, strong = BatchService(api), StrongService(api)
+    values = [key * 8000 for key in keys]
+    options = {"reads": "server"} if path == "server" else {}
+    if yields:
+        await read_once(cluster)
+    async with connect(cluster.seeds, timeout_ms=TIMEOUT_MS, **options) as db:
+        table = (
+            db.strong("registers", codec=RAW)
+            if "strong" in path
+            else db.table("session", codec=RAW)
+        )
+        if path == "transactional":
+            table = db.transactions.table(await db.transactions.create_table("rows"))
+        await table.batch_put([*zip(keys, values, strict=True)])
+        assert await read() == values
+        slices.clear()
+        assert await read() == values
+        assert was_sliced(slices) == yields

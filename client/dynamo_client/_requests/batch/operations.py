@@ -124,8 +124,10 @@ class BatchOperations(Operations):
             repair = as_flag("blocking_repair", handle.blocking_repair)
             await self._read_via_coordinators(batch, 0 if r is None else quorum, repair)
         else:
-            read = partial(self._read_slice, batch)
-            await self._bulk.run(self._bulk.reads, [1] * len(keys), deadline_ms, read)
+            bulk, read = self._bulk, partial(self._read_slice, batch)
+            await bulk.read_batch(
+                bulk.reads, handle.table, len(keys), deadline_ms, read, _count_record_bytes
+            )
         self._clock.observe_all(batch.stamps, self._calls.now_ms())
         unresolved = [index for index, found in enumerate(batch.found) if found is None]
         if unresolved:
@@ -181,12 +183,12 @@ class BatchOperations(Operations):
 
     # reading
 
-    async def _read_slice(self, batch: BatchRead, start: int, end: int) -> list[int]:
-        """Return the items that are still unread after FAILED_ROUNDS."""
+    async def _read_slice(self, batch: BatchRead, start: int, end: int) -> list[bytes | None]:
+        """Return the records received. Items may still be unread after FAILED_ROUNDS."""
         pending = [*range(start, end)]
         while pending and batch.failures < FAILED_ROUNDS:
             pending = await self._read_replicas(batch, pending)
-        return pending
+        return batch.records[start:end]
 
     async def _coordinate_slice(self, gets: _BatchRequest, start: int, end: int) -> list[Any]:
         results = await self._coordinate(gets, [*range(start, end)])
@@ -296,7 +298,14 @@ class BatchOperations(Operations):
         await self._acquire_slots(len(items), batch.deadline_ms)
         try:
             bulk, read = self._bulk, partial(self._coordinate_slice, gets)
-            results = await bulk.run(bulk.reads, [1] * len(items), batch.deadline_ms, read)
+            results = await bulk.read_batch(
+                bulk.reads,
+                batch.handle.table,
+                len(items),
+                batch.deadline_ms,
+                read,
+                _count_value_bytes,
+            )
         finally:
             self._in_flight.release(len(items))
         for index, raw in enumerate(results):
@@ -566,3 +575,12 @@ def _parse_response(response: Any, kind: int) -> Any:
     if message[0] != kind:
         raise ProtocolViolation(f"unexpected response of kind {message[0]}")
     return message
+
+
+def _count_record_bytes(record: bytes | None) -> int:
+    return len(record or b"")
+
+
+def _count_value_bytes(raw: Any) -> int:
+    response = _parse_response(raw, GET_RESPONSE)
+    return 0 if isinstance(response, Failure) else sum([len(each) for each in response.payloads])

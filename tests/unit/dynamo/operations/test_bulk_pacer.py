@@ -39,6 +39,18 @@ class Server:
     async def put_large(self) -> None:
         await self.put(30, weigh(64 << 10))
 
+    async def get(self, value_bytes: int = 64 << 10, table: int = 1) -> None:
+        async def read(start: int, end: int) -> list[int]:
+            self.slices.append(end - start)
+            await self.serve((end - start) * weigh(value_bytes))
+            return [*range(start, end)]
+
+        size, deadline_ms = self.pacer.reads, now_ms() + 20_000
+        results = await self.pacer.read_batch(
+            size, table, 30, deadline_ms, read, lambda _: value_bytes
+        )
+        assert results == [*range(30)]
+
     async def scan(self) -> None:
         async def read(limit: int) -> SimpleNamespace:
             await self.serve(min(limit, 256))
@@ -76,6 +88,28 @@ def test_bulk_work_yields_and_keeps_half_of_its_rate(job, fixed_ms: float) -> No
     one_item_ms = fixed_ms + ITEM_MS * (weigh(64 << 10) if job is Server.put_large else 1)
     assert others_ms <= 3.5 * one_item_ms
     assert delayed_ms > 30 + fixed_ms or fixed_ms > 2
+
+
+@pytest.mark.parametrize("fixed_ms", [2, 10, 80])
+def test_reads_of_large_values_keep_half_of_their_rate(fixed_ms: float) -> None:
+    full_ms, delayed_ms = run_virtually(measure(Server.get, fixed_ms, yields=False))
+    paced_ms, others_ms = run_virtually(measure(Server.get, fixed_ms, yields=True))
+    assert paced_ms <= 2 * full_ms
+    assert others_ms < delayed_ms / 2 or fixed_ms > 10
+
+
+def test_large_values_do_not_slow_down_later_reads_of_small_ones() -> None:
+    async def scenario() -> None:
+        server = Server()
+        server.pacer.note_other_request()
+        await server.get(1 << 20)
+        await server.get(100, table=2)
+        assert server.slices == [30, 30]
+        await server.get(100)
+        await server.get(100)
+        assert server.slices[2:] == [1, 29, 30]
+
+    run_virtually(scenario())
 
 
 def test_a_wide_scan_yields_except_at_the_start_of_a_partition() -> None:
