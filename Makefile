@@ -89,8 +89,10 @@ test-fast: tidy
 test-all: export ALL_EXAMPLES = 1
 test-all: test test-system test-long
 
+# The exclusive tests run even if another one has failed.
 test-long: $(INSTALLED)
-	$(BIN)/pytest -q -m long -n 3 --dist worksteal
+	$(BIN)/pytest -q -m 'long and not exclusive' -n 3 --dist worksteal; status=$$?; \
+	    $(BIN)/pytest -q -m exclusive && exit $$status
 
 # Tests against other programs; CONTRIBUTING.md lists them.
 test-external: $(INSTALLED)

@@ -39,6 +39,7 @@ def test_a_secured_cluster(tmp_path: Path, events: list[str]) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.exclusive
 def test_a_whole_sequence(tmp_path: Path) -> None:
     assert {*SHORT} < {*run_lifecycle(tmp_path, "--seed", "0")}
 

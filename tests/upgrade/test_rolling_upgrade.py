@@ -26,7 +26,7 @@ from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_bench.harness.stores import read_payloads
 from dynamo_client import InvalidRequest, backups, connect
 
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.exclusive]
 
 FIRST_RELEASE = "3d7d69b"
 RELEASES = {
