@@ -26,13 +26,15 @@ it speeds up the other requests. Below 2, bulk work loses over half of its rate.
 WRITE_SLICE_MIN: Final = 64
 READ_SLICE_MIN: Final = 128
 PAGE_SLICE_MIN: Final = 64
-"""The smallest slices, in items. A batch or page of that size is not bulk work, and never waits."""
+"""The smallest slices, by weight. A batch or page of that size is not bulk work and never waits."""
 LONG_QUERY_ITEMS: Final = 1024
 """A query is bulk work after this many items. Lowering it slows queries that a user waits for."""
 QUERIES_KEPT: Final = 256
 """The unfinished queries whose items are counted. The oldest is forgotten, and starts at 0."""
 TABLES_KEPT: Final = 256
 """The tables whose values are known to be large. The one read longest ago is forgotten."""
+SAMPLED_ITEMS: Final = 8
+"""How many results of a read are measured to estimate the size of the next ones."""
 ITEM_BYTES: Final = 4096
 """A value counts as one more item for each such part of it."""
 SLOTS: Final = 1024
@@ -106,7 +108,7 @@ class BulkPacer:
         self._queries: dict[bytes, int] = {}
         """The weight that each unfinished query has read, by the position of its next page."""
         self._read_weights: dict[int | str, int] = {}
-        """The weight of the last item that a batch read from each table, if it is above 1."""
+        """The mean weight of the items that a batch last read from each table, if it is above 1."""
 
     def note_other_request(self) -> None:
         """Pace the next SHARED_WORK_MS of bulk work."""
@@ -139,16 +141,20 @@ class BulkPacer:
         read: Callable[[int, int], Awaitable[list[T]]],
         count_bytes: Callable[[T], int],
     ) -> list[T]:
-        """Like `run`, for reads. An unread item is assumed to be as large as the last one read."""
+        """Like `run`, for reads. Unread items are assumed to be as large as the latest ones."""
         if count <= 1:
             return await read(0, count)
         weights = [self._read_weights.get(table, 1)] * count
 
         async def read_slice(start: int, end: int) -> list[T]:
             results = await read(start, end)
-            weight = weigh(count_bytes(results[-1]))
+            sample = results[:: ceil(len(results) / SAMPLED_ITEMS)]
+            if sizes := [*filter(None, map(count_bytes, sample))]:
+                weight = weigh(sum(sizes) // len(sizes))
+                self._record_read(table, weight)
+            else:  # Missing items say nothing about the table, but need no small slices.
+                weight = ceil(weights[start] / 2)
             weights[end:] = [weight] * (count - end)
-            self._record_read(table, weight)
             return results
 
         return await self.run(size, weights, deadline_ms, read_slice)

@@ -112,6 +112,20 @@ def test_large_values_do_not_slow_down_later_reads_of_small_ones() -> None:
     run_virtually(scenario())
 
 
+def test_missing_items_neither_end_pacing_nor_are_read_one_by_one() -> None:
+    async def scenario() -> None:
+        server = Server()
+        server.pacer.note_other_request()
+        await server.get(1 << 20)
+        await server.get(0)
+        assert len(server.slices) < 12
+        server.slices.clear()
+        await server.get(1 << 20)
+        assert server.slices[0] <= 4, "the largest slice holds 4 MiB"
+
+    run_virtually(scenario())
+
+
 def test_a_wide_scan_yields_except_at_the_start_of_a_partition() -> None:
     async def scenario() -> None:
         pacer, start, limits = BulkPacer(now_ms), build_scan_range(1, 8).span, []
