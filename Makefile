@@ -79,8 +79,8 @@ test-system: compiler
 
 # A ring change, workers, a continuous backup and a rolling upgrade from RELEASE, on real processes.
 test-operations: $(INSTALLED)
-	@$(if $(HAS_RELEASE),:,echo "Skipped: the rolling upgrade needs the commit $(RELEASE); use a full clone.")
-	$(BIN)/pytest $(PYTEST_STAGE) -m long $(if $(HAS_RELEASE),'$(UPGRADE)') $(OPERATIONS)
+	$(BIN)/pytest $(PYTEST_STAGE) -m long $(OPERATIONS)
+	$(if $(HAS_RELEASE),$(BIN)/pytest -q '$(UPGRADE)',@echo "Skipped: the rolling upgrade needs the commit $(RELEASE); use a full clone.")
 
 test-fast: tidy
 	$(BIN)/pytest -q -m 'not (slow or long or integration)' -n 2 --dist worksteal $(FAST)

@@ -70,6 +70,7 @@ async def test_a_short_run_loses_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.exclusive
 async def test_guarantees_hold_under_kill_pause_and_partition(
     tmp_path: Path,
 ) -> None:
