@@ -49,7 +49,7 @@ class Listener:
         self._methods: dict[bytes, Any] = {}
         self._open_calls = 0
         self._sockets: list[socket.socket] = []
-        self._acceptors: list[asyncio.Task[None]] = []
+        self._is_accepting = False
         self._clients: set[asyncio.Task[None]] = set()
         """One task per accepted socket, including those in a TLS handshake."""
         self._connections: set[Connection] = set()
@@ -78,9 +78,10 @@ class Listener:
 
     def serve(self) -> None:
         """Start accepting connections."""
+        self._is_accepting = True
         for listening in self._sockets:
             listening.setblocking(False)
-            self._acceptors.append(asyncio.create_task(self._accept(listening)))
+            self._watch(listening)
 
     async def stop(self, grace_s: float) -> None:
         """Stop listening, give open calls `grace_s` to finish, then close all connections.
@@ -88,11 +89,13 @@ class Listener:
         Unless `grace_s` is 0, it starts once the calls that are on their way have arrived.
         """
         self._is_stopping = True
-        await _cancel(self._acceptors)
+        was_accepting, self._is_accepting = self._is_accepting, False
         for listening in self._sockets:
             with listening, suppress(OSError):
-                for _ in range(socket.SOMAXCONN if self._acceptors else 0):
-                    self._take(listening.accept()[0])  # Closing would reset the backlog.
+                if was_accepting:
+                    asyncio.get_running_loop().remove_reader(listening.fileno())
+                    for _ in range(socket.SOMAXCONN):
+                        self._take(listening.accept()[0])  # Closing would reset the backlog.
         for connection in self._connections:
             connection.shut_down()
         async with grace_period(2 * ROUND_TRIP_S if grace_s else 0):
@@ -122,20 +125,26 @@ class Listener:
     def _release(self, call: Call) -> None:
         self._open_calls -= 1
 
-    async def _accept(self, listening: socket.socket) -> None:
-        while True:
-            try:
-                client, _ = await asyncio.get_running_loop().sock_accept(listening)
-            except OSError:
-                await asyncio.sleep(ACCEPT_RETRY_S)
-                continue
-            self._take(client)
-            await asyncio.sleep(0)  # With a backlog, `sock_accept` may return without yielding.
+    def _watch(self, listening: socket.socket) -> None:
+        """Use a callback, because a cancelled `sock_accept` can drop an accepted connection."""
+        if self._is_accepting:
+            asyncio.get_running_loop().add_reader(listening.fileno(), self._accept, listening)
+
+    def _accept(self, listening: socket.socket) -> None:
+        try:
+            self._take(listening.accept()[0])
+        except BlockingIOError:
+            return
+        except OSError:
+            loop = asyncio.get_running_loop()
+            loop.remove_reader(listening.fileno())
+            loop.call_later(ACCEPT_RETRY_S, self._watch, listening)
 
     def _take(self, client: socket.socket) -> None:
         if len(self._clients) >= self.options.connections_max:
             client.close()
         else:
+            client.setblocking(False)
             task = asyncio.create_task(self._serve(client))
             self._clients.add(task)
             task.add_done_callback(self._clients.discard)
