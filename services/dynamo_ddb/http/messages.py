@@ -6,13 +6,12 @@ from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
 from itertools import count
-from time import monotonic
 from typing import Any, NamedTuple
 from zlib import crc32
 
 import msgspec
 
-from dynamo_ddb.clock import now_s
+from dynamo_ddb.clock import now_ms
 from dynamo_ddb.errors import DynamoDBError, SerializationException, ValidationException
 
 JSON_ELEMENTS_MAX = 1_250_000
@@ -23,7 +22,6 @@ _CHUNK_BYTES = 256 << 10
 _ROUGH_COUNT = 4096
 """Up to this count, punctuation inside strings is not worth telling apart."""
 _UNMARKED = bytes([byte for byte in range(256) if byte not in b'"{[,'])
-_DATES_PER_S = 10
 _JSON = b"application/x-amz-json-1.0"
 _HEAD = (
     b"HTTP/1.1 %b\r\nDate: %b\r\nContent-Type: %b\r\nContent-Length: %d\r\n"
@@ -69,15 +67,14 @@ def encode_head(response: Response, extra_headers: bytes) -> bytes:
     SDKs correct their clock from the `Date` header when a signature is refused as too old or new.
     """
     status, body, kind, headers = response
-    line, date, id = _STATUS_LINES[status], _read_date(int(monotonic() * _DATES_PER_S)), next(_ids)
+    line, date, id = _STATUS_LINES[status], _format_date(now_ms() // 1000), next(_ids)
     size, checksum = len(body), crc32(body)
     return _HEAD % (line, date, kind, size, checksum, _ID_PREFIX, id, headers, extra_headers)
 
 
 @lru_cache(maxsize=1)
-def _read_date(period: int) -> bytes:
-    """Read the cluster time once in each period."""
-    return formatdate(int(now_s()), usegmt=True).encode()
+def _format_date(time_s: int) -> bytes:
+    return formatdate(time_s, usegmt=True).encode()
 
 
 def decode_body(body: bytes, decode: Callable[[bytes], Any] = _decode) -> dict[str, Any]:

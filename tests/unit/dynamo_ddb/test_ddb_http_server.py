@@ -4,13 +4,12 @@ import asyncio
 import gc
 import re
 import ssl
-import time
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import UTC, datetime
-from email.utils import parsedate_to_datetime
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from cluster_process import until
@@ -19,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from dynamo_ddb.clock import following_cluster_time
 from dynamo_ddb.http import server
 from dynamo_ddb.http.messages import Request, Response
 from dynamo_ddb.http.tls import ServerCertificate
@@ -208,11 +208,14 @@ async def test_an_offer_to_upgrade_is_ignored(echo: Echo, piece_bytes: int) -> N
 
 
 @pytest.mark.parametrize("data", [post(b"a"), b"not HTTP\r\n", b"CONNECT a:1 HTTP/1.1\r\n\r\n"])
-async def test_every_response_has_the_date(echo: Echo, data: bytes) -> None:
-    before_s = int(time.time())
-    head = await (await echo.send(data)).readuntil(b"\r\n\r\n")
-    (date,) = re.findall(r"\r\nDate: (.* GMT)\r\n", head.decode())
-    assert before_s <= parsedate_to_datetime(date).timestamp() <= time.time()
+async def test_every_response_has_the_current_cluster_time(echo: Echo, data: bytes) -> None:
+    async def read_dates(time_ms: int) -> list[str]:
+        with following_cluster_time(SimpleNamespace(time_ms=lambda: time_ms)):
+            head = await (await echo.send(data)).readuntil(b"\r\n\r\n")
+        return re.findall(r"\r\nDate: (.*)\r\n", head.decode())
+
+    assert await read_dates(946_684_799_999) == ["Fri, 31 Dec 1999 23:59:59 GMT"]
+    assert await read_dates(946_684_800_000) == ["Sat, 01 Jan 2000 00:00:00 GMT"]
 
 
 @pytest.mark.slow
