@@ -17,7 +17,8 @@ PROTOCOL_10: Final = 10
 PROTOCOL_11: Final = 11
 PROTOCOL_12: Final = 12
 PROTOCOL_13: Final = 13
-PROTOCOL_MAX: Final = PROTOCOL_13
+PROTOCOL_14: Final = 14
+PROTOCOL_MAX: Final = PROTOCOL_14
 """The newest version that this code supports."""
 
 
