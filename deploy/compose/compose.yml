@@ -7,7 +7,7 @@
 name: dynamo
 
 x-dynamo: &dynamo
-  image: dynamo-kv:0.5.0.dev0
+  image: dynamo-kv:0.6.0.dev0
   build: {context: ../.., dockerfile: deploy/Dockerfile}
   init: true
   restart: unless-stopped

@@ -6,7 +6,7 @@
 
 services:
   dynamodb:
-    image: dynamo-kv:0.5.0.dev0
+    image: dynamo-kv:0.6.0.dev0
     build: {context: ../.., dockerfile: deploy/Dockerfile}
     init: true
     restart: unless-stopped

@@ -28,7 +28,7 @@ services:
   # Creates what is missing, renews expiring certificates, and gives Prometheus a certificate that has
   # no role.
   secrets:
-    image: dynamo-kv:0.5.0.dev0
+    image: dynamo-kv:0.6.0.dev0
     build: {context: ../.., dockerfile: deploy/Dockerfile}
     network_mode: none
     healthcheck: {disable: true}
