@@ -9,6 +9,7 @@ The string constants here are wire or disk values: do not reword them.
 from collections.abc import Callable, Collection, Hashable
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from dynamo.errors import DynamoError
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.reasons import Reason
 
@@ -50,6 +51,12 @@ NO_HINT = "not an owner, and no hint"
 """The node neither owns the item nor holds a hint for it."""
 
 
+class ViewAbandoned(DynamoError):
+    """The store gave up a point-in-time view, because writes need its disk space."""
+
+    kind = "view abandoned"
+
+
 class Pinned(Protocol):
     """A point-in-time view of a store, which holds memory and disk space until closed."""
 
@@ -58,7 +65,10 @@ class Pinned(Protocol):
         """The number of corrupt records skipped so far."""
 
     def scan(self, after: ItemKey, until: ItemKey, limit: int) -> list[tuple[ItemKey, bytes]]:
-        """Return up to `limit` records with after < key < until, in order. Raises CorruptData."""
+        """Return up to `limit` records with after < key < until, in order.
+
+        Raises CorruptData, ViewAbandoned.
+        """
 
     def close(self) -> None:
         """Release the view."""
