@@ -20,7 +20,14 @@ from ddb_backups import back_up, read_items, restore, set_recovery, wait_until_a
 from ddb_clients import create_client, create_table, wire
 from gateway_process import GatewayProcess
 
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.protocol import (
+    PROTOCOL_10,
+    PROTOCOL_11,
+    PROTOCOL_12,
+    PROTOCOL_13,
+    PROTOCOL_MAX,
+    PROTOCOL_MIN,
+)
 from dynamo.transactions.storage.layout import name_items
 from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_bench.harness.stores import read_payloads
@@ -34,6 +41,7 @@ RELEASES = {
     "1f54060": PROTOCOL_10,
     "6a54a96": PROTOCOL_11,
     "09652ea": PROTOCOL_12,
+    "40745a7": PROTOCOL_13,
 }
 """The protocol by commit."""
 ROOT = Path(__file__).parents[2]
@@ -278,7 +286,7 @@ async def test_an_upgraded_cluster_gains_regions_without_a_failed_operation(clus
     await cluster.stop_loads()
 
 
-@pytest.mark.parametrize("cluster", ["6a54a96", "09652ea"], indirect=True)
+@pytest.mark.parametrize("cluster", ["6a54a96", "09652ea", "40745a7"], indirect=True)
 async def test_regions_workers_and_backups_go_on_through_an_upgrade(cluster):
     cluster.options["n3"] = ("--workers", "2")
     cluster.options["gateway"] = ("--backup-location", str(cluster.directory / "backups"))
