@@ -7,9 +7,9 @@ Invariant: whatever is wrong with a backup affects only that backup and those th
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from dynamo.encryption.errors import NoKeyFile
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, InvalidRequest
+from dynamo_client.backups.repository.chains import ALL_PARTITIONS, ChainReader
 from dynamo_client.backups.repository.files import LocationError, MissingFile, StoredFile
 from dynamo_client.backups.repository.layout import (
     CHUNKS,
@@ -27,7 +27,7 @@ from dynamo_client.backups.repository.layout import (
     sort_for_deletion,
 )
 from dynamo_client.backups.repository.locations import MANIFEST, Location
-from dynamo_client.backups.repository.streams import Row, overlay, read_stream
+from dynamo_client.backups.repository.streams import Row
 from dynamo_client.backups.repository.suggestions import suggest_location
 
 
@@ -122,19 +122,16 @@ class Catalog:
             chain.append(self.backups[parent])
         return chain
 
-    def read(self, backup: Backup, stream: str, keyring: Keyring | None) -> Iterator[Row]:
-        """Return the whole of a backup's stream. Raises KeyUnavailable, CorruptData."""
-        if backup.key is None:
-            keyring = None
-        else:
-            key_id, _, fingerprint = backup.key.partition(":")
-            if keyring is None:
-                raise NoKeyFile.for_key(int(key_id))
-            keyring.require(int(key_id), bytes.fromhex(fingerprint))
-        return overlay(
-            read_stream(self.location, f"{each.id}/{stream}", each.parts.get(stream, ()), keyring)
-            for each in ([backup] if stream == USERS else self.chain(backup))
-        )
+    def read(
+        self,
+        backup: Backup,
+        stream: str,
+        keyring: Keyring | None,
+        partitions: range = ALL_PARTITIONS,
+    ) -> Iterator[Row]:
+        """Return a backup's stream in key order. Raises KeyUnavailable, CorruptData."""
+        chain = [backup] if stream == USERS else self.chain(backup)
+        return ChainReader(self.location, chain, stream, keyring).read(partitions)
 
     def verify(self, backup: Backup, stream: str, keyring: Keyring | None) -> None:
         """Read all of a stream. Raises KeyUnavailable, CorruptData."""

@@ -3,6 +3,7 @@
     000007-20300131T120000Z/claim.SERIES.PARENT.TOKEN    written first and deleted last
                            /records.N       the records that differ from the parent backup
                            /index.N         the same keys with a hash of each record
+                           /roots.N         the Merkle roots that differ from the parent's
                            /users.N         all users, roles, access keys and limits, if any
                            /backup.json     the manifest, written last and deleted first
                            /damaged.FILE    left by a check that found FILE damaged
@@ -10,11 +11,14 @@
 
 A claim's name tells whose backup it is and what it builds on, even while the manifest is missing or
 unreadable. Release 0.2.0 writes no claims. It rejects a manifest with further fields, but ignores
-further streams and files, so it can restore every backup of a cluster without regions.
+further streams and files, so it can restore every backup in format 1 of a cluster without regions.
+
+A stream's parts are listed in key order. Format 1 numbers them consecutively. In format 2, several
+processes have written them, each range of partitions with its own block of numbers.
 """
 
 import re
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from typing import NamedTuple
 
@@ -22,21 +26,21 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData
 from dynamo.inputs.json_files import parse_json
 from dynamo_client.backups.repository.locations import MANIFEST
-from dynamo_client.backups.repository.streams import Part, part_file
+from dynamo_client.backups.repository.streams import Extent, Part, part_file
 from dynamo_client.backups.snapshots.manifest import Manifest, check_fields, encode_fields
 
-FORMAT = 1
-RECORDS, INDEX, USERS = "records", "index", "users"
+FORMAT, PARALLEL_FORMAT = 1, 2
+RECORDS, INDEX, ROOTS, USERS = "records", "index", "roots", "users"
 SUMMARY, CHUNKS = "log.json", "continuous"
 GATEWAY_RECOVERY = "dynamodb-recovery"
 """The repository in a DynamoDB gateway's location. Further regions add a suffix."""
 
 _ID = r"[0-9]{6,}-[0-9]{8}T[0-9]{6}Z"
 _TIME = "%Y%m%dT%H%M%SZ"
-_FULL = "full"
+_FULL, _EXTENTS = "full", "extents"
 _CLAIM = rf"claim\.(?P<series>[0-9a-f]{{8}}-[0-9a-f]{{6}})\.(?P<parent>{_FULL}|{_ID})\.[0-9a-f]+"
 _FILE = re.compile(
-    rf"{_ID}/\.?({_CLAIM}|(damaged\.)?((backup|log)\.json|(records|index|users)\.[0-9]+))"
+    rf"{_ID}/\.?({_CLAIM}|(damaged\.)?((backup|log)\.json|(records|index|roots|users)\.[0-9]+))"
     r"(\.[0-9a-f]{8})?"
 )
 
@@ -55,6 +59,9 @@ class Backup:
     """The number of records written or removed since the parent."""
     parts: dict[str, list[Part]]
     format: int = FORMAT
+    extents: dict[str, list[Extent]] = field(default_factory=dict)
+    """One for each part; none up to release 0.5.0. They are stored as text within `parts`, where
+    those releases ignore them."""
 
     @property
     def stored_bytes(self) -> int:
@@ -66,17 +73,24 @@ class Backup:
         """The time at which the backup's snapshot began."""
         return datetime.fromisoformat(self.snapshot.taken)
 
-    def list_parts(self) -> dict[str, Part]:
-        """Return this backup's own parts by file name."""
-        return {
-            part_file(f"{self.id}/{stream}", number): part
-            for stream, parts in self.parts.items()
-            for number, part in enumerate(parts)
-        }
+    def list_parts(self, only: str | None = None) -> dict[str, Part]:
+        """Return this backup's own parts by file name: of one stream, or of all."""
+        files = {}
+        for stream, parts in self.parts.items():
+            extents = self.extents.get(stream)
+            for at, part in enumerate(parts if only in (None, stream) else ()):
+                number = extents[at].number if extents else at
+                files[part_file(f"{self.id}/{stream}", number)] = part
+        return files
 
     def encode(self) -> bytes:
         """Return the content of backup.json."""
-        return encode_fields(asdict(self) | {"snapshot": self.snapshot.as_fields()})
+        fields = asdict(self) | {"snapshot": self.snapshot.as_fields()}
+        fields["parts"][_EXTENTS] = {
+            stream: " ".join(":".join(map(str, extent)) for extent in extents)
+            for stream, extents in fields.pop(_EXTENTS).items()
+        }
+        return encode_fields(fields)
 
 
 class Claim(NamedTuple):
@@ -91,11 +105,18 @@ def decode_backup(id: str, content: bytes) -> Backup:
     """Invert `Backup.encode`. Raises CorruptData, or InvalidRequest for a newer format."""
     file = f"{id}/{MANIFEST}"
     try:
-        fields = check_fields(parse_json(content), file, FORMAT)
+        fields = check_fields(parse_json(content), file, PARALLEL_FORMAT)
         fields["snapshot"] = Manifest(**fields["snapshot"])
+        fields[_EXTENTS] = {
+            stream: [
+                Extent(*map(int, extent.split(":")))
+                for extent, _ in zip(text.split(), fields["parts"][stream], strict=True)
+            ]
+            for stream, text in fields["parts"].get(_EXTENTS, {}).items()
+        }
         fields["parts"] = {
             stream: [Part(*part) for part in fields["parts"][stream]]
-            for stream in (RECORDS, INDEX, *fields["parts"].keys() & {USERS})
+            for stream in (RECORDS, INDEX, *sorted(fields["parts"].keys() & {ROOTS, USERS}))
         }
         backup = Backup(**fields)
     except (AttributeError, KeyError, TypeError, ValueError) as error:

@@ -47,6 +47,9 @@ class S3Location:
         with self._translate_errors("open", ""):
             self._client = create_client()
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return S3Location, (self.name,)
+
     def list_files(self) -> dict[str, StoredFile]:
         files: dict[str, StoredFile] = {}
         for page in self._list_objects(""):

@@ -2,16 +2,12 @@
 
     BACKUP/records.000000    zlib(msgpack [[key, value], ...]), encrypted if there is a key
 
-An empty value means that the key was removed since the parent backup. A part's file name is its
-associated data, so encrypted parts cannot be swapped.
+A part's file name is its associated data, so encrypted parts cannot be swapped.
 """
 
 import zlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from hashlib import sha256
-from heapq import merge
-from itertools import groupby
-from operator import itemgetter
 from typing import Annotated, NamedTuple
 
 import msgpack
@@ -28,6 +24,8 @@ PART_BYTES = 4 << 20
 """Raising it: fewer files, and a reader needs that much more memory for each backup of a chain."""
 ROW_OVERHEAD_BYTES = 128
 """About the memory that a buffered row needs besides its content."""
+SAMPLES, SAMPLE_BYTES = 4, 32 << 10
+"""What is compressed of a large part to find out whether the rest is worth it."""
 REMOVED = b""
 
 Row = tuple[ItemKey, bytes]
@@ -44,6 +42,14 @@ class Part(NamedTuple):
     sha256: str
 
 
+class Extent(NamedTuple):
+    """The number in a part's file name, and the partitions of its first and last row."""
+
+    number: int
+    first: int
+    last: int
+
+
 class DamagedPart(CorruptData):
     """A stored part does not have the checksum that its manifest lists."""
 
@@ -58,13 +64,20 @@ class StreamWriter:
     """Writes rows, which must arrive in key order. Blocks."""
 
     def __init__(
-        self, location: Location, stream: str, keyring: Keyring | None, part_bytes: int = 0
+        self,
+        location: Location,
+        stream: str,
+        keyring: Keyring | None,
+        part_bytes: int = 0,
+        first_number: int = 0,
     ) -> None:
+        self._first_number = first_number
         self._part_bytes = part_bytes or PART_BYTES
         self._location, self._stream, self._keyring = location, stream, keyring
         self._rows: list[Row] = []
         self._bytes = 0
         self.parts: list[Part] = []
+        self.extents: list[Extent] = []
 
     def write(self, key: ItemKey, value: bytes) -> None:
         self._rows.append((key, value))
@@ -76,13 +89,25 @@ class StreamWriter:
         """Store the buffered rows as a part."""
         if not self._rows:
             return
-        file = part_file(self._stream, len(self.parts))
-        content = zlib.compress(msgpack.packb(self._rows), level=1)
+        number = self._first_number + len(self.parts)
+        file, content = part_file(self._stream, number), _compress(msgpack.packb(self._rows))
         if self._keyring is not None:
             content = self._keyring.encrypt(content, file.encode())
         self._location.write(file, content)
         self.parts.append(Part(len(content), sha256(content).hexdigest()))
+        first, last = (int.from_bytes(self._rows[at][0][:2]) for at in (0, -1))
+        self.extents.append(Extent(number, first, last))
         self._rows, self._bytes = [], 0
+
+
+def _compress(data: bytes) -> bytes:
+    """Only frame data that would shrink by under 5 %, because zlib is slowest on such data."""
+    if len(data) > 8 * SAMPLES * SAMPLE_BYTES:
+        starts = range(0, len(data), len(data) // SAMPLES)
+        sample = b"".join(data[start : start + SAMPLE_BYTES] for start in starts)
+        if len(zlib.compress(sample, level=1)) > 0.95 * len(sample):
+            return zlib.compress(data, level=0)
+    return zlib.compress(data, level=1)
 
 
 def read_part(location: Location, file: str, part: Part) -> bytes:
@@ -103,20 +128,16 @@ def read_stream(
 ) -> Iterator[Row]:
     """Yield a stream's rows. Blocks. Raises CorruptData, KeyUnavailable, LocationError."""
     for number, part in enumerate(parts):
-        file = part_file(stream, number)
-        content = read_part(location, file, part)
-        if keyring is not None:
-            content = keyring.decrypt(content, file.encode())
-        try:
-            rows = _decode_rows(inflate(content, FILE_BYTES_MAX))
-        except (ValueError, msgspec.DecodeError) as error:
-            raise CorruptData(f"{file} cannot be decoded: {error}; use another backup") from None
-        yield from rows
+        yield from decode_part(location, part_file(stream, number), part, keyring)
 
 
-def overlay(streams: Iterable[Iterator[Row]]) -> Iterator[Row]:
-    """Merge streams, given newest first, into the rows that exist after the newest."""
-    for _, versions in groupby(merge(*streams, key=itemgetter(0)), itemgetter(0)):
-        newest = next(versions)  # `merge` is stable
-        if newest[1] != REMOVED:
-            yield newest
+def decode_part(location: Location, file: str, part: Part, keyring: Keyring | None) -> list[Row]:
+    """Return a part's rows. Blocks. Raises CorruptData, KeyUnavailable, LocationError."""
+    content = read_part(location, file, part)
+    if keyring is not None:
+        content = keyring.decrypt(content, file.encode())
+    try:
+        rows: list[Row] = _decode_rows(inflate(content, FILE_BYTES_MAX))
+    except (ValueError, msgspec.DecodeError) as error:
+        raise CorruptData(f"{file} cannot be decoded: {error}; use another backup") from None
+    return rows

@@ -233,6 +233,7 @@ class _BackupWriter:
             snapshot=replace(manifest, items=self._items, bytes=self._bytes, sha256=identity),
             changes=self._changes,
             parts=parts,
+            extents={name: stream.extents for name, stream in self._streams.items()},
         )
         self._location.write(f"{self._id}/{MANIFEST}", backup.encode())
         catalog = self._catalog.reload()

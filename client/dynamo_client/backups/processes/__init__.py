@@ -1,0 +1,1 @@
+"""Backups and restores of separate partitions in several processes."""

@@ -1,0 +1,157 @@
+"""Run jobs in processes that each have a connection of their own to the cluster.
+
+`multiprocessing` would run the caller's main module again, or fork a process that has threads.
+"""
+
+import asyncio
+import os
+import pickle
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from itertools import chain, islice, pairwise
+from subprocess import PIPE
+from typing import Any, TypeVar
+
+from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.process.child import describe_exit, python_command
+from dynamo.process.workers.cores import count_workers
+from dynamo_client._cluster.seeds import Seed
+from dynamo_client.backups.processes.channel import (
+    LENGTH_BYTES,
+    Advanced,
+    Connection,
+    encode_message,
+)
+from dynamo_client.database import Database
+from dynamo_client.transfer.progress import run_concurrently
+
+Job = TypeVar("Job")
+Result = TypeVar("Result")
+Report = Callable[[int], None]
+"""Takes the number of items completed since its last call."""
+
+PROCESS_COUNTS = range(1, 33)
+DEFAULT_PROCESSES = 4
+"""The most that start unasked. Raising it: more memory, and more load on the nodes."""
+BYTES_PER_PROCESS = 128 << 20
+"""Less data does not repay the start of a process."""
+RANGES_PER_PROCESS = 4
+"""Raising it evens out uneven partitions, and leaves more small files."""
+
+
+class WorkerFailed(DynamoError):
+    """A worker process could not start, or ended in the middle of a job."""
+
+    kind = "worker failed"
+
+
+def choose_processes(db: Database, wanted: int | None, data_bytes: int) -> int:
+    """Return `wanted`, or a number that suits the cores and the data. Raises InvalidRequest."""
+    if wanted is None:
+        # In a server that embeds Python, `sys.executable` is that server.
+        if db._embedded is not None or "python" not in os.path.basename(sys.executable or ""):
+            return 1
+        return max(1, min(count_workers(), DEFAULT_PROCESSES, data_bytes // BYTES_PER_PROCESS))
+    if type(wanted) is not int or wanted not in PROCESS_COUNTS:
+        raise InvalidRequest(f"processes must be 1 to {PROCESS_COUNTS[-1]}, not {wanted!r}")
+    if wanted > 1 and db._embedded is not None:
+        raise InvalidRequest(f"an embedded store cannot use {wanted} processes; omit the option")
+    return wanted
+
+
+def split_partitions(partitions: int, processes: int) -> list[range]:
+    """Divide all partitions into consecutive ranges, one for each job."""
+    count = 1 if processes == 1 else min(partitions, processes * RANGES_PER_PROCESS)
+    bounds = (partitions * number // count for number in range(count + 1))
+    return [range(first, end) for first, end in pairwise(bounds)]
+
+
+async def run_jobs(
+    db: Database,
+    function: Callable[[Database, Job, Report], Awaitable[Result]],
+    jobs: Iterable[Job],
+    processes: int,
+    *,
+    report: Report,
+    on_result: Callable[[Result], None] = lambda result: None,
+) -> list[Result]:
+    """Return the results in the order of the jobs. With one process, they run in this one.
+
+    The function, the jobs and the results must be picklable. The first error, also of
+    `on_result`, ends all processes and is raised. Raises WorkerFailed.
+    """
+    waiting, results = enumerate(jobs), dict[int, Result]()
+
+    async def work(first: tuple[int, Job]) -> None:
+        async with _start_worker(db) as worker:
+            for number, job in chain([first], waiting):
+                results[number] = await _call(worker, (function, job), report)
+                on_result(results[number])
+
+    if processes > 1:
+        await run_concurrently(map(work, islice(waiting, processes)))
+    else:
+        for number, job in waiting:
+            results[number] = await function(db, job, report)
+            on_result(results[number])
+    return [results[number] for number in sorted(results)]
+
+
+@asynccontextmanager
+async def _start_worker(db: Database) -> AsyncIterator[asyncio.subprocess.Process]:
+    try:
+        worker = await asyncio.create_subprocess_exec(
+            *python_command(f"{__package__}.worker"),
+            stdin=PIPE,
+            stdout=PIPE,
+            env=os.environ | {"PYTHONPATH": os.pathsep.join(map(str, sys.path))},
+            start_new_session=True,
+        )
+    except OSError as error:
+        raise WorkerFailed(f"cannot start a worker process: {error}; use --processes 1") from None
+    try:
+        assert worker.stdin is not None, "it is a pipe"
+        worker.stdin.write(encode_message(_describe_connection(db)))
+        yield worker
+    finally:
+        with suppress(ProcessLookupError):
+            worker.kill()
+        await worker.communicate()
+
+
+async def _call(worker: asyncio.subprocess.Process, request: object, report: Report) -> Any:
+    assert worker.stdin is not None, "it is a pipe"
+    assert worker.stdout is not None, "it is a pipe"
+    worker.stdin.write(encode_message(request))
+    while True:
+        try:
+            length = int.from_bytes(await worker.stdout.readexactly(LENGTH_BYTES))
+            message = pickle.loads(await worker.stdout.readexactly(length))
+        except asyncio.IncompleteReadError:
+            problem = f"a worker process ended early: {describe_exit(await worker.wait())}"
+            raise WorkerFailed(f"{problem}; if memory is short, lower --processes") from None
+        if isinstance(message, Advanced):
+            report(message.items)
+        elif message.error is not None:
+            raise message.error
+        else:
+            return message.result
+
+
+def _describe_connection(db: Database) -> Connection:
+    """Add the addresses in use to the seeds, which may have left the cluster by now."""
+    links = db._require_router().links
+    linked = [Seed(*peer.route) for peer in links.peers.values() if peer.link and peer.route]
+    options = {
+        "seeds": tuple(dict.fromkeys([*db._seeds, *linked])),
+        "reads": db._reads,
+        "timeout_ms": db._timeout_ms,
+        "cluster": links.cluster,
+        "connect_timeout_ms": db._connect_timeout_ms,
+        "session": False,
+        "tls": db._tls,
+        "access_key": db._access_key,
+        "regions": db._regions,
+    }
+    return Connection(options, links.is_administrative)

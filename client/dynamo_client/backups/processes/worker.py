@@ -1,0 +1,58 @@
+"""The program of a pool's process. It exits when its input closes, so it dies with its parent."""
+
+import asyncio
+import os
+import pickle
+import signal
+import sys
+import traceback
+from collections.abc import Callable
+from functools import partial
+from threading import Thread
+
+from dynamo.process.gc_tuning import reduce_gc_work
+from dynamo_client._cluster.connections import is_administrative
+from dynamo_client.backups.processes.channel import (
+    LENGTH_BYTES,
+    Advanced,
+    Connection,
+    Finished,
+    encode_message,
+)
+from dynamo_client.codecs import RAW
+from dynamo_client.database import Database
+
+
+async def _serve() -> None:
+    inbox = asyncio.Queue[bytes](2)  # the connection and one job
+    deliver = partial(asyncio.get_running_loop().call_soon_threadsafe, inbox.put_nowait)
+    Thread(target=_read_input, args=(deliver,), daemon=True).start()
+    try:
+        connection: Connection = pickle.loads(await inbox.get())
+        is_administrative.set(connection.is_administrative)
+        async with Database(codec=RAW, **connection.options) as db:
+            while True:
+                function, job = pickle.loads(await inbox.get())
+                _send(Finished(await function(db, job, lambda items: _send(Advanced(items)))))
+    except Exception as error:
+        error.add_note(f"In a worker process:\n{traceback.format_exc()}")
+        _send(Finished(None, error))
+        os._exit(1)
+
+
+def _read_input(deliver: Callable[[bytes], object]) -> None:
+    while length := sys.stdin.buffer.read(LENGTH_BYTES):
+        deliver(sys.stdin.buffer.read(int.from_bytes(length)))
+    os._exit(0)
+
+
+def _send(message: Advanced | Finished) -> None:
+    sys.stdout.buffer.write(encode_message(message))
+    sys.stdout.buffer.flush()
+
+
+if __name__ == "__main__":
+    # systemd signals every process of a service. The parent decides whether the work goes on.
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    reduce_gc_work()
+    asyncio.run(_serve())
