@@ -636,7 +636,7 @@ class DeleteRequest(_message.Message):
     sort_key: _builtins.bytes
     """The sort key; may be empty."""
     context: _builtins.bytes
-    """From a Get, Put or Delete of the same item: the values to delete."""
+    """From a Get, Put or Delete of the same item: the values to delete. Empty: the current ones."""
     w: _builtins.int
     """How many replicas must hold the deletion durably, 1 to N; not set: the table's W."""
     operation_id: _builtins.str

@@ -109,8 +109,8 @@ class KVServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Deletes the values that `context` covers. Read first: in a `siblings` table, other values
-        remain.
+        """Deletes the values that `context` covers. Without one, it deletes the current values: in a
+        `siblings` or `crdt` table the node reads them first, which needs the read permission.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

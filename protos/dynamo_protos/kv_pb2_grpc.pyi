@@ -42,8 +42,8 @@ class KVStub:
     Put: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PutRequest, _kv_pb2.PutResponse]
     """Replaces the values that `context` covers. Acknowledged once it is durable on W nodes."""
     Delete: _grpc.UnaryUnaryMultiCallable[_kv_pb2.DeleteRequest, _kv_pb2.DeleteResponse]
-    """Deletes the values that `context` covers. Read first: in a `siblings` table, other values
-    remain.
+    """Deletes the values that `context` covers. Without one, it deletes the current values: in a
+    `siblings` or `crdt` table the node reads them first, which needs the read permission.
     """
     Query: _grpc.UnaryStreamMultiCallable[_kv_pb2.QueryRequest, _kv_pb2.ItemsPage]
     """Streams the items of one partition key in sort key order, each as consistent as a Get. The
@@ -90,8 +90,8 @@ class KVAsyncStub(KVStub):
     Put: _aio.UnaryUnaryMultiCallable[_kv_pb2.PutRequest, _kv_pb2.PutResponse]  # type: ignore[assignment]
     """Replaces the values that `context` covers. Acknowledged once it is durable on W nodes."""
     Delete: _aio.UnaryUnaryMultiCallable[_kv_pb2.DeleteRequest, _kv_pb2.DeleteResponse]  # type: ignore[assignment]
-    """Deletes the values that `context` covers. Read first: in a `siblings` table, other values
-    remain.
+    """Deletes the values that `context` covers. Without one, it deletes the current values: in a
+    `siblings` or `crdt` table the node reads them first, which needs the read permission.
     """
     Query: _aio.UnaryStreamMultiCallable[_kv_pb2.QueryRequest, _kv_pb2.ItemsPage]  # type: ignore[assignment]
     """Streams the items of one partition key in sort key order, each as consistent as a Get. The
@@ -153,8 +153,8 @@ class KVServicer(metaclass=_abc_1.ABCMeta):
         request: _kv_pb2.DeleteRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_kv_pb2.DeleteResponse, _abc.Awaitable[_kv_pb2.DeleteResponse]]:
-        """Deletes the values that `context` covers. Read first: in a `siblings` table, other values
-        remain.
+        """Deletes the values that `context` covers. Without one, it deletes the current values: in a
+        `siblings` or `crdt` table the node reads them first, which needs the read permission.
         """
 
     @_abc_1.abstractmethod

@@ -2,7 +2,7 @@
 
 import re
 from dataclasses import fields
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
@@ -13,7 +13,21 @@ _SETTINGS = frozenset(each.name for each in fields(TableConfig))
 
 
 class RootGroup(TyperGroup):
-    """Adds advice to "no such option" errors."""
+    """Accepts `--json` after a command too, and adds advice to "no such option" errors."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Move `--json` to the front, unless it is an option's value or follows `--`."""
+        command: Any = self
+        words, ordered = iter(args), list[str]()
+        for word in words:
+            ordered.insert(0 if word == "--json" else len(ordered), word)
+            if word == "--":
+                ordered += words
+            elif not word.startswith("-"):
+                command = getattr(command, "commands", {}).get(word, command)
+            elif any(word in each.opts and not each.is_flag for each in command.params):
+                ordered += islice(words, 1)
+        return super().parse_args(ctx, ordered)
 
     def invoke(self, ctx: Any) -> Any:
         try:

@@ -309,6 +309,14 @@ class ApiService:
         retried = write_id.is_repeatable
         if table.conflict_rule == "crdt" and increments_counter(write.payload or b""):
             retried = write.retried  # a coordinator rejects a flagged increment that it lacks
+        left_ms = start_countdown(timeout_ms)
+        if needs_read(table, write.payload, write.context):
+            how = ReadOptions(strict=options.strict, session=options.session)
+            try:
+                found = await self.get(table, write.key, write.sort_key, how, timeout_ms)
+            except DynamoError as error:
+                raise write_id.wrap_error(error) from None
+            write, timeout_ms = write._replace(context=found.context), left_ms()
         message = Put(
             PUT,
             0,
@@ -323,7 +331,6 @@ class ApiService:
             retried=retried,
             ttl_ms=encode_ttl(write.ttl_ms),
         )
-        left_ms = start_countdown(timeout_ms)
         response, write_id = await self.send_write(message, write_id, PutResponse, timeout_ms)
         if (
             table.conflict_rule == "lww"
@@ -392,6 +399,11 @@ class ApiService:
                 retry_after_ms=RETRY_AFTER_MS,
             )
             raise RequestFailed(failure, operation_id="")
+
+
+def needs_read(table: TableConfig, payload: bytes | None, context: bytes) -> bool:
+    """Return whether a write is a delete that would remove nothing for lack of a context."""
+    return payload is None and not context and table.conflict_rule in ("siblings", "crdt")
 
 
 def choose_timeout_ms(remaining_s: float | None, default_ms: int) -> int:

@@ -249,7 +249,7 @@ def test_negative_numbers_as_keys_and_values(dynamo: Dynamo) -> None:
         (["put", "cart", "k", "-x"], "a KEY or VALUE that begins with - goes after --"),
         (["table", "create", "t", "--regions", "eu:3"], "as FIELD=VALUE: regions="),
         (["get", "cart", "k", "--seeds", "a:1"], "it goes before the command: dynamo --seeds"),
-        (["member", "plan", "leave", "n1", "--json"], "it goes before the command: dynamo --json"),
+        (["member", "plan", "leave", "n1", "--data"], "it goes before the command: dynamo --data"),
         (["get", "nope", "k"], "the tables are cart, catalog, copy, document, ledger, session"),
         (["get", "cart", "k" * 2000], "1024"),
         (["get", "cart", "k", "--r", "4"], "R=4"),

@@ -154,7 +154,7 @@ async def test_a_call_may_be_strict(node: ScriptedNode, client: Client) -> None:
     node.answer = STORED
     item = {"table": "cart", "key": b"k", "strict": True}
     await client.kv.Put(kv_pb2.PutRequest(**item))  # type: ignore[arg-type]
-    await client.kv.Delete(kv_pb2.DeleteRequest(**item))  # type: ignore[arg-type]
+    await client.kv.Delete(kv_pb2.DeleteRequest(**item, context=b"seen"))  # type: ignore[arg-type]
     node.answer = NOTHING_FOUND
     await client.kv.Get(kv_pb2.GetRequest(**item))  # type: ignore[arg-type]
     messages = [message for message, _ in node.requests]
@@ -190,10 +190,10 @@ async def test_a_get_may_have_blocking_repair(node: ScriptedNode, client: Client
 
 async def test_delete_is_a_put_without_a_payload(node: ScriptedNode, client: Client) -> None:
     node.answer = STORED
-    response = await client.kv.Delete(kv_pb2.DeleteRequest(table="cart", key=b"k"))
+    response = await client.kv.Delete(kv_pb2.DeleteRequest(table="cart", key=b"k", context=b"seen"))
     message = node.requests[0][0]
     assert isinstance(message, Put)
-    assert (message.payload, message.context, message.w) == (None, None, 0)
+    assert (message.payload, message.context, message.w) == (None, b"seen", 0)
     assert decode_operation(response.operation_id)[:3] == (7, b"k", b"")
 
 

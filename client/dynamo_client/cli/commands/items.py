@@ -247,6 +247,9 @@ async def _delete(
         return await strong.delete(db, target, if_version)
     _reject_if_version(target, if_version)
     table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
+    # Without a context, a delete removes only a last-write-wins value.
+    if blind and (rule := db.view().table(target.table).conflict_rule) != "lww":
+        raise InvalidRequest(f"a blind delete removes nothing from a {rule} table; omit --blind")
     if context is None and not blind:
         item = await table.get(target.key, sort_key=target.sort_key)
         context = item.context

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from dynamo.errors import InvalidRequest
+from dynamo.process.extras import format_install_line
 from dynamo_client.cli import member_change
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands.region_status import describe_unshipped, status
@@ -44,7 +45,7 @@ def add(
     No data moves until `dynamo table alter TABLE regions=…` names the region.
     """
     if find_spec("yaml") is None:
-        raise InvalidRequest("reading cluster.yml needs PyYAML; pip install 'dynamo-kv[node]'")
+        raise InvalidRequest(f"reading cluster.yml needs PyYAML; {format_install_line('node')}")
     from dynamo_client.cli.region_file import read_region_nodes
 
     def submit(db: Database) -> Awaitable[str]:

@@ -315,5 +315,6 @@ def _parse_fields(arguments: Sequence[str] | None) -> dict[str, Any]:
         if not equals or not name:
             raise InvalidRequest(f"{each!r} is not FIELD=VALUE, such as n=3")
         literals = {"true": True, "false": False, "null": None}
+        name = name.lower() if name in ("N", "R", "W") else name
         fields[name] = int(text) if text.isdecimal() else literals.get(text, text)
     return fields

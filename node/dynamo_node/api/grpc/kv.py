@@ -47,7 +47,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
 
     @unary(is_write=True)
     async def Delete(self, request: kv_pb2.DeleteRequest, timeout_ms: int) -> kv_pb2.DeleteResponse:
-        """Delete the values that the context covers."""
+        """Delete the values that the context covers, or without one the current values."""
         write = ItemWrite(
             request.key, request.sort_key, None, request.context, request.operation_id
         )

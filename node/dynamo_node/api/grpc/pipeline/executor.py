@@ -12,7 +12,7 @@ from dynamo_node.api.grpc.kv import KvServicer, parse_read_options, render_item
 from dynamo_node.api.grpc.pipeline.ordering import Step
 from dynamo_node.api.grpc.pipeline.results import Results
 from dynamo_node.api.grpc.strong import StrongServicer
-from dynamo_node.api.service import ItemWrite, WriteOptions
+from dynamo_node.api.service import ItemWrite, WriteOptions, needs_read
 
 SINGLES_MAX = 256
 """Unbatched operations in flight for all streams; more wait. Raising it: less room in the node for
@@ -62,6 +62,10 @@ class StepExecutor:
         """Return the positions of the operations that need to run alone for their own result."""
         run = self._read if step.kind == "get" else self._write
         try:
+            if step.kind == "delete":
+                table = self._api.find_table(step.items[0][0])
+                if any(needs_read(table, None, each.context) for each in step.requests):
+                    return range(len(step.requests))
             failures = await run(step, results, timeout_ms)
         except DynamoError:  # The batch was rejected before any of it was sent.
             return range(len(step.requests))
