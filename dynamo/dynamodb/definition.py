@@ -105,6 +105,8 @@ class TableDefinition(msgspec.Struct, frozen=True, tag_field="api", tag="dynamod
     transition: Transition | msgspec.UnsetType = msgspec.UNSET
     origin: Origin | msgspec.UnsetType = msgspec.UNSET
     recovery: Recovery | msgspec.UnsetType = msgspec.UNSET
+    attribute_order: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The order of `AttributeDefinitions`, unless it is alphabetical."""
 
     def find_transition(self, table_id: str) -> Transition | None:
         """Return the transition that applies to the table with this definition and id."""
@@ -115,6 +117,12 @@ class TableDefinition(msgspec.Struct, frozen=True, tag_field="api", tag="dynamod
     def attribute_types(self) -> dict[str, str]:
         """The types of all key attributes, of the indexes too."""
         return dict([*self.keys, *(key for index in self.indexes for key in index.keys)])
+
+    def list_attributes(self) -> list[str]:
+        """Return the names of all key attributes, in the order in which they were defined."""
+        types = self.attribute_types
+        names = dict.fromkeys([*(self.attribute_order or ()), *sorted(types)])
+        return [name for name in names if name in types]
 
     def to_spec(self) -> TableSpec:
         """Return the catalog entry that implements this definition."""

@@ -72,7 +72,7 @@ class Service:
         self.worker: Worker | None = None
         """Set if the gateway has several workers."""
         self._body_memory = MemoryBudget()
-        self.counter = TableCounter(self._catalog)
+        self.counter = TableCounter(self._catalog, is_local=bool(backups and backups.is_local))
         self.denials = DenialReporter(database)
         self.authenticator: Authenticator | None = None
         """None while the cluster has no authorization."""

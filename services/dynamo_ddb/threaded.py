@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from typing import Any, Self
 
+from dynamo.process.extras import format_install_line
 from dynamo.process.threaded import BackgroundContext
 from dynamo_client import connect
 from dynamo_ddb.backups.options import BackupOptions, temporary_backups
@@ -11,7 +12,7 @@ from dynamo_ddb.backups.options import BackupOptions, temporary_backups
 try:
     from dynamo_ddb.gateway import TIMEOUT_MS, Listener, running_gateway
 except ModuleNotFoundError as missing:
-    raise ImportError(f"{missing}; pip install 'dynamo-kv[dynamodb]'") from missing
+    raise ImportError(f"{missing}; {format_install_line('dynamodb')}") from missing
 
 
 class ThreadedGateway:

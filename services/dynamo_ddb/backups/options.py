@@ -25,8 +25,8 @@ class BackupOptions(NamedTuple):
     buckets: tuple[str, ...] = ()
     """Each is `BUCKET` or `BUCKET/PREFIX`."""
     is_local: bool = False
-    """For development and tests: recent times are restorable sooner, and all buckets are allowed
-    while the environment names an S3 server on loopback."""
+    """For development and tests: item counts are current, recent times are restorable sooner, and
+    all buckets are allowed while the environment names an S3 server on loopback."""
     from_regions: str | None = None
     """The regions whose tables it may copy, separated by commas, or `all`. None is its own."""
 

@@ -12,6 +12,7 @@ from itertools import count
 from typing import IO, Any
 from urllib.parse import urlsplit
 
+from dynamo.process.extras import format_install_line
 from dynamo_client import InvalidRequest
 from dynamo_client.backups.single_table import create_s3_client
 from dynamo_ddb.backups.options import BackupOptions
@@ -38,7 +39,7 @@ class BucketPolicy:
         location = options.location or ""
         self._backups = _parse_place(location) if location.startswith("s3://") else None
         if self._allowed and find_spec("boto3") is None:
-            raise InvalidRequest("S3 needs boto3; pip install 'dynamo-kv[backup]'")
+            raise InvalidRequest(f"S3 needs boto3; {format_install_line('backup')}")
 
     def allows(self, bucket: str, prefix: str) -> bool:
         """Return whether all keys with this prefix may be used."""
@@ -70,7 +71,7 @@ class BucketPolicy:
                 cause=cause,
             )
         if find_spec("boto3") is None:
-            raise ValidationException("S3 needs boto3; pip install 'dynamo-kv[backup]'")
+            raise ValidationException(f"S3 needs boto3; {format_install_line('backup')}")
 
 
 class Bucket:

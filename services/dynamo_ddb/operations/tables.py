@@ -4,7 +4,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from dynamo.dynamodb.definition import TableDefinition, is_definition, load_definition
+from dynamo.dynamodb.definition import Statistics, TableDefinition, is_definition, load_definition
 from dynamo.dynamodb.table_rules import check_unprotected
 from dynamo_client import InvalidRequest, TableExists, TableInfo, UnknownTable
 from dynamo_ddb.auth.stream_readers import list_readers
@@ -59,9 +59,10 @@ async def describe_table(context: Context, request: Members) -> Members:
         may_read = readable is None or name in readable  # The reason may quote an item.
         reason = may_read and await context.backups.store.explain_drop(name)
         raise ResourceNotFoundException(f"{missing.message}; {reason}") if reason else missing
+    counts = None
     if table.is_active and await context.backups.residency.allows_table(name):
-        context.counter.request(table)
-    return {"Table": await describe_fully(context, table.info)}
+        counts = await context.counter.request(table)
+    return {"Table": await describe_fully(context, table.info, counts)}
 
 
 async def update_table(context: Context, request: Members) -> Members:
@@ -89,12 +90,15 @@ async def _update_replicas(context: Context, name: str, request: Members) -> Tab
     return info
 
 
-async def describe_fully(context: Context, info: TableInfo) -> Members:
+async def describe_fully(
+    context: Context, info: TableInfo, counts: dict[str, Statistics] | None = None
+) -> Members:
     try:
         regions = await context.catalog.replicas.describe(info, context.region)
     except UnknownTable:
         raise build_not_found(info.name) from None
-    return description.describe_table(info) | regions | await _describe_encryption(context, info)
+    described = description.describe_table(info, counts)
+    return described | regions | await _describe_encryption(context, info)
 
 
 async def _describe_encryption(context: Context, info: TableInfo) -> Members:

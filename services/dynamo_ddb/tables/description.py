@@ -4,6 +4,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from dynamo.dynamodb.definition import (
     IndexDefinition,
     Keys,
@@ -17,9 +19,11 @@ from dynamo_ddb.names import build_arn
 from dynamo_ddb.tables.throughput import WARM
 
 
-def describe_table(info: TableInfo) -> dict[str, Any]:
-    """Return the description in the responses of the table operations."""
+def describe_table(info: TableInfo, counts: dict[str, Statistics] | None = None) -> dict[str, Any]:
+    """Return the table operations' description. `counts` replaces the stored statistics."""
     table = load_definition(info.spec.metadata)
+    if counts is not None:
+        table = replace(table, statistics=counts)
     statistics = table.statistics.get("", Statistics())
     is_updating = any(log.state in ("enabling", "disabling") for log in info.logs)
     description = {
@@ -30,8 +34,8 @@ def describe_table(info: TableInfo) -> dict[str, Any]:
         "CreationDateTime": info.created_ms / 1000,
         "KeySchema": describe_keys(table.keys),
         "AttributeDefinitions": [
-            {"AttributeName": name, "AttributeType": type}
-            for name, type in sorted(table.attribute_types.items())
+            {"AttributeName": name, "AttributeType": table.attribute_types[name]}
+            for name in table.list_attributes()
         ],
         "ProvisionedThroughput": _describe_throughput(table.throughput),
         **_describe_capacity(table),

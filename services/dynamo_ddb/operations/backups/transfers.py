@@ -4,6 +4,7 @@ import re
 from importlib.util import find_spec
 from uuid import UUID
 
+from dynamo.process.extras import format_install_line
 from dynamo_ddb.clock import now_ms
 from dynamo_ddb.errors import (
     DynamoDBError,
@@ -81,7 +82,7 @@ async def import_table(context: Context, request: Members) -> Members:
         raise invalid_parameter("HeaderList has a duplicate name")
     if request["InputFormat"] == "ION" and not (find_spec("amazon") and find_spec("amazon.ion")):
         raise ValidationException(
-            "The InputFormat ION needs amazon.ion on the gateway; pip install 'dynamo-kv[ion]'"
+            f"The InputFormat ION needs amazon.ion on the gateway; {format_install_line('ion')}"
         )
     context.backups.buckets.require(source["S3Bucket"], source.get("S3KeyPrefix", ""))
     task = {"request": request, "readable": context.caller.list_readable_tables()}

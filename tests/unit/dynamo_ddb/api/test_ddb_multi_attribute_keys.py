@@ -278,4 +278,4 @@ def test_an_unused_definition_is_ignored_beside_a_shared_key_attribute(ddb: Clie
         create_table(ddb, types, GlobalSecondaryIndexes=[define("H", ["a"])])
     name = create_table(ddb, types, GlobalSecondaryIndexes=[define("HH", ["a", "pk"])])
     described = ddb.describe_table(TableName=name)["Table"]
-    assert described["AttributeDefinitions"] == build_types(a="S", pk="S")
+    assert described["AttributeDefinitions"] == build_types(pk="S", a="S")

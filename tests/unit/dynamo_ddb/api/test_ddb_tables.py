@@ -139,6 +139,9 @@ def test_a_new_index_is_backfilled_and_counted(
     items = ddb.scan(TableName=table, IndexName="by_size")["Items"]
     assert sorted(item["pk"]["S"] for item in items) == ["a", "d"]
 
+    assert describe(ddb, table)["ItemCount"] == 4, "a local gateway counts at once"
+    assert describe(ddb, table)["GlobalSecondaryIndexes"][0]["ItemCount"] == 2
+    monkeypatch.setattr(statistics, "LOCAL_COUNT_TIMEOUT_S", 0)
     monkeypatch.setattr(statistics, "COUNT_INTERVAL_MS", 0)
     assert poll(lambda: describe(ddb, table)["ItemCount"]) == 4
     assert describe(ddb, table)["GlobalSecondaryIndexes"][0]["ItemCount"] == 2
@@ -241,3 +244,19 @@ def test_incomplete_index_updates_and_odd_tags_are_refused(ddb: Client) -> None:
             ddb.update_table(TableName=table, GlobalSecondaryIndexUpdates=updates)
     with refused("ValidationException", "may contain only"):
         create_table(ddb, Tags=[{"Key": "a", "Value": "100%"}])
+
+
+def test_attribute_definitions_keep_their_order(ddb: Client) -> None:
+    ddb.create_table(
+        TableName="ordered",
+        AttributeDefinitions=build_types(year="N", title="S"),
+        KeySchema=build_key_schema("title", "year"),
+        BillingMode="PAY_PER_REQUEST",
+    )
+    ddb.update_table(
+        TableName="ordered",
+        AttributeDefinitions=build_types(author="S"),
+        GlobalSecondaryIndexUpdates=[{"Create": build_index("by_author", "author")}],
+    )
+    definitions = describe(ddb, "ordered")["AttributeDefinitions"]
+    assert [each["AttributeName"] for each in definitions] == ["year", "title", "author"]

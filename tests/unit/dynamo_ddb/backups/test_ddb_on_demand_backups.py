@@ -79,7 +79,7 @@ def test_overrides_change_billing_and_leave_out_indexes(ddb: Client) -> None:
     copy = restore(ddb, arn, GlobalSecondaryIndexOverride=indexes, **billing)
     table = ddb.describe_table(TableName=copy)["Table"]
     assert [index["IndexName"] for index in table["GlobalSecondaryIndexes"]] == ["kept"]
-    assert [each["AttributeName"] for each in table["AttributeDefinitions"]] == ["a", "pk"]
+    assert [each["AttributeName"] for each in table["AttributeDefinitions"]] == ["pk", "a"]
     assert table["ProvisionedThroughput"]["WriteCapacityUnits"] == 4
     for wrong in (
         {"GlobalSecondaryIndexOverride": [build_index("kept", "b")]},
