@@ -1,4 +1,4 @@
-# `make run` starts a three-node cluster. CONTRIBUTING.md describes the other targets.
+# `make run` starts the cluster of cluster.yml. CONTRIBUTING.md describes the other targets.
 
 # CI prefers the distribution's build, which runs the tests a fifth faster than pyenv's default one.
 PYTHONS := $(if $(CI),/usr/bin/python3) python3 python3.15 python3.14 python3.13 python3.12 python3.11
@@ -48,8 +48,9 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: run wheel portable-wheel test test-all test-system test-operations test-long essential processes foreground peers-extra test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
+# ARGS takes further options of `dynamo-node up`, such as ARGS=--no-restart.
 run: $(RUNNABLE)
-	@$(BIN)/dynamo-node up --data data
+	@$(BIN)/dynamo-node up --config cluster.yml --data data $(if $(filter --verbose,$(ARGS)),,--quiet) $(ARGS)
 
 # The wheel for production, in dist/. Compiling takes about six minutes; without a compiler the wheel
 # is pure Python.
@@ -247,7 +248,7 @@ PIP_INSTALL := $(BIN)/pip install --quiet --no-compile --disable-pip-version-che
 LOCKED = --only-binary :all: --no-binary localstripe -c requirements.lock -e '.[$(EXTRA)]'
 
 # CI tries uv first, which saves a minute. It ignores pip's configuration, so users get pip.
-$(RUNNABLE): EXTRA := examples
+$(RUNNABLE): EXTRA := node
 $(INSTALLED): EXTRA := dev
 $(RUNNABLE) $(INSTALLED): pyproject.toml requirements.lock | $(BIN)/pip
 	@echo "Installing into $(VENV); the first time takes a minute or two."

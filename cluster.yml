@@ -27,6 +27,7 @@ nodes:
   n1: {port: 7400, grpc_port: 7500, metrics_port: 7600, data: data/n1}
   n2: {port: 7401, grpc_port: 7501, metrics_port: 7601, data: data/n2}
   n3: {port: 7402, grpc_port: 7502, metrics_port: 7602, data: data/n3}
+  n4: {port: 7403, grpc_port: 7503, metrics_port: 7603, data: data/n4}
 
 # Tables created at the first start; afterwards use `dynamo table`.
 # n: replicas; r, w: read and write quorums, which overlap when r + w > n. ttl: expiry, such as 30d.

@@ -34,7 +34,7 @@ from dynamo.process import real_time as time
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
-from dynamo.tracing import INSTALL_HINT, is_installed
+from dynamo.tracing import describe_missing_extra, is_installed
 from dynamo.transactions.errors import TableExists
 from dynamo.transactions.storage.layout import find_store_name, name_items
 from dynamo.util.addresses import format_address
@@ -130,7 +130,7 @@ def connect(
     if not (tls is None or tls is False or isinstance(tls, Tls)):
         raise InvalidRequest(f"tls is a {type(tls).__name__}; pass Tls(ca, cert, key) or False")
     if tracing and not is_installed():
-        raise InvalidRequest(INSTALL_HINT)
+        raise InvalidRequest(describe_missing_extra())
     if access_key is None and tls is not False:
         access_key = os.environ.get("DYNAMO_ACCESS_KEY")
     files = Tls.from_environment() if tls is None else tls or None

@@ -20,6 +20,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from dynamo.encryption.errors import DamagedCiphertext, KeyUnavailable, UnknownKey, WrongKey
+from dynamo.process.extras import format_install_line
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -69,7 +70,7 @@ class Keyring:
             from cryptography.exceptions import InvalidTag
         except ImportError:
             raise KeyUnavailable(
-                "encryption needs the cryptography package; pip install 'dynamo-kv[backup]'"
+                f"encryption needs the cryptography package; {format_install_line('backup')}"
             ) from None
         self._invalid_tag = InvalidTag
         self.keys = {key.id: key for key in sorted(keys, key=lambda key: key.id)}

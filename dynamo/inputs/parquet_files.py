@@ -7,6 +7,7 @@ from dynamo.inputs import sizes
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.parquet_probe import COPIES, RowProbe
 from dynamo.inputs.source import Source
+from dynamo.process.extras import format_install_line
 
 _BATCH_ROWS = 1024
 _BATCH_VALUES = 1 << 18
@@ -17,7 +18,7 @@ def read_parquet(source: Source) -> Iterator[dict[str, Any]]:
     try:
         import pyarrow.parquet
     except ModuleNotFoundError:
-        problem = "reading Parquet needs pyarrow; pip install 'dynamo-kv[parquet]'"
+        problem = f"reading Parquet needs pyarrow; {format_install_line('parquet')}"
         raise InputError(source.name, None, problem) from None
     try:
         with pyarrow.parquet.ParquetFile(

@@ -9,6 +9,7 @@ from dynamo.inputs.compression import ZipArchive, join_pieces
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.sizes import TOO_MANY_ELEMENTS
 from dynamo.inputs.source import Source
+from dynamo.process.extras import format_install_line
 
 ROW_TAGS_MAX = 1 << 17
 """XML tags in a row: eight for each of a spreadsheet's 16,384 columns. The same applies to a shared
@@ -28,7 +29,7 @@ def read_sheets(source: Source) -> dict[str, Iterator[list[Any]]]:
     try:
         from openpyxl.reader.excel import ExcelReader
     except ModuleNotFoundError:
-        problem = "reading XLSX needs openpyxl; pip install 'dynamo-kv[xlsx]'"
+        problem = f"reading XLSX needs openpyxl; {format_install_line('xlsx')}"
         raise InputError(source.name, None, problem) from None
     with _translate_errors(source):
         reader: Any = ExcelReader(source.stream, read_only=True, data_only=True, keep_links=False)

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from importlib.util import find_spec
 from typing import NoReturn
 
+from dynamo.process.extras import format_install_line
 from dynamo.terminal import escape_controls
 
 FAILED, INVALID_USAGE = 1, 2
@@ -19,7 +20,7 @@ class Command:
     def require_extra(self) -> None:
         """Exit if a module is missing. Call it before importing what needs them."""
         if missing := ", ".join(name for name in self._modules if find_spec(name) is None):
-            self.fail(f"{missing} not installed; pip install 'dynamo-kv[{self._extra}]'")
+            self.fail(f"{missing} not installed; {format_install_line(self._extra)}")
 
     def fail(self, problem: Exception | str, status: int = FAILED) -> NoReturn:
         """Write the problem to stderr, and exit."""

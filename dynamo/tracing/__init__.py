@@ -2,7 +2,12 @@
 
 from importlib.util import find_spec
 
-INSTALL_HINT = "tracing needs OpenTelemetry; pip install 'dynamo-kv[tracing]'"
+from dynamo.process.extras import format_install_line
+
+
+def describe_missing_extra() -> str:
+    """Return the error for an installation without OpenTelemetry."""
+    return f"tracing needs OpenTelemetry; {format_install_line('tracing')}"
 
 
 def is_installed(module: str = "opentelemetry.trace") -> bool:

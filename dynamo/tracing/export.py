@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from dynamo.tracing import INSTALL_HINT, is_installed
+from dynamo.tracing import describe_missing_extra, is_installed
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
@@ -68,7 +68,7 @@ def build_provider(resource: Mapping[str, str]) -> "TracerProvider | None":
     if _read("OTEL_SDK_DISABLED") == "true":
         return None
     if not is_installed("opentelemetry.exporter.otlp.proto.http"):
-        raise CannotExport(INSTALL_HINT)
+        raise CannotExport(describe_missing_extra())
     from opentelemetry.sdk.resources import OTELResourceDetector, Resource
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.sdk.trace.export import BatchSpanProcessor

@@ -5,6 +5,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import dynamo  # noqa: F401 (installs the aliases of moved modules)
+from dynamo.process.extras import format_install_line
 from dynamo.process.platforms import require_posix
 
 if TYPE_CHECKING:
@@ -31,4 +32,4 @@ def __getattr__(name: str) -> Any:
     try:
         return getattr(import_module(_MODULES[name]), name)
     except ModuleNotFoundError as missing:
-        raise ImportError(f"{missing}; pip install 'dynamo-kv[node]'") from missing
+        raise ImportError(f"{missing}; {format_install_line('node')}") from missing

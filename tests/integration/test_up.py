@@ -7,10 +7,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster_process import NODE_COMMAND, ClusterProcess, run, until
+from cluster_process import NODE_COMMAND, ClusterProcess, Program, free_port, run, until
 from verified_load import wait_until_all_serve
 
+from dynamo.config import builtin
 from dynamo_client import Database, connect
+from dynamo_node.config.renderer import render
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -176,7 +178,39 @@ async def test_startup_conflicts_are_explained(tmp_path: Path) -> None:
 
 
 async def test_print_config_matches_cluster_yml(tmp_path: Path) -> None:
-    printed = await run(*NODE_COMMAND, "up", "--print-config")
+    printed = await run(*NODE_COMMAND, "up", "--print-config", "--nodes", "4")
     repository = (Path(__file__).parents[2] / "cluster.yml").read_text()
     assert printed.status == 0
     assert "\n".join(printed.out) + "\n" == repository
+
+
+async def _read_banner(directory: Path, *options: str) -> tuple[str, list[str]]:
+    """Return stdout, and the lines of stderr until the cluster was ready."""
+    up = Program(*NODE_COMMAND, "up", "--quiet", *options, cwd=directory)
+    try:
+        await until(lambda: "Ctrl-C" in "".join(up.out) or up.status is not None, "the banner")
+        assert up.status is None, up.all_output()
+        return "\n".join(up.out), [*up.err]
+    finally:
+        up.signal(signal.SIGTERM)
+        await up.ended()
+
+
+async def test_settings_that_the_data_overrides_are_reported(tmp_path: Path) -> None:
+    port, file = free_port(2), tmp_path / "cluster.yml"
+    text = render(builtin(1, port=port))
+    file.write_text(text)
+    banner, log = await _read_banner(tmp_path, "--nodes", "1", "--port", str(port))
+    assert "cluster.yml is not used" in banner
+    assert not [line for line in log if '"info"' in line]
+    assert "cluster.yml" not in (await _read_banner(tmp_path, "--config", file.name))[0]
+
+    text = text.replace("\nnodes:\n", f"\nnodes:\n  n2: {{port: {port + 1}, data: elsewhere}}\n")
+    text = text.replace("conflict_rule: siblings}", "conflict_rule: siblings, ttl: 30d}")
+    file.write_text(text.replace("partitions: 256", "partitions: 64"))
+    for _ in range(2):  # until they are applied
+        banner, _ = await _read_banner(tmp_path, "--config", file.name)
+        assert f":{port} table alter cart ttl=30d --wait`" in banner
+        assert "up --config cluster.yml --data data --grow`" in banner
+        assert "cluster.partitions: the data has 256" in banner
+        assert "nodes.n2.data" in banner

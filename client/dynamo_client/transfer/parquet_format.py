@@ -16,6 +16,7 @@ from typing import Any, BinaryIO
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.json_files import parse_json
 from dynamo.inputs.records import Record
+from dynamo.process.extras import format_install_line
 from dynamo_client.transfer.rows import Row, check_json_cells, format_expiry, to_json_values
 
 GROUP_ROWS = 4096
@@ -98,6 +99,6 @@ def _pyarrow() -> Any:
         import pyarrow.parquet
     except ModuleNotFoundError:
         raise InvalidRequest(
-            "Parquet needs pyarrow, which is not installed; pip install 'dynamo-kv[parquet]'"
+            f"Parquet needs pyarrow, which is not installed; {format_install_line('parquet')}"
         ) from None
     return pyarrow

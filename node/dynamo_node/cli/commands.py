@@ -126,7 +126,10 @@ def up(
     nodes: Annotated[
         int | None,
         typer.Option(
-            min=1, max=NODES_MAX, help="Number of nodes (per region), named n1, n2, … [default: 3]"
+            min=1,
+            max=NODES_MAX,
+            help="Number of nodes (per region), named n1, n2, … "
+            "[default: 3, or more if DATA has them]",
         ),
     ] = None,
     data: Annotated[
@@ -153,6 +156,9 @@ def up(
     ] = True,
     verbose: Annotated[
         bool, typer.Option("--verbose", help="On a terminal, show all events, not only warnings.")
+    ] = False,
+    quiet: Annotated[
+        bool, typer.Option("--quiet", help="Show only warnings, also without a terminal.")
     ] = False,
     secure: Annotated[
         bool,
@@ -203,6 +209,8 @@ def up(
 
     Data is kept between runs. Exit status: 0 clean stop, 1 failure, 2 invalid usage.
     """
+    if quiet and verbose:
+        raise typer.BadParameter("cannot be combined with --verbose", param_hint="--quiet")
     cluster = _choose_config(nodes, regions, data, port, config)
     if wan_ms is not None:
         cluster = add_wan_delay(cluster, wan_ms)
@@ -219,7 +227,9 @@ def up(
     origins = tuple(dynamodb_cors_origin or ())
     if origins and dynamodb_port is None:
         raise typer.BadParameter("needs --dynamodb-port", param_hint="--dynamodb-cors-origin")
-    chosen = UpOptions(cluster, data, ready_file, restart, verbose, dynamodb_port, origins, grow)
+    chosen = UpOptions(
+        cluster, data, ready_file, restart, verbose, dynamodb_port, origins, grow, quiet, config
+    )
     raise typer.Exit(run_cluster(chosen))
 
 
@@ -315,10 +325,11 @@ def _choose_config(
 ) -> ClusterConfig:
     if config is None:
         names = () if regions is None else parse_region_names("--regions", regions)
-        chosen = builtin(nodes or 3, str(data), port or 7400, regions=names)
-        if os.path.isfile(saved := data / "cluster.yml"):  # Q is fixed at creation.
-            return replace(chosen, partitions=load(saved).partitions)
-        return chosen
+        saved = load(file) if os.path.isfile(file := data / "cluster.yml") else None
+        stored = len(saved.nodes) if saved and not (names or saved.regions) else 0
+        chosen = builtin(nodes or max(3, stored), str(data), port or 7400, regions=names)
+        # Q is fixed at creation.
+        return replace(chosen, partitions=saved.partitions) if saved else chosen
     if (nodes, regions, port) != (None, None, None):
         raise typer.BadParameter(
             "cannot be combined with --nodes, --regions or --port; set those in the file",

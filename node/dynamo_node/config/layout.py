@@ -17,6 +17,9 @@ from dynamo.ring.ring import Member
 from dynamo.ring.workers import merge_workers
 from dynamo.util.durations import duration_ms
 
+UNAPPLIED_EDITS = "the cluster's data overrides edits of cluster.yml"
+"""The log event."""
+
 Settings = dict[str, str]
 """Values by field, as a command takes them."""
 
@@ -66,6 +69,12 @@ def list_unapplied_edits(last: Layout, new: Layout, cluster: Topology) -> Iterat
             actual = _describe_node(member, cluster.region_of(member.node))
             edits = _find_edits(last.nodes[member.node], new.nodes[member.node], actual)
             yield from _explain_node_edits(member.node, edits, actual)
+
+
+def list_differences(config: ClusterConfig, cluster: Topology) -> list[str]:
+    """Like `list_unapplied_edits`, for every value of the file, whenever it was edited."""
+    layout = describe_layout(config)
+    return [*list_unapplied_edits(Layout({}, {name: {} for name in layout.nodes}), layout, cluster)]
 
 
 def _explain_node_edits(name: str, edits: Settings, actual: Settings) -> Iterator[str]:

@@ -73,7 +73,7 @@ def _parse_cluster(root: Section) -> ClusterConfig:
     _require("", root, "nodes")
     defaults = _section(root, "", "defaults", ("node", "table"))
     node_defaults = _section(defaults, "defaults", "node", _NODE_KEYS)
-    table_defaults = _section(defaults, "defaults", "table", _TABLE_KEYS)
+    table_defaults = _read_table_settings("defaults.table", defaults.get("table"))
     return ClusterConfig(
         nodes=tuple(
             _parse_node(name, section, node_defaults)
@@ -117,13 +117,24 @@ def _parse_node(name: str, section: Section, defaults: Section) -> NodeConfig:
 
 
 def _parse_table(name: str, position: int, section: Section, defaults: Section) -> TableConfig:
-    _reject_unknown(f"tables.{name}", section, _TABLE_KEYS)
+    section = _read_table_settings(f"tables.{name}", section)
     table = TableConfig(name=name, **{"id": position, **defaults, **section})
     if table.is_strong and section.get("quorum") == "local":
         raise ConfigError(f"tables.{name}.quorum", STRONG_IS_GLOBAL)
     if warning := describe_ignored(table, section):
         warnings.warn(warning, IgnoredSetting, stacklevel=1)
     return table
+
+
+def _read_table_settings(path: str, value: object) -> Section:
+    """Accept N, R and W in capitals too, as the manual writes them."""
+    section = dict(_mapping(value, path))
+    for capital in filter(section.__contains__, "NRW"):
+        if capital.lower() in section:
+            raise ConfigError(f"{path}.{capital}", f"`{capital.lower()}` is set too; keep one")
+        section[capital.lower()] = section.pop(capital)
+    _reject_unknown(path, section, _TABLE_KEYS)
+    return section
 
 
 def _parse_timing(root: Section) -> Timing:

@@ -144,16 +144,21 @@ class ClusterDirectory:
         write_atomically(self.path / file_name, "".join(f"{name}\n" for name in names))
 
 
+def can_grow(saved: ClusterConfig, requested: ClusterConfig) -> bool:
+    """Return whether `up --grow` can add the further nodes of `requested`."""
+    before, after = ({node.name for node in each.nodes} for each in (saved, requested))
+    return before < after and not (saved.regions or requested.regions)
+
+
 def require_same_cluster(
     saved: ClusterConfig, requested: ClusterConfig, directory: Path, *, grows: bool = False
 ) -> None:
     """Raise ConfigError if `requested` would lose data that was stored under `saved`."""
     before = [node.name for node in saved.nodes]
     after = [node.name for node in requested.nodes]
-    can_grow = set(before) < set(after) and not (saved.regions or requested.regions)
-    if sorted(before) != sorted(after) and not (grows and can_grow):
+    if sorted(before) != sorted(after) and not (grows and can_grow(saved, requested)):
         remedy = "change members with `dynamo member`"
-        if can_grow:
+        if can_grow(saved, requested):
             remedy = f"keep it with --nodes {len(before)}, add nodes with --grow, {remedy}"
         elif saved.regions:
             remedy = f"start it with --config {directory / 'cluster.yml'}"

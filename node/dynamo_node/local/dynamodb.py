@@ -6,6 +6,7 @@ from pathlib import Path
 
 from dynamo.config import ClusterConfig
 from dynamo.process.child import python_command
+from dynamo.process.extras import format_install_line
 from dynamo.process.ports import probe_port
 from dynamo_node.local.secure import certificate_path, is_secured
 from dynamo_node.runtime.directory import CannotStart
@@ -19,7 +20,7 @@ BACKUPS = "dynamodb-backups"
 def check_port(port: int, config: ClusterConfig) -> None:
     """Raise CannotStart unless the gateway is installed and could listen on the port."""
     if find_spec("httptools") is None:
-        raise CannotStart("--dynamodb-port needs httptools; pip install 'dynamo-kv[dynamodb]'")
+        raise CannotStart(f"--dynamodb-port needs httptools; {format_install_line('dynamodb')}")
     for node in config.nodes:
         if any(port in worker.ports() for worker in node.list_workers()):
             raise CannotStart(f"--dynamodb-port {port} is a port of {node.name}; choose another")

@@ -3,7 +3,7 @@
 import json
 import os
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,7 @@ from rich.text import Text
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.process.files import write_atomically
 from dynamo.process.reporter import Reporter, locate_command, shorten_path
+from dynamo_node.config.layout import UNAPPLIED_EDITS
 from dynamo_node.local import dynamodb
 from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.local.secure import certificate_path, is_secured, root_files
@@ -25,11 +26,20 @@ class StatusReporter(Reporter):
     """Reports the state of a local cluster to the terminal and the ready file."""
 
     def __init__(
-        self, config: ClusterConfig, directory: ClusterDirectory, ready_file: Path | None
+        self,
+        config: ClusterConfig,
+        directory: ClusterDirectory,
+        ready_file: Path | None,
+        config_file: Path | None = None,
+        overridden: Sequence[str] = (),
     ) -> None:
+        """`overridden` has the settings of `config_file` that the nodes were not given."""
         super().__init__("dynamo-node up")
         self._config = config
         self._directory = directory
+        self._config_file, self._overridden = config_file, overridden
+        self._differences: Sequence[str] = ()
+        """Between the configured layout and the stored one, as reported like `_members`."""
         self._ready_file = ready_file.absolute() if ready_file else None
         names = [str(node.name) for node in config.nodes]
         self._width = max(len(name) for name in names)
@@ -66,6 +76,8 @@ class StatusReporter(Reporter):
 
     def on_output(self, name: str, line: str) -> None:
         """Print the line with a coloured node name."""
+        if UNAPPLIED_EDITS in line and self._config_file and not self._announced:
+            return  # The banner lists them once for all nodes.
         prefix = (f"{name:<{self._width}} | ", self._colour.get(name, "white"))
         self._err.print(Text.assemble(prefix, Text.from_ansi(line.rstrip())))
 
@@ -75,6 +87,7 @@ class StatusReporter(Reporter):
             self._gateway = details
             return
         self._members = details.get("members", {})
+        self._differences = () if self._directory.added else details.get("differences", ())
         self._directory.mark_bootstrapped(name)
 
     def on_retired(self, name: str) -> None:
@@ -168,7 +181,18 @@ class StatusReporter(Reporter):
             show(Text.assemble("     ", (f"{self._client_command()} get {table} alice", "bold")))
         if config.regions:
             show(Text.assemble("     ", (f"{self._client_command()} region status", "bold")))
+        self._warn_of_unused_settings()
         show(Text("Press Ctrl-C to stop."))
+
+    def _warn_of_unused_settings(self) -> None:
+        file, lines = self._config_file, [*self._overridden, *self._differences]
+        if file is not None and lines:
+            head = f"warning: the cluster's data overrides these settings of {file}. To apply them:"
+            text = "\n  ".join([head, *lines]).replace("`dynamo ", f"`{self._client_command()} ")
+            self._out.print(Text(text, "yellow"))
+        elif file is None and Path("cluster.yml").is_file() and Path.cwd() != self._directory.path:
+            note = "note: ./cluster.yml is not used; to use it, pass --config cluster.yml"
+            self._out.print(Text(note, "yellow"))
 
     def _print_membership_changes(self) -> None:
         """List nodes that have joined or left; `up` starts only those in cluster.yml."""

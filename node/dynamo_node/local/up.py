@@ -16,6 +16,7 @@ from dynamo.process.streams import protect_standard_streams
 from dynamo.process.supervisor import Supervisor
 from dynamo_node.local import dynamodb
 from dynamo_node.local.cluster_directory import ClusterDirectory
+from dynamo_node.local.overrides import fit_to_directory
 from dynamo_node.local.ports import require_free
 from dynamo_node.local.reporter import StatusReporter
 from dynamo_node.runtime.directory import HasLeft
@@ -33,21 +34,29 @@ class UpOptions:
     dynamodb_port: int | None = None
     cors_origins: tuple[str, ...] = ()
     grow: bool = False
+    quiet: bool = False
+    config_file: Path | None = None
+    """The file that `config` was read from."""
 
 
 def up(options: UpOptions) -> int:
     """Run until a stop signal and return the exit status. Raises ConfigError, CannotStart."""
     protect_standard_streams()
-    resolved = _resolve_workers(options.config)
     directory = ClusterDirectory(options.data)
     with directory.lock():
+        requested, file, overridden = options.config, options.config_file, list[str]()
+        if file is not None:
+            requested, overridden = fit_to_directory(
+                requested, file, options.data, grows=options.grow
+            )
+        resolved = _resolve_workers(requested)
         require_free(resolved.nodes)
         if options.dynamodb_port is not None:
             dynamodb.check_port(options.dynamodb_port, resolved)
         config = directory.adopt(
-            options.config, encrypts_new=options.dynamodb_port is not None, grows=options.grow
+            requested, encrypts_new=options.dynamodb_port is not None, grows=options.grow
         )
-        reporter = StatusReporter(config, directory, options.ready_file)
+        reporter = StatusReporter(config, directory, options.ready_file, file, overridden)
         reporter.prepare()
         try:
             return asyncio.run(_supervise(config, directory, reporter, options))
@@ -75,8 +84,10 @@ async def _supervise(
     options: UpOptions,
 ) -> int:
     seeds = ",".join(node.seed for node in config.nodes if node.name not in directory.added)
+    is_quiet = not options.verbose and (options.quiet or sys.stderr.isatty())
+    level = "warning" if is_quiet else "info"
     programs = [
-        SocketProgram(node.name, partial(_command, directory, options.verbose, node.name, seeds))
+        SocketProgram(node.name, partial(_command, directory, level, node.name, seeds))
         for node in config.nodes
     ]
     stages = [programs]
@@ -102,14 +113,13 @@ async def _finish_growth(
 
 
 def _command(
-    directory: ClusterDirectory, verbose: bool, name: str, seeds: str, readiness_fd: int
+    directory: ClusterDirectory, log_level: str, name: str, seeds: str, readiness_fd: int
 ) -> Sequence[str]:
     """Build the command for one start of a node."""
-    is_terminal = sys.stderr.isatty()
     options = ["--config", str(directory.config_file), "--name", name]
     options += ["--lifeline-fd", str(readiness_fd)]
-    options += ["--log-format", "text" if is_terminal else "json"]
-    options += ["--log-level", "warning" if is_terminal and not verbose else "info"]
+    options += ["--log-format", "text" if sys.stderr.isatty() else "json"]
+    options += ["--log-level", log_level]
     if directory.needs_bootstrap(name):
         options.append("--bootstrap")
     elif name in directory.added:

@@ -1,6 +1,6 @@
 """Export a node's spans, as the standard `OTEL_` variables direct."""
 
-from dynamo.tracing import INSTALL_HINT, is_installed
+from dynamo.tracing import describe_missing_extra, is_installed
 from dynamo.tracing.export import CannotExport, build_provider
 from dynamo_node.runtime.directory import CannotStart
 
@@ -8,7 +8,7 @@ from dynamo_node.runtime.directory import CannotStart
 def start_exporting(cluster: str, node: str) -> None:
     """Install the global tracer provider, which flushes at exit. Raises CannotStart."""
     if not is_installed():
-        raise CannotStart(INSTALL_HINT)
+        raise CannotStart(describe_missing_extra())
     from opentelemetry import trace
 
     resource = {

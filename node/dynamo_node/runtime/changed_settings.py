@@ -6,11 +6,13 @@ whose settings are those of its last start is never refused.
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import astuple, replace
 from hashlib import sha256
 from pathlib import Path
 
 import msgspec
+import structlog
 
 from dynamo.config import ClusterConfig, ConfigError, Limits
 from dynamo.errors import TlsFailed
@@ -28,7 +30,7 @@ from dynamo.util.addresses import format_address
 from dynamo.wire import Hello
 from dynamo.wire.tls.errors import TLS_REQUIRED
 from dynamo_node.config import rollout
-from dynamo_node.config.layout import Layout, describe_layout, list_unapplied_edits
+from dynamo_node.config.layout import UNAPPLIED_EDITS, Layout, describe_layout, list_unapplied_edits
 from dynamo_node.config.rollout import StartSettings
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.directory import CannotStart
@@ -93,7 +95,7 @@ class SettingsCheck:
             if last != self._describe() and (last or not is_empty):
                 await self._refuse_conflicts(last, topology, peers, failures)
         if recorded and recorded.layout and not is_empty:
-            await self._refuse_layout_edits(recorded.layout, topology)
+            await self._check_layout_edits(recorded.layout, topology)
         self._record(recorded)
 
     def _describe(self) -> StartSettings:
@@ -161,23 +163,25 @@ class SettingsCheck:
         await asyncio.gather(*map(visit, {*seeds, *listed}))
         return dict(peers.values()), failures
 
-    async def _refuse_layout_edits(self, last: Layout, stored: Topology) -> None:
+    async def _check_layout_edits(self, last: Layout, stored: Topology) -> None:
         """Such an edit is harmless, so refuse it only as the first node while all others run."""
         new = describe_layout(self.config)
         if not any(list_unapplied_edits(last, new, stored)):
             return
         peers, _ = await self._survey(stored, ())
-        if not peers or new.compute_digest() in {peer.layout for peer in peers.values()}:
-            return
-        try:  # The command may have run while this node was stopped.
+        current, is_first = stored, False
+        if peers:  # The command may have run while this node was stopped.
             newest = max(peers, key=lambda seed: peers[seed].epoch)
-            current = await fetch_topology(newest, self.config, self._tls)
-        except CannotStart:
+            with suppress(CannotStart):
+                current = await fetch_topology(newest, self.config, self._tls)
+                is_first = new.compute_digest() not in {peer.layout for peer in peers.values()}
+        if not (edits := [*list_unapplied_edits(last, new, current)]):
             return
         running = {peer.name for peer in peers.values()}
         absent = {at for at in current.members if not index_of(at)} - running
-        if absent == {self._me.name} and (edits := [*list_unapplied_edits(last, new, current)]):
+        if absent == {self._me.name} and is_first:
             raise CannotStart(rollout.explain_layout_edits(edits))
+        structlog.get_logger().warning(UNAPPLIED_EDITS, to_apply=edits)
 
     async def _refuse_conflicts(
         self,

@@ -21,6 +21,7 @@ from dynamo.process.signals import stop_signal
 from dynamo.process.workers.pool import HUNG_AFTER_S
 from dynamo.util.addresses import format_address
 from dynamo_node.api.servers import run_servers
+from dynamo_node.config.layout import list_differences
 from dynamo_node.network import descriptors
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.assembly import Origin, OriginFinder, running_node
@@ -34,6 +35,8 @@ from dynamo_node.workers.supervision import NodeWorkers
 SWITCH_INTERVAL_S = 0.0005
 """How long the event loop may hold the GIL while a storage thread waits. LMDB releases the GIL
 after every item, so Python's default of 5 ms makes checkpoints under load 20 times slower."""
+DIFFERENCES_REPORTED = 20
+"""Keeps the readiness report, which is one line, within a socket's buffer."""
 PEER_WAIT_S = 2.0
 """How long startup waits for unresponsive peers before reporting readiness. Raising it slows
 startup while a host is down; lowering it lets the first requests fail for lack of a quorum."""
@@ -118,7 +121,10 @@ async def serve(
             _require_member(node, me, starter)
         members = _list_nodes(node)
         ports = {"port": me.port, "grpc_port": me.grpc_port, "metrics_port": me.metrics_port}
-        ready({**ports, "members": members})
+        differences = list_differences(config, node.core.topology)
+        if more := differences[DIFFERENCES_REPORTED:]:
+            differences[DIFFERENCES_REPORTED:] = [f"and {len(more)} more"]
+        ready({**ports, "members": members, "differences": differences})
         if starter is not None:
             _run_beside(stack, node, starter.join(node))
         elif name not in members and parent is None:

@@ -35,8 +35,8 @@ tables:
 
 
 def test_the_repository_shows_the_builtin_configuration() -> None:
-    assert CLUSTER_YML.read_text(encoding="utf-8") == TEXT
-    assert load(CLUSTER_YML) == builtin()
+    assert CLUSTER_YML.read_text(encoding="utf-8") == render(builtin(4))
+    assert load(CLUSTER_YML) == builtin(4)
 
 
 def test_defaults_reach_nodes_and_tables() -> None:
@@ -213,3 +213,9 @@ def test_merge_keys_exponents_and_utf16(tmp_path: Path) -> None:
     config = load(file)
     assert (config.name, config.nodes[0].name, config.nodes[0].weight) == ("12e3", "1e3", 0.5)
     assert [(table.n, table.ttl) for table in config.tables] == [(1, "1h"), (1, "2h")]
+
+
+def test_quorums_may_be_capitals() -> None:
+    assert parse(TEXT.replace(" n: 3, r: 2, w: 2", " N: 3, R: 2, W: 2")) == builtin()
+    with pytest.raises(ConfigFileError, match="set too"):
+        parse(TEXT.replace(" r: 2,", " r: 2, R: 1,"))

@@ -41,7 +41,10 @@ def test_help_everywhere(command: Command) -> None:
 
 
 def test_print_config(command: Command) -> None:
-    assert command("up", "--print-config")[:2] == (0, CLUSTER_YML.read_text(encoding="utf-8"))
+    assert command("up", "--print-config", "--nodes", "4")[:2] == (
+        0,
+        CLUSTER_YML.read_text(encoding="utf-8"),
+    )
     _, text, _ = command("up", "--print-config", "--nodes", "5", "--port", "8000", "--data", "d")
     assert parse(text) == builtin(5, "d", 8000)
     _, text, _ = command("up", "--print-config", "--exchange-interval-ms", "30000")
@@ -53,6 +56,7 @@ CLUSTER_YML = Path(__file__).resolve().parents[3] / "cluster.yml"
 WRONG = [
     [],
     ["down"],
+    ["up", "--quiet", "--verbose"],
     ["up", "--nodes", "0"],
     ["up", "--nodes", "101"],
     ["up", "--port", "http"],

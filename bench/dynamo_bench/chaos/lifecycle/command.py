@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from dynamo.process.extras import format_install_line
 from dynamo_bench.chaos.lifecycle.events import ALL_EVENTS
 from dynamo_bench.chaos.lifecycle.events.regions import SEQUENCE
 from dynamo_bench.chaos.lifecycle.run import Plan, Result, run_sequence
@@ -50,7 +51,7 @@ def lifecycle(
     Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
     """
     if find_spec("boto3") is None:
-        raise CannotMeasure("boto3 not installed; pip install 'dynamo-kv[bench]'")
+        raise CannotMeasure(f"boto3 not installed; {format_install_line('bench')}")
     names = [] if events is None else events.split(",")
     if unknown := [name for name in names if name not in ALL_EVENTS]:
         problem = f"unknown event {unknown[0]!r}; choose from {', '.join(ALL_EVENTS)}"

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Protocol
 
 from dynamo.errors import InvalidRequest
+from dynamo.process.extras import format_install_line
 from dynamo.process.files import create_directory, create_private_file, overwrite_private_file
 from dynamo_client.backups.repository.files import (
     LocationError,
@@ -57,7 +58,7 @@ def open_location(name: str) -> Location:
         try:
             from dynamo_client.backups.repository.s3 import S3Location
         except ImportError:
-            raise InvalidRequest("S3 needs boto3; pip install 'dynamo-kv[backup]'") from None
+            raise InvalidRequest(f"S3 needs boto3; {format_install_line('backup')}") from None
         return S3Location(name)
     # A typo or pathlib turns s3:// into s3:/, which would silently be a local directory.
     if "://" in name or name.lower().startswith("s3:") or not name:

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from bench_samples import run_bench
 
+from dynamo.process.extras import format_install_line
 from dynamo_bench.performance.retail.dataset import SAMPLE
 
 
@@ -77,7 +78,7 @@ def test_a_missing_extra_is_named(
         "dynamo.process.command.find_spec", lambda name: None if name == "hdrh" else name
     )
     assert run_bench("run") == 1
-    assert "hdrh not installed; pip install 'dynamo-kv[bench]'" in capsys.readouterr().err
+    assert f"hdrh not installed; {format_install_line('bench')}" in capsys.readouterr().err
 
 
 def test_data_rejects_the_wrong_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

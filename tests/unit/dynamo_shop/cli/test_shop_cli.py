@@ -17,6 +17,7 @@ from packaging.utils import canonicalize_name
 from shop_store import MemoryStore
 
 from dynamo.config import builtin
+from dynamo.process.extras import format_install_line
 from dynamo.process.logs import log_as_json
 from dynamo_client import InvalidRequest
 from dynamo_shop.cli import main, payment
@@ -53,7 +54,7 @@ def test_every_missing_library_of_the_extra_is_named(
     monkeypatch.setattr("dynamo.process.command.find_spec", lambda name: None)
     status, _, errors = command("serve")
     modules, _, remedy = errors.removeprefix("dynamo-shop: ").partition(" not installed; ")
-    assert (status, remedy) == (1, "pip install 'dynamo-kv[shop]'\n")
+    assert (status, remedy) == (1, f"{format_install_line('shop')}\n")
     providers = packages_distributions()
     named = {canonicalize_name(name) for each in modules.split(", ") for name in providers[each]}
     assert declared - named == {"dynamo-kv"}

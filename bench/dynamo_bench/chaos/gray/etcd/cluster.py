@@ -9,6 +9,7 @@ from pathlib import Path
 from signal import SIGKILL, Signals
 
 from dynamo.process.child import ChildProcess, tie_to_parent
+from dynamo.process.extras import format_install_line
 from dynamo_bench.harness.etcd import build_etcd_options
 from dynamo_bench.harness.network.addresses import NodeAddress
 from dynamo_bench.harness.nodes import STOP_TIMEOUT_S
@@ -69,4 +70,4 @@ def find_missing_etcd() -> str:
     """Return what is not installed; empty if nothing."""
     if shutil.which("etcd") is None:
         return "etcd is missing: apt-get install etcd-server"
-    return "" if find_spec("aetcd") else "aetcd is missing: pip install 'dynamo-kv[peers]'"
+    return "" if find_spec("aetcd") else f"aetcd is missing: {format_install_line('peers')}"

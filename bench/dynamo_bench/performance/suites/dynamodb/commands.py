@@ -12,6 +12,7 @@ import typer
 import uvloop
 from rich.console import RenderableType
 
+from dynamo.process.extras import format_install_line
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster, read_status_bytes
 from dynamo_bench.harness.options import Directory, Json, Release, Rounds, Seconds, refuse_options
@@ -139,7 +140,7 @@ def dynamodb_retail(
         return
     refuse_options(context, ["fault_seconds"], "needs --sick-nodes")
     if find_spec("boto3") is None:
-        raise CannotMeasure("boto3 not installed; pip install 'dynamo-kv[bench]'")
+        raise CannotMeasure(f"boto3 not installed; {format_install_line('bench')}")
     invoices = _read_invoices(file, lines)
 
     async def run() -> tuple[float, Report, int]:

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 import msgspec
 import structlog
 
+from dynamo.process.extras import format_install_line
 from dynamo_shop.domain.errors import CannotServe, FailedPrecondition, InvalidArgument, PeerFailed
 from dynamo_shop.domain.stripe_settings import StripeSettings
 from dynamo_shop.services.payment.stripe.objects import Event, Problem, Subject
@@ -40,7 +41,7 @@ def import_library() -> Any:
     try:
         import stripe
     except ImportError:
-        raise CannotServe("Stripe needs its library: pip install 'dynamo-kv[stripe]'") from None
+        raise CannotServe(f"Stripe needs its library: {format_install_line('stripe')}") from None
     stripe.enable_telemetry = False
     return stripe
 
