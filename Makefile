@@ -23,7 +23,7 @@ UNCOMPILED := $(addprefix tests/unit/dynamo/,membership process testing ring/tes
     $(wildcard tests/unit/dynamo_client/test_cli_*.py) tests/unit/dynamo_client/test_transfer.py
 # CPU-bound tests in virtual time.
 VIRTUAL := tests/simulation tests/properties tests/guarantees/scenarios tests/guarantees/paper tests/unit/dynamo/membership tests/unit/dynamo/testing
-# The process tests that `make test` includes: the guarantees, and the data of earlier releases.
+# The process tests that `make test-rest` includes: the guarantees, and the data of earlier releases.
 ESSENTIAL := tests/guarantees tests/integration/test_chaos.py tests/compatibility/test_released_data.py
 # The long tests that every change must pass.
 OPERATIONS := $(addprefix tests/integration/,test_ring_changes.py test_continuous_backup.py \
@@ -46,7 +46,7 @@ refuse = $(foreach name,$1,$(if $(findstring command,$(origin $(name))),$(error 
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run wheel portable-wheel test test-all test-system test-operations test-long essential processes foreground peers-extra test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run wheel portable-wheel test test-rest test-all test-system test-operations test-long essential processes foreground peers-extra test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
 # ARGS takes further options of `dynamo-node up`, such as ARGS=--no-restart.
 run: $(RUNNABLE)
@@ -70,8 +70,12 @@ portable-wheel: $(if $(WHEEL),,wheel) | $(BIN)/pip
 	@$(PIP_INSTALL) 'auditwheel>=6' patchelf
 	PATH="$(CURDIR)/$(BIN):$$PATH" auditwheel repair --plat $(MANYLINUX) --wheel-dir dist/portable $(or $(WHEEL),dist/dynamo_kv-*.whl)
 
-# Install first. Then run the real-time tests, with the CPU-bound work beside them at low priority.
+# tests/support/short_suite.py chooses the tests.
 test: tidy
+	$(BIN)/pytest $(PYTEST_STAGE) -m short
+
+# The other real-time tests, with the CPU-bound work beside them at low priority.
+test-rest: tidy
 	@$(MAKE) --no-print-directory -j 2 foreground background
 
 # The other process tests, with the compiled core's build and tests beside them.
@@ -88,7 +92,7 @@ test-fast: tidy
 
 # Adds the long tests (more seeds, the larger process tests) and all Hypothesis examples.
 test-all: export ALL_EXAMPLES = 1
-test-all: test test-system test-long
+test-all: test test-rest test-system test-long
 
 # The exclusive tests run even if another one has failed.
 test-long: $(INSTALLED)
@@ -128,16 +132,16 @@ types: $(INSTALLED)
 	@$(TIMED) $(NICE) $(BIN)/mypy
 
 real: $(INSTALLED)
-	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'not (long or integration)' $(VIRTUAL:%=--ignore=%)
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'not (short or long or integration)' $(VIRTUAL:%=--ignore=%)
 
 essential: $(INSTALLED)
-	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'integration and not long' $(ESSENTIAL)
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'integration and not (short or long)' $(ESSENTIAL)
 
 processes: $(INSTALLED)
-	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'integration and not long' $(addprefix --ignore=,$(VIRTUAL) $(ESSENTIAL))
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'integration and not (short or long)' $(addprefix --ignore=,$(VIRTUAL) $(ESSENTIAL))
 
 virtual: $(INSTALLED)
-	@$(TIMED) $(NICE) $(BIN)/pytest $(PYTEST_STAGE) -m 'not long' -p no:cacheprovider $(VIRTUAL)
+	@$(TIMED) $(NICE) $(BIN)/pytest $(PYTEST_STAGE) -m 'not (short or long)' -p no:cacheprovider $(VIRTUAL)
 
 # 5,000 seeds take hours; docs/internals/testing.md has the options. Fewer: SEEDS=150; one: SEED=42;
 # new ones for a limited time: FIRST=100000 MINUTES=60.

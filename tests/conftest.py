@@ -8,6 +8,8 @@ import structlog
 from example_counts import scale_examples
 from forbidden_skips import pytest_runtest_makereport as pytest_runtest_makereport
 from hypothesis import HealthCheck, settings
+from short_suite import pytest_collection_modifyitems as pytest_collection_modifyitems
+from short_suite import pytest_ignore_collect as pytest_ignore_collect
 from stolen_tests import pytest_runtest_protocol as pytest_runtest_protocol
 from stolen_tests import pytest_runtestloop as pytest_runtestloop
 

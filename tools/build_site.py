@@ -95,9 +95,9 @@ def _render(root: Path, source: Path) -> str:
 
 
 def _build_navigation(root: Path, pages: list[Path]) -> list[dict[str, list[str]]]:
-    """Group the pages by folder, in the order of the README's contents and the shop's."""
-    readme, shop = root / "README.md", root / "docs/shop/README.md"
-    listed = _list_links(readme) + (_list_links(shop) if shop.exists() else [])
+    """Group the pages by folder, in the order of the manual's contents and the shop's."""
+    contents, shop = root / "docs/contents.md", root / "docs/shop/README.md"
+    listed = [link for page in (contents, shop) if page.exists() for link in _list_links(page)]
     last_mention = {page: position for position, page in enumerate(listed)} | {shop: -1}
     ordered = sorted(pages, key=lambda page: (last_mention.get(page, len(listed)), page))
     paths = [_locate(root, page) for page in ordered if not _is_decision(page)]

@@ -1,4 +1,4 @@
-"""The guarantees hold in 150 simulated clusters; `make test` runs the first 10."""
+"""The guarantees hold in 150 simulated clusters; `.ci/run` runs the first 10."""
 
 from collections import Counter
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Linearizability (P7) and complete streams in 150 simulated clusters; `make test` runs 10."""
+"""Linearizability (P7) and complete streams in 150 simulated clusters; `.ci/run` runs 10."""
 
 import pytest
 from mutations.strong import BATCHES, CORRUPTION, NEW_ITEMS
