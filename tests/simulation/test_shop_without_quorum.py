@@ -285,6 +285,25 @@ def test_logout_keeps_a_line_that_was_added_on_the_other_side(tmp_path):
     run_two_shops(tmp_path, scenario)
 
 
+@pytest.mark.parametrize("fault", [partition, one_node_left])
+def test_logout_on_one_replica_ends_the_session_without_a_retry(tmp_path, fault):
+    async def scenario(simulation, minority, majority):
+        ann = await Shopper(minority).register("ann")
+        copy = move(ann, majority)
+        async with fault(simulation):
+            await simulation.passing(6000)
+            await ann.add_to_cart("mug")
+            assert "You are signed out" in (await ann.submit("/logout")).text
+        await simulation.passing(60_000)
+        for browser in (ann, copy):
+            assert (await browser.client.get("/api/me")).status_code == 401
+        await ann.open("/login")
+        await ann.submit("/login", email="ann@example.com", password=PASSWORD)
+        assert await read_cart(ann.client) == {"mug": 1}
+
+    run_two_shops(tmp_path, scenario)
+
+
 def test_logins_and_logouts_on_the_other_side(tmp_path):
     async def scenario(simulation, minority, majority):
         ann, guest = await Shopper(minority).register("ann"), Shopper(minority)

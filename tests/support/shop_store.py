@@ -320,6 +320,7 @@ class MemoryTable:
         context: bytes | None = None,
         *,
         sort_key: Key = b"",
+        w: int | None = None,
         timeout_ms: float | None = None,
         ttl: Any = None,
     ) -> bytes:

@@ -19,10 +19,12 @@ from dynamo_shop.gateway.guard import Guard
 from dynamo_shop.gateway.health import HealthPage
 from dynamo_shop.gateway.rest.endpoints import build_endpoint
 from dynamo_shop.gateway.rest.openapi import OpenApi
+from dynamo_shop.gateway.route import Route
 from dynamo_shop.gateway.route_index import RouteIndex
 from dynamo_shop.gateway.routes import load_routes
 from dynamo_shop.gateway.shedding import Shedder
 from dynamo_shop.gateway.storefront.endpoints import Storefront, wants_page
+from dynamo_shop.gateway.storefront.page import Page
 from dynamo_shop.gateway.storefront.pages import PAGES
 from dynamo_shop.gateway.visit import Gateway
 
@@ -43,9 +45,9 @@ def create_app(gateway: Gateway) -> ASGIApp:
         methods = ["GET", "HEAD"] if route.method == "GET" else [route.method]
         app.add_api_route(route.path, build_endpoint(gateway, route), methods=methods)
     app.routes.insert(0, RouteIndex(app.routes))
-    return Guard(
-        Shedder(app, gateway.load, [*PAGES, *load_routes()]), gateway.rate_limit, gateway.metrics
-    )
+    endpoints: list[Page | Route] = [*PAGES, *load_routes()]
+    exempt = {each.line for each in endpoints if each.action == "sign_out"}
+    return Guard(Shedder(app, gateway.load, endpoints), gateway.rate_limit, gateway.metrics, exempt)
 
 
 @cache

@@ -65,6 +65,12 @@ class Cookies:
         self.set(RETIRED, "|".join(f"{time_ms}:{secret}" for time_ms, secret in kept))
 
     @property
+    def session_id(self) -> str:
+        """The session that the login cookies name, unchecked; or ""."""
+        id = self.get(REFRESH).partition(".")[0]
+        return id if re.fullmatch("[0-9a-f]{32}", id) else ""
+
+    @property
     def _signing_key(self) -> str:
         return self.get(GUEST).partition(".")[0]
 
@@ -78,8 +84,8 @@ class Cookies:
         return hashlib.sha256(f"csrf {self.get(REFRESH)}".encode()).hexdigest()
 
 
-def check_origin(connection: HTTPConnection) -> None:
-    """Raise HttpError if a browser sent the request on behalf of another origin."""
+def check_origin(connection: HTTPConnection) -> bool:
+    """Return whether a browser vouches for the origin. Raises HttpError for another origin."""
     site, origin = connection.headers.get("sec-fetch-site"), connection.headers.get("origin")
     if site is not None:
         is_own = site in ("same-origin", "none")
@@ -87,6 +93,7 @@ def check_origin(connection: HTTPConnection) -> None:
         is_own = origin is None or origin.partition("://")[2] == connection.headers.get("host")
     if not is_own:
         raise HttpError(403, "CSRF", "the request comes from another site; use a bearer token")
+    return site == "same-origin" or origin is not None
 
 
 async def check_csrf_token(request: Request, cookies: Cookies, accept_earlier: bool) -> None:

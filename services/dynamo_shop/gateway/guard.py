@@ -7,6 +7,7 @@ import asyncio
 import ipaddress
 import math
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -70,7 +71,11 @@ class RateLimit:
 
 
 class Guard:
-    def __init__(self, app: ASGIApp, rate_limit: RateLimit, metrics: Metrics) -> None:
+    def __init__(
+        self, app: ASGIApp, rate_limit: RateLimit, metrics: Metrics, exempt: Collection[str] = ()
+    ) -> None:
+        """The `exempt` routes, such as `POST /logout`, apply the rate limit themselves."""
+        self._exempt = exempt
         self._app, self._rate_limit, self._metrics = app, rate_limit, metrics
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -87,7 +92,8 @@ class Guard:
 
         try:
             _check_head(scope)
-            self._rate_limit.check(get_client_ip(scope))
+            if f"{scope.get('method')} {scope['path']}" not in self._exempt:
+                self._rate_limit.check(get_client_ip(scope))
         except HttpError as error:
             return await error.to_response()(scope, receive, send_with_headers)
         if scope["type"] == "http":

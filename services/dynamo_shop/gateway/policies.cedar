@@ -1,7 +1,7 @@
 // Anything that no policy permits is denied. A principal is a Guest or a User; every User is in
 // Role::"customer". `resource.owner` is the User that an order, offer or other record belongs to.
 
-permit (principal, action in [Action::"browse", Action::"sign_in"], resource);
+permit (principal, action in [Action::"browse", Action::"sign_in", Action::"sign_out"], resource);
 
 // The gateway derives the cart id from the caller, so no request can name another cart.
 permit (principal, action == Action::"use_cart", resource);

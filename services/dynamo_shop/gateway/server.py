@@ -42,7 +42,11 @@ async def serve_gateway(gateway: Gateway, options: ListenOptions) -> None:
         await stack.enter_async_context(gateway.peers)
         if options.metrics_port is not None:
             stack.enter_context(gateway.metrics.serve_http(options.host, options.metrics_port))
-        for work in (gateway.load.run(), follow_config(gateway.flags, gateway.peers)):
+        for work in (
+            gateway.load.run(),
+            gateway.revocations.run(),
+            follow_config(gateway.flags, gateway.peers),
+        ):
             stack.callback(asyncio.create_task(work).cancel)
         port = await stack.enter_async_context(listen(gateway, options))
         with ready_file(options.ready_file, options.host, port):

@@ -56,6 +56,7 @@ from dynamo_shop.gateway.guard import RateLimit, get_client_ip, name_route
 from dynamo_shop.gateway.parsing import build_request, find_parent
 from dynamo_shop.gateway.policy import OWNED_ACTIONS, is_allowed
 from dynamo_shop.gateway.quorum_watch import QuorumWatch
+from dynamo_shop.gateway.revocations import Revocations
 from dynamo_shop.gateway.route import Owner, Route
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.clients.currencies import MAX_AGE_S, list_currencies
@@ -101,7 +102,8 @@ class Gateway:
         self.peers, self.wall_ms, self.stripe = peers, wall_ms, stripe
         self.rate_limit, self.sign_in_limit = RateLimit(rate_limit), RateLimit(sign_in_limit)
         self.load, self.metrics = LoadMonitor(), Metrics()
-        self.flags, self._bulkheads = Flags(self.load), Bulkheads(self.load)
+        self.flags, self.bulkheads = Flags(self.load), Bulkheads(self.load)
+        self.revocations = Revocations(peers)
         self.verifiers = Cache[None, TokenVerifier](1, VERIFIER_TTL_S)
         self.is_quorum_silent = Cache[None, bool](1, QUORUM_STATE_TTL_S)
         self.currencies = LastingCopy(partial(list_currencies, peers), MAX_AGE_S)
@@ -128,7 +130,10 @@ class Gateway:
         """
         name = name_route(connection.scope)
         with tracing.span(name, connection.headers.get(tracing.HEADER, "")):
-            async with self._bulkheads.admit(traffic):
+            if action == "sign_out":  # nothing may refuse it; see sign_out.py
+                yield Visit(self, connection)
+                return
+            async with self.bulkheads.admit(traffic):
                 visit, token = Visit(self, connection), IS_SHOPPING.set(action in _SHOPPING_ACTIONS)
                 is_read = read_only or connection.scope.get("method") in ("GET", "HEAD")
                 can_repeat = action == "use_cart" or (action == "browse" and is_read)
@@ -155,7 +160,7 @@ class Visit:
         self._access_token = ""
         """As the caller sent it."""
         self._has_merged = False
-        self._session_id = ""
+        self.session_id = ""
         """From a genuine access token, even if its session could not be checked."""
 
     @property
@@ -182,7 +187,7 @@ class Visit:
     @property
     def _guest_secret(self) -> str:
         """The session stands in for the cookie, which a client with a token may not keep."""
-        return self.cookies.get(GUEST) or (self._session_id and _hash(f"cart {self._session_id}"))
+        return self.cookies.get(GUEST) or (self.session_id and _hash(f"cart {self.session_id}"))
 
     @property
     def _guest_id(self) -> str:
@@ -382,7 +387,7 @@ class Visit:
                 raise
             self.login_failure = translate_error(error)
             self.login_failure.unknown = False
-        if self.login_failure and header is not None and not self._session_id:
+        if self.login_failure and header is not None and not self.session_id:
             raise self.login_failure  # its cart could not be found again
 
     async def accept_token(self, token: str) -> None:
@@ -411,15 +416,19 @@ class Visit:
             await self.retire_guest_cart(target)
             self.cookies.rotate_guest()  # or a copy from a revoked login could fill the cart
         if browser:
+            if replaced := self.cookies.session_id:  # signing out could no longer end it
+                await self.gateway.revocations.revoke(replaced)
             await self._keep(tokens)
 
     def forget_session(self) -> None:
         """Delete the login cookies."""
         self.cookies.set(ACCESS, "")
         self.cookies.set(REFRESH, "")
-        self.claims, self._session_id = _GUEST, ""
+        self.claims, self.session_id = _GUEST, ""
 
     async def is_active(self, claims: Claims) -> bool:
+        if self.gateway.revocations.is_pending(claims.session_id):
+            return False
         is_read = self.connection.scope.get("method") in ("GET", "HEAD")
         allow_cached = is_read and set(claims.roles) <= {"customer"}
         try:
@@ -434,6 +443,9 @@ class Visit:
 
     async def _resume_browser_session(self) -> None:
         """Renew an expired access token. If the session has ended, continue as a guest."""
+        if self.gateway.revocations.is_pending(self.cookies.session_id):
+            self.forget_session()
+            return
         claims = await self._verify(self.cookies.get(ACCESS))
         if claims is not None and await self.is_active(claims):
             self.claims = claims
@@ -449,11 +461,11 @@ class Visit:
 
     async def _recover_guest_cart(self) -> None:
         """Release 0.4.0 kept a guest's cart under the user id, which an expired session names."""
-        session_id = self.cookies.get(REFRESH).partition(".")[0]
+        session_id = self.cookies.session_id
         with ignore_reasons(NotFound.reason, InvalidArgument.reason, LimitExceeded.reason):
             session = await self.call("session.Get", session_id=session_id)
             if is_guest(session.user_id) and session.state == session_pb2.SESSION_STATE_EXPIRED:
-                self._session_id = session_id  # concurrent requests then choose the same cookie
+                self.session_id = session_id  # concurrent requests then choose the same cookie
                 await self.call(
                     "cart.MergeCarts", source_cart_id=session.user_id, cart_id=self.cart_id
                 )
@@ -470,7 +482,7 @@ class Visit:
         self._access_token = token
         verifier = await self.gateway.verifiers.get(None, load)
         if claims := verifier.verify(token, self.gateway.wall_ms()):
-            self._session_id = claims.session_id
+            self.session_id = claims.session_id
         return claims
 
     async def _dispatch(self, route: Route, request: Message, values: dict[str, Any]) -> Message:

@@ -56,7 +56,7 @@ class Isolation:
         return cast(AnyTable, _GuardedTable(table, self._check_region))
 
     def guard_quorum(self, table: AnyTable, default_r: int | None = None) -> AnyTable:
-        """Return the table with methods that fail without a quorum, unless their R is 1."""
+        """Return the table with methods that fail without a quorum, unless R or W is 1."""
         return cast(AnyTable, _GuardedTable(table, self._check_quorum, self.silence, default_r))
 
     async def run_with_fallback(
@@ -105,7 +105,7 @@ class _GuardedTable:
         self._silence, self._default_r = silence, default_r
 
     def _needs_quorum(self, options: Mapping[str, Any]) -> bool:
-        return (options.get("r") or self._default_r) != 1
+        return (options.get("r") or options.get("w") or self._default_r) != 1
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._table, name)

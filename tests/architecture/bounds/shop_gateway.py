@@ -17,6 +17,13 @@ SHOP_GATEWAY: tuple[Bound, ...] = (
         f"{_REST_TEST}::test_size_limits",
     ),
     Bound(
+        "revocations that wait for the store",
+        ("dynamo_shop.gateway.revocations:PENDING_MAX",),
+        "a further one is tried once, and a warning is logged",
+        "",
+        "unit/dynamo_shop/gateway/test_storefront_sign_out.py::test_pending_revocations_are_bounded",
+    ),
+    Bound(
         "retired guest carts of a browser",
         ("dynamo_shop.gateway.cookies:RETIRED_MAX",),
         "the oldest is no longer merged",

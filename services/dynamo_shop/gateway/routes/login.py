@@ -8,9 +8,9 @@ from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.order_numbers import parse_order_number
 from dynamo_shop.domain.recipients import check_email
 from dynamo_shop.domain.settings import GUEST_CHECKOUT
-from dynamo_shop.gateway.cookies import GUEST
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.route import ALL, Route
+from dynamo_shop.gateway.sign_out import sign_out
 from dynamo_shop.gateway.visit import Visit
 from dynamo_shop.runtime.peers import ignore_reasons
 
@@ -67,11 +67,7 @@ async def _get_session(visit: Visit, request: object) -> gateway_pb2.BrowserSess
 
 
 async def _log_out(visit: Visit, request: object) -> gateway_pb2.NoContent:
-    await visit.call("session.Revoke", session_id=visit.claims.session_id)
-    if visit.is_registered and visit.cookies.get(GUEST):
-        await visit.retire_guest_cart(visit.user_id)
-        visit.cookies.set(GUEST, "")  # the browser's next user starts without a click history
-    visit.forget_session()
+    await sign_out(visit)
     return gateway_pb2.NoContent()
 
 
@@ -129,8 +125,8 @@ GET_SESSION = _LoginRoute(
 LOG_OUT = _LoginRoute(
     "POST /api/auth/logout",
     "",
-    "use_account",
-    "End the session.",
+    "sign_out",
+    "End the session. Its cookies are deleted even during an outage.",
     handler=_log_out,
     request=gateway_pb2.NoContent,
     response=gateway_pb2.NoContent,

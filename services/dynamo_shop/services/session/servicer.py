@@ -6,8 +6,9 @@ A session id is returned only to its creator or to a caller that has the id or i
 import secrets
 from collections.abc import Callable
 
+from dynamo_client import OutcomeUnknown, Unavailable
 from dynamo_protos.shop import session_pb2, session_pb2_grpc
-from dynamo_shop.domain.errors import InProgress, NotFound
+from dynamo_shop.domain.errors import Indeterminate, InProgress, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -119,7 +120,12 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
     async def Revoke(
         self, request: session_pb2.RevokeSessionRequest, timeout_ms: float
     ) -> session_pb2.Session:
-        return await self._update(request.session_id, revoke_session, timeout_ms)
+        deadline = Deadline(timeout_ms)
+        try:
+            return await self._update(request.session_id, revoke_session, timeout_ms * 0.75)
+        except Unavailable as error:
+            await self._revoke_on_one_replica(store_key(request.session_id), deadline, error)
+            raise Indeterminate("the revocation has not reached a quorum yet") from error
 
     @write_rpc
     async def RevokeAll(
@@ -143,6 +149,21 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
                 user_id, lambda generation: max(generation + 1, now_ms), timeout_ms
             )
         return session_pb2.RevokeAllResponse()
+
+    async def _revoke_on_one_replica(
+        self, key: bytes, deadline: Deadline, failure: Unavailable
+    ) -> None:
+        """Repair spreads this write even if the caller never retries. Raises Unavailable."""
+        try:
+            item = await self._table.get(key, r=1, timeout_ms=deadline.left_ms())
+            session = merge_sessions(map(from_value, item.values))
+            if not session.revoked:
+                value, left_ms = as_value(revoke_session(session)), deadline.left_ms()
+                await self._table.put(key, value, item.context, w=1, timeout_ms=left_ms)
+        except OutcomeUnknown:
+            raise
+        except (Unavailable, NotFound):  # another replica may have the session
+            raise failure from None
 
     async def _read(
         self, session_id: str, deadline: Deadline, allow_cached: bool = False

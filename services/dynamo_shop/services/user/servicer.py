@@ -108,6 +108,8 @@ class UserService(user_pb2_grpc.UserServiceServicer):
                 raise FailedPrecondition("BAD_CREDENTIALS", "the password has just been changed")
             return account._replace(password_hash=new_hash)
 
+        # Sessions also end before the change, because a retry would have the wrong password.
+        await self._logins.end_all(request.user_id, deadline)
         await self._accounts.update(request.user_id, replace, deadline)
         with after_first_write():
             await self._logins.end_all(request.user_id, deadline)

@@ -22,6 +22,7 @@ MATRIX = {
     # action: (allowed on their own record, allowed on another's)
     "browse": (set(ROLES), None),
     "sign_in": (set(ROLES), None),
+    "sign_out": (set(ROLES), None),
     "use_cart": (set(ROLES), None),
     "use_account": (USERS, None),
     "read_own": (USERS, {"staff"}),

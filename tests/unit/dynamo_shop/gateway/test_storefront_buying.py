@@ -238,7 +238,7 @@ async def test_manual_review_picking_and_cancellation(tmp_path: Path) -> None:
         assert "We are checking your order" in page.text
         assert "Many units" not in page.text
         assert "Many units" in (await sam.open("/staff/fraud")).text
-        action, values = sam.page.forms[1]
+        action, values = next(form for form in sam.page.forms if form[0].startswith("/staff/"))
         assert (
             "Nothing to review" in (await sam.post(action, values | {"decision": "approve"})).text
         )

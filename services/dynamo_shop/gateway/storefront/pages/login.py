@@ -7,7 +7,7 @@ from starlette.responses import Response
 
 from dynamo_shop.domain.order_numbers import parse_order_number
 from dynamo_shop.domain.settings import GUEST_CHECKOUT
-from dynamo_shop.gateway.errors import invalid
+from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.routes.login import LOG_OUT, REGISTER, START_GUEST, START_SESSION
 from dynamo_shop.gateway.routes.order import LIST_ORDERS
 from dynamo_shop.gateway.routes.user import GET_ME, UPDATE_ME
@@ -61,7 +61,11 @@ async def sign_in(view: View) -> Response:
 
 
 async def sign_out(view: View) -> Response:
-    await view.run(LOG_OUT)
+    try:
+        await view.run(LOG_OUT)
+    except HttpError as error:
+        if error.reason != "UNAUTHENTICATED":  # another tab has already signed out
+            raise
     view.visit.cookies.set(CURRENCY, "")
     return view.redirect("/", "signed_out")
 
@@ -98,6 +102,6 @@ PAGES = (
     _LoginPage("POST /guest", "sign_in", continue_as_guest, show_login),
     _LoginPage("GET /find-order", "sign_in", show_order_search),
     _LoginPage("POST /find-order", "sign_in", find_order, show_order_search),
-    _LoginPage("POST /logout", "use_account", sign_out),
+    _LoginPage("POST /logout", "sign_out", sign_out),
     Page("POST /currency", "browse", choose_currency),
 )

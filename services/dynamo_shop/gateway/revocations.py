@@ -1,0 +1,59 @@
+"""Revoke sessions, and retry until the store has a quorum again.
+
+Invariant: this process refuses a session for as long as its revocation is pending.
+"""
+
+import asyncio
+from collections import OrderedDict
+from itertools import islice
+
+import structlog
+
+from dynamo_protos.shop import session_pb2, session_pb2_grpc
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.runtime.failures import PERMANENT_CODES
+from dynamo_shop.runtime.peers import Peers, call_peer
+
+PENDING_MAX = 100_000
+"""Beyond this a revocation is not retried, and its session may last until it expires."""
+TIMEOUT_MS = 2_000
+"""Per attempt. Raising it slows signing out in an outage; lowering it leaves more to retries."""
+RETRY_S = 1.0
+CONCURRENT_RETRIES = 16
+
+
+class Revocations:
+    def __init__(self, peers: Peers) -> None:
+        self._peers = peers
+        self._pending: OrderedDict[str, None] = OrderedDict()
+
+    def is_pending(self, session_id: str) -> bool:
+        return session_id in self._pending
+
+    def schedule(self, session_id: str) -> None:
+        """Leave a revocation to `run`."""
+        if len(self._pending) < PENDING_MAX or session_id in self._pending:
+            self._pending[session_id] = None
+            self._pending.move_to_end(session_id)  # one that keeps failing must not block others
+        else:
+            structlog.get_logger().warning("too many pending revocations; one is not retried")
+
+    async def revoke(self, session_id: str) -> bool:
+        """Try once and return whether the session has ended. If not, `run` retries."""
+        self.schedule(session_id)
+        sessions = self._peers.stub("session", session_pb2_grpc.SessionServiceStub)
+        request = session_pb2.RevokeSessionRequest(session_id=session_id)
+        try:
+            await call_peer(sessions.Revoke, request, TIMEOUT_MS)
+        except PeerFailed as error:
+            if error.code not in PERMANENT_CODES:
+                return False
+        self._pending.pop(session_id, None)
+        return True
+
+    async def run(self) -> None:
+        """Retry the pending revocations until cancelled."""
+        while True:
+            batch = list(islice(self._pending, CONCURRENT_RETRIES))
+            if not any(await asyncio.gather(*map(self.revoke, batch))):
+                await asyncio.sleep(RETRY_S)
