@@ -40,7 +40,7 @@ from dynamo.membership.reconfiguration.epochs import (
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.saved_clock import SavedClock
-from dynamo.membership.topology import Topology, has_same_quorums, initial_topology, only_drops
+from dynamo.membership.topology import Topology, has_same_quorums, initial_topology, keeps_copies
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.anti_entropy import STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE
 from dynamo.messages.batch import REPLICA_PUTS
@@ -135,7 +135,7 @@ def load_membership(
     state = load_epoch_state(meta(EPOCH_STATE), first, founder)
     if not state.topology.schema.version:  # stored before the schema was part of the epoch
         state = state._replace(topology=state.topology._replace(schema=first.schema))
-    return StoredMembership(state, decode_copied(meta(COPIED), state.topology.epoch))
+    return StoredMembership(state, decode_copied(meta(COPIED), state.topology.copy_start.epoch))
 
 
 class NodeCore:
@@ -355,7 +355,7 @@ class NodeCore:
         assert keep is not None, "no epoch to adopt"
         previous, self._applied = self._applied, self.topology
         is_revision = self.topology.revision > 0 and self.topology.base_epoch == previous.base_epoch
-        # A rebuild must start again: a new table with a smaller W needs more sources.
+        # A rebuild continues in a new kernel: a new table with a smaller W needs more sources.
         is_rebuilding = self.kernel.missing_partitions() > 0
         if is_revision and not is_rebuilding and has_same_quorums(previous, self.topology):
             self._persist_epoch(keep)
@@ -389,7 +389,10 @@ class NodeCore:
         )
         self._persist_epoch(keep)
         self._identity.renew()
-        self.kernel = self._build_kernel(missing, self._find_still_copied(previous), before)
+        transfers = self._transfers
+        self.kernel = self._build_kernel(missing, frozenset(), before)
+        if keeps_copies(previous, self.topology):
+            self._continue_copies(previous, before, transfers)
         self.kernel.state.fenced.renew(now.wall_ms)  # lookups asked only their tables' regions
         if self._draining:
             self.kernel.drain()
@@ -434,16 +437,15 @@ class NodeCore:
             return ring.owners == after.owners
         return ring.of_region(old.name).owners == after.of_region(new.name).owners
 
-    def _find_still_copied(self, previous: Topology) -> frozenset[PartitionId]:
-        """Return the progress of the copies if the new epoch leaves their tables as they were."""
-        topology, transfers = self.topology, self._transfers
-        if transfers is None or topology.epoch != previous.epoch + 1:
-            return frozenset()
-        if topology.is_resizing:
-            is_same = topology.schema.resizes == previous.schema.resizes
-        else:
-            is_same = previous.is_changing_ring and only_drops(previous.schema, topology.schema)
-        return transfers.done if is_same and topology.voters == previous.voters else frozenset()
+    def _continue_copies(
+        self, previous: Topology, before: Kernel, transfers: Transfers | None
+    ) -> None:
+        """Give the new kernel the progress of the transfers and the rebuild."""
+        if self._transfers is not None and transfers is not None:
+            self._transfers.keep_finished(transfers)
+        # The pages read so far were filtered by each table's owners.
+        if not self._waits_for_vote and self.topology.schema.keeps_quorums_of(previous.schema):
+            self.kernel.components.pages.continue_from(before.components.pages)
 
     def _find_widened(self, kernel: Kernel, after: Ring) -> frozenset[PartitionId]:
         """Return the partitions gained solely by a larger N, across any skipped epochs.
@@ -508,11 +510,13 @@ class NodeCore:
             topology.target,
             self.config.tables,
             copied,
-            lambda node: not topology.is_pending and self.reconfiguration.holds(node),
+            lambda node: not topology.is_pending and self.reconfiguration.holds_change(node),
             RequestIds(0, identity.first_request() + _TRANSFER_ID_OFFSET).next,
             self._store,
             topology.schema.resizes,
             topology.lost,
+            topology.copy_start,
         )
         self.reconfiguration.lacking = transfers.lacking
+        transfers.knows_all_tables = self.reconfiguration.knows_all_tables
         return transfers

@@ -58,6 +58,15 @@ class PageRouter:
             )
             self._registers[copying], copying.on_copied = copies, partial(self._complete, copying)
 
+    def continue_from(self, previous: "PageRouter") -> None:
+        """Resume the scans of the previous kernel, unless it has lost a record to corruption."""
+        if previous._vectors.losses:
+            return
+        for copying, earlier in zip(self._stale, previous._stale, strict=True):
+            copying.continue_from(earlier)
+            self._stale[copying].continue_from(previous._stale[earlier])
+            self._registers[copying].continue_from(previous._registers[earlier])
+
     def _complete(self, copying: Rebuild, partition: PartitionId, read: Sequence[NodeId]) -> None:
         self._registers[copying].complete(partition, read)
         self._stale[copying].complete(partition)

@@ -66,4 +66,5 @@ class JoinCheck(Component):
             voters = self._reconfiguration.topology.group_voters()
             groups = [[voter.node for voter in group] for group in voters]
             self.is_confirmed = is_majority(groups, self._answered)
+            self._reconfiguration.was_join_confirmed |= self.is_confirmed
         return []

@@ -13,6 +13,9 @@ and the new owners are prefixes of different lengths (decision 216).
 
 A *revision* is an epoch that changes no owner, voter or quorum, such as a new table. Nodes apply it
 in place, and keep working with each other under the last other epoch, the *base* (decision 092).
+
+A table command in a joint epoch leads to another joint epoch. It is a *continuation* if the copies
+made so far stay valid (decision 013).
 """
 
 from collections.abc import Iterable
@@ -26,7 +29,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.model.placements import Placement, includes, list_counts, unite
-from dynamo.model.schema import NO_SCHEMA, Schema
+from dynamo.model.schema import NO_SCHEMA, CopyStart, Schema
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import has_workers, one_per_node
 from dynamo.ring.joint import PENDING
@@ -112,6 +115,17 @@ class Topology(NamedTuple):
     @property
     def is_changing_ring(self) -> bool:
         return self.is_joint and not self.is_resizing
+
+    @property
+    def copy_start(self) -> CopyStart:
+        """The newest epoch that was not a continuation."""
+        start = self.schema.copy_start if self.schema.version == self.epoch else None
+        return start or CopyStart(self.epoch, self.schema.next_id)
+
+    @property
+    def holders(self) -> int:
+        """The number of nodes that hold data; during a change, the smaller one."""
+        return min(self.ring.holders, (self.target or self.ring).holders)
 
     @property
     def is_pending(self) -> bool:
@@ -304,9 +318,10 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     The ring's n_max follows the largest N. Lowering an N creates former owners. The epoch is joint
     if the schema has resizes. Raises InvalidRequest if a region cannot hold its tables.
     """
-    assert not before.is_changing_ring or only_drops(before.schema, schema), "the ring is changing"
+    assert not before.is_changing_ring or schema.keeps_quorums_of(before.schema), "quorums change"
     epoch = before.epoch + 1
-    schema = schema._replace(version=epoch, slots=before.ring.slots).with_vacated(before.schema)
+    schema = schema._replace(version=epoch, slots=before.ring.slots, copy_start=None)
+    schema = schema.with_vacated(before.schema)
     _check_regions(schema, before.ring)
     tables = schema.effective_tables()
     fewer = _loses_owners(before.schema.effective_tables(), tables)
@@ -333,9 +348,34 @@ def _loses_owners(before: tuple[TableConfig, ...], after: tuple[TableConfig, ...
     return not all(includes(new, old) for new, old in changes)
 
 
-def only_drops(before: Schema, after: Schema) -> bool:
-    """Return whether `after` lacks some of the tables, and leaves the others as they were."""
-    return set(after.tables) < set(before.tables) and set(after.before) <= set(before.before)
+def as_continuation(before: Topology, after: Topology) -> Topology:
+    """Mark the next epoch as a continuation if it qualifies. Protocol 14 must be active."""
+    if not _continues(before, after):
+        return after
+    return after._replace(schema=after.schema._replace(copy_start=before.copy_start))
+
+
+def _continues(before: Topology, after: Topology) -> bool:
+    """Return whether `after` is the next joint epoch, with other tables but the same moves."""
+    return (
+        before.is_joint
+        and after.is_joint
+        and after.schema.version == after.epoch == before.epoch + 1
+        and (after.voters, after.schema.resizes) == (before.voters, before.schema.resizes)
+    )
+
+
+def keeps_copies(before: Topology, after: Topology) -> bool:
+    """Return whether what a transfer or a rebuild has read in one epoch counts in a later one."""
+    if after.epoch <= before.epoch or before.is_joint != after.is_joint:
+        return False
+    if after.is_joint:
+        return after.copy_start.epoch <= before.epoch or _continues(before, after)
+    return (
+        after.base_epoch <= before.epoch + 1
+        and (after.voters, after.ring.slots) == (before.voters, before.ring.slots)
+        and after.schema.keeps_quorums_of(before.schema)
+    )
 
 
 def _check_regions(schema: Schema, ring: Ring) -> None:
@@ -437,9 +477,13 @@ def is_valid_successor(before: Topology, after: Topology) -> bool:
 
     The ring may change only to the target of a joint epoch, and the schema only outside a ring
     change, or as one replaces a resize. This stops a node with a stale cluster.yml from
-    overwriting the topology. The exceptions are naming the ring, evicting a region, and dropping
-    a table.
+    overwriting the topology. The exceptions are naming the ring, evicting a region, and table
+    changes that keep the quorums.
     """
+    if after.copy_start.epoch != after.epoch and not (
+        after.copy_start == before.copy_start and _continues(before, after)
+    ):
+        return False
     if after.revision and after != as_revision(before, after._replace(revision=0)):
         return False
     rings, n_max = [before.ring] if after.is_joint else [before.ring, before.target], None
@@ -452,7 +496,8 @@ def is_valid_successor(before: Topology, after: Topology) -> bool:
             kept = [
                 each.at(after.epoch, after.ring.widest) for each in (before.ring, before.target)
             ]
-            return only_drops(before.schema, after.schema) and [after.ring, after.target] == kept
+            is_kept = [after.ring, after.target] == kept
+            return is_kept and after.schema.keeps_quorums_of(before.schema)
         if after.is_changing_ring and not before.is_resizing:
             return False
         rings, n_max = [before.ring], after.ring.widest

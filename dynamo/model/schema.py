@@ -66,6 +66,14 @@ class Resize(NamedTuple):
         return self.w < count_majority(self.before)
 
 
+class CopyStart(NamedTuple):
+    """The joint epoch in which the copying for a ring change or a resize began."""
+
+    epoch: int
+    next_id: int
+    """Tables with this id or a higher one are newer, so all their writes had joint quorums."""
+
+
 class Schema(NamedTuple):
     """The table definitions and the ids of dropped tables."""
 
@@ -91,6 +99,9 @@ class Schema(NamedTuple):
     shadowed: tuple[int, ...] = ()
     """The sorted ids of the item tables of transactional tables whose name a dropped table had too.
     A repeated drop of that name must not reach them (decision 232). Needs protocol 12."""
+    copy_start: CopyStart | None = None
+    """Set if the epoch `version` continues the copying of an earlier one. It is stored here because
+    released clients ignore further fields of a schema, but not of a topology. Needs protocol 14."""
 
     @property
     def resizes(self) -> tuple[Resize, ...]:
@@ -237,6 +248,13 @@ class Schema(NamedTuple):
         altered = [each for each in other.tables if own.get(each.id, each) is not each]
         return all(_quorums(own[each.id]) == _quorums(each) for each in altered)
 
+    def keeps_quorums_of(self, earlier: "Schema") -> bool:
+        """Return whether the tables that both have keep their owners, quorums and transitions."""
+        own = {table.id: _quorums(table) for table in self.tables}
+        return self.before == tuple(table for table in earlier.before if table.id in own) and all(
+            own[table.id] == _quorums(table) for table in earlier.tables if table.id in own
+        )
+
     def finish_transitions(self) -> "Schema":
         """Return the schema with all quorum transitions finished."""
         return self._replace(before=())
@@ -287,8 +305,9 @@ class Schema(NamedTuple):
     def _list_trailing_fields(self) -> tuple[object, ...]:
         """Return the fields after the tables, up to the last one that is in use."""
         value = self.next_id, self.dropped
-        if self.shadowed:
-            return *value, self.resized, self.restores, self.slots, self.vacated, self.shadowed
+        if self.shadowed or self.copy_start:
+            more = self.resized, self.restores, self.slots, self.vacated, self.shadowed
+            return (*value, *more, self.copy_start) if self.copy_start else (*value, *more)
         if self.slots:
             return *value, self.resized, self.restores, self.slots, self.vacated
         if self.restores != NO_RESTORES:
@@ -316,6 +335,7 @@ class Schema(NamedTuple):
                 tuple((str(name), int(slot)) for each in more[2:3] for name, slot in each),
                 tuple((int(id), str(name)) for each in more[3:4] for id, name in each),
                 tuple(int(id) for each in more[4:5] for id in each),
+                CopyStart(*map(int, more[5])) if len(more) > 5 else None,
             )
         except (TypeError, ValueError, msgpack.UnpackException) as error:
             raise InvalidRequest(f"malformed schema: {error}") from error

@@ -41,11 +41,16 @@ class MembershipCluster(InMemoryCluster):
         partitions: int = PARTITIONS,
         sloppy: bool = True,
         old_release: tuple[NodeId, ...] = (),
+        workers: int = 1,
         **timing: int,
     ) -> None:
         defaults = builtin(founding)
         config = replace(
             defaults,
+            nodes=tuple(
+                replace(node, workers=workers, port=node.port + at * (workers - 1))
+                for at, node in enumerate(defaults.nodes)
+            ),
             partitions=partitions,
             tables=tuple(replace(table, sloppy=sloppy) for table in defaults.tables),
             timing=replace(defaults.timing, **timing),
@@ -59,7 +64,7 @@ class MembershipCluster(InMemoryCluster):
         self._boot_counts: dict[NodeId, int] = {}
         self._incarnations: dict[NodeId, str] = {}
         self._isolated: frozenset[NodeId] = frozenset()
-        for node in config.nodes:
+        for node in config.members:
             self.start(node.name)
         self.settle()
 

@@ -6,6 +6,7 @@ from dynamo.membership.reconfiguration.change import Quorum, RingChange, list_ta
 from dynamo.model.placements import count_owners
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node
+from dynamo.ring.joint import leaving
 
 NAMES_SHOWN = 5
 
@@ -17,7 +18,7 @@ def describe_blockers(change: RingChange, up: Collection[NodeId]) -> list[str]:
         return []
     groups: dict[tuple[Quorum, int], list[str]] = {}
     for table in topology.schema.effective_tables():
-        for quorum in list_table_quorums(table):
+        for quorum in list_table_quorums(table, topology):
             groups.setdefault((quorum, min(table.w_least, quorum.w)), []).append(table.name)
     lines = []
     for (quorum, copies), names in groups.items():
@@ -39,10 +40,13 @@ def _find_awaited(
 ) -> Iterator[list[NodeId]]:
     """Yield the unreachable old owners of each partition that cannot move without them."""
     topology, lost = change.topology, change.topology.lost
+    leavers = leaving(topology.ring, topology.target)
     for partition in change.moving():
         old, new = topology.owners(partition, quorum.n)
         down = [node for node in old if node not in up and node not in lost]
-        unfenced = [node for node in down if not change.has_epoch(node)]
+        if quorum.is_new:
+            down = [node for node in down if node not in leavers]
+        unfenced = [node for node in down if not (quorum.is_new or change.has_epoch(node))]
         is_needed = len(down) >= copies or len(unfenced) >= quorum.min_quorum
         if is_needed and {*old} != {*new} and change.partition_status(partition).phase != "ready":
             yield down

@@ -15,6 +15,9 @@ Invariant: the final epoch is proposed only when, for every moving partition and
                       ├───────────┴── cancel ──────▶    old ring
                       └────────────── retarget ────▶    joint, with another target
 
+A table that was created during the change never had a quorum of old owners alone, so 1 holds for it
+from the start.
+
 Any member may propose the final epoch from the members' reports; Paxos picks one proposal.
 """
 
@@ -48,6 +51,8 @@ class Quorum(NamedTuple):
     w: int
     n_after: Placement = 0
     """The new placement of a table that is being resized."""
+    is_new: bool = False
+    """Whether the table was created after the copying began."""
 
     @property
     def is_recopy(self) -> bool:
@@ -70,13 +75,14 @@ def list_quorums(topology: Topology) -> list[Quorum]:
             for n, w, n_after in sizes
         ]
     tables = topology.schema.effective_tables()
-    return [quorum for table in tables for quorum in list_table_quorums(table)]
+    return [quorum for table in tables for quorum in list_table_quorums(table, topology)]
 
 
-def list_table_quorums(table: TableConfig) -> list[Quorum]:
+def list_table_quorums(table: TableConfig, topology: Topology) -> list[Quorum]:
     """Return a table's quorums in a ring change: one for each region if it is local."""
     r, w = count_needed(table, table.r), count_needed(table, table.w)
-    return [Quorum(group, r, w) for group in table.quorum_groups]
+    is_new = table.id >= topology.copy_start.next_id
+    return [Quorum(group, r, w, is_new=is_new) for group in table.quorum_groups]
 
 
 class ProgressReport(NamedTuple):
@@ -110,12 +116,24 @@ class ForcedChange(NamedTuple):
 class RingChange:
     """The progress of one joint epoch."""
 
-    __slots__ = ("_absent_ms", "_leaving", "_moving", "_quorums", "_reports", "topology")
+    __slots__ = (
+        "_absent_ms",
+        "_first_epoch",
+        "_leaving",
+        "_moving",
+        "_placed_epoch",
+        "_quorums",
+        "_reports",
+        "topology",
+    )
 
     def __init__(self, topology: Topology, quorums: Sequence[Quorum]) -> None:
         assert topology.is_joint, "no change is under way"
         self.topology = topology
         self._quorums = tuple(sorted(set(quorums)))
+        self._first_epoch = topology.copy_start.epoch
+        self._placed_epoch = topology.epoch
+        """Reports from before this epoch may omit the partitions gained with a new table's N."""
         self._reports: dict[NodeId, ProgressReport] = {}
         self._absent_ms: dict[NodeId, float] = {}
         self._leaving = leaving(topology.ring, topology.target)
@@ -125,8 +143,17 @@ class RingChange:
             if any(True for _ in self._owner_changes(partition))
         )
 
+    def continue_from(self, previous: "RingChange") -> None:
+        """Keep the reports of an earlier epoch if this one is its continuation."""
+        if not self._first_epoch <= previous.topology.epoch < self.topology.epoch:
+            return
+        self._reports, self._absent_ms = previous._reports, previous._absent_ms
+        is_next = self.topology.epoch == previous.topology.epoch + 1
+        if is_next and {each.n for each in self._quorums} <= {each.n for each in previous._quorums}:
+            self._placed_epoch = previous._placed_epoch
+
     def record_progress(self, node: NodeId, report: ProgressReport) -> None:
-        """Record a member's report. Only reports for this epoch count as progress."""
+        """Record a member's report. It counts as progress only if `has_epoch`."""
         self._reports[node] = report
         self._absent_ms.pop(node, None)
 
@@ -236,14 +263,14 @@ class RingChange:
         """Return why the old owners alone could still form a quorum, or None."""
         missing = sorted(node for node in old - self.topology.lost if not self.has_epoch(node))
         short = len(missing) - min(quorum.min_quorum, len(old)) + 1
-        if short <= 0:
+        if short <= 0 or quorum.is_new:
             return None
         return f"{short} more of {', '.join(missing)} must hold epoch {self.topology.epoch}"
 
     def _copy_blocker(self, node: NodeId, partition: PartitionId) -> str | None:
         """Return why a new owner may still lack acknowledged writes, or None."""
         report = self._reports.get(node)
-        if report is None or not self.has_epoch(node):
+        if report is None or not self._placed_epoch <= report.epoch <= self.topology.epoch:
             return f"{node} has not reported that it holds epoch {self.topology.epoch}"
         if self.topology.is_pending:
             return "copying begins once every joining node has answered"
@@ -251,9 +278,9 @@ class RingChange:
         return None if reason is None else f"{node}: {reason}"
 
     def has_epoch(self, node: NodeId) -> bool:
-        """Return whether a member has reported that it persisted this epoch."""
+        """Return whether a member has persisted this epoch, or one that this one continues."""
         report = self._reports.get(node)
-        return report is not None and report.epoch == self.topology.epoch
+        return report is not None and self._first_epoch <= report.epoch <= self.topology.epoch
 
     def _describe_losses(self, lost: frozenset[NodeId]) -> Iterator[str]:
         moved = () if self.topology.is_resizing else self._moving

@@ -24,7 +24,13 @@ from dynamo.membership.reconfiguration.system_replication import (
     plan_lowering,
 )
 from dynamo.membership.reconfiguration.table_commands import plan_table_command, plan_undoing_moves
-from dynamo.membership.topology import Topology, describe_change, with_schema, without_resizes
+from dynamo.membership.topology import (
+    Topology,
+    as_continuation,
+    describe_change,
+    with_schema,
+    without_resizes,
+)
 from dynamo.messages.membership import (
     EVICT_REGION,
     INIT_REGION,
@@ -38,7 +44,7 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.system_tables import SHARED
 from dynamo.model.transactional_regions import is_for_jobs
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_13
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_14
 
 
 class CommandContext(NamedTuple):
@@ -79,8 +85,11 @@ def plan_command(command: AdminRequest, context: CommandContext) -> Topology | P
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
     if command.action in TABLE_COMMANDS:
         planned = plan_table_command(command, topology, limits, protocol, context.me.node)
-        return _check_majority(context) or planned
-    return plan_restore_command(command, topology, limits, protocol, context.draw_id_gap())
+        if postponed := _check_majority(context):
+            return postponed
+    else:
+        planned = plan_restore_command(command, topology, limits, protocol, context.draw_id_gap())
+    return as_continuation(context.topology, planned) if protocol >= PROTOCOL_14 else planned
 
 
 def _check_majority(context: CommandContext) -> Postponed | None:

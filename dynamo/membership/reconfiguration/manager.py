@@ -64,7 +64,7 @@ from dynamo.messages.membership import (
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_14, PROTOCOL_MAX
 from dynamo.util.round_trips import RoundTrips
 
 REPORT_MS = 100.0
@@ -121,6 +121,8 @@ class ReconfigurationManager(Component):
         self._start_tracking()
         self.is_epoch_confirmed = self._epochs.is_epoch_confirmed
         """Whether no earlier incarnation of this node can have known a newer ring."""
+        self.was_join_confirmed = False
+        """The same for a joining node. `JoinCheck` sets it."""
         self._barrier = self._compute_barrier()
         self._report_ms = 0.0
         self.lacking: Callable[[], dict[PartitionId, str]] = dict
@@ -168,6 +170,17 @@ class ReconfigurationManager(Component):
     def holds(self, node: Source) -> bool:
         """Return whether a node has persisted the current epoch, or a client uses it."""
         return self._announced_epochs.get(node, 0) >= self.topology.epoch
+
+    def holds_change(self, node: NodeId) -> bool:
+        """Return whether a node has persisted this joint epoch, or one that this one continues."""
+        return self._announced_epochs.get(node, 0) >= self.topology.copy_start.epoch
+
+    def knows_all_tables(self) -> bool:
+        """Return whether no earlier incarnation can have stored a table of a later continuation."""
+        if any(version < PROTOCOL_14 for version in self.upgrades.versions.links.values()):
+            return True
+        is_joining = self._me.node not in self.topology.ring.names
+        return self.was_join_confirmed if is_joining else self.is_epoch_confirmed
 
     def is_given_up(self, node: NodeId) -> bool:
         """Return whether an operator has accepted the latest disk loss of a linked peer."""
@@ -351,12 +364,14 @@ class ReconfigurationManager(Component):
 
     def _start_tracking(self) -> None:
         """Track the ring change or quorum transition that this epoch starts, if any."""
-        topology, schema = self.topology, self.topology.schema
+        topology, schema, previous = self.topology, self.topology.schema, self._change
         self._change = self._transition = self._hints_ended_ms = None
         self._in_sync, self._report_ms = False, 0.0
         self._newcomers = Newcomers(topology, self._newcomers)
         if topology.is_joint:
             self._change = RingChange(topology, list_quorums(topology))
+            if previous is not None:
+                self._change.continue_from(previous)
         elif schema.before:
             self._transition = QuorumTransition(topology)
 

@@ -32,10 +32,12 @@ class Newcomers:
         self._heard: set[NodeId] = previous._heard & self._joining if previous else set()
         """Includes earlier epochs, or a node that adopts each one slowly would never join."""
         self._absent_since_ms: float | None = None
+        if previous and topology.copy_start.epoch <= previous._topology.epoch < topology.epoch:
+            self._answered, self._absent_since_ms = previous._answered, previous._absent_since_ms
 
     def record_report(self, node: NodeId, epoch: int) -> None:
         """Note that a member has persisted an epoch."""
-        if epoch == self._topology.epoch:
+        if self._topology.copy_start.epoch <= epoch <= self._topology.epoch:
             self._answered.add(node)
             self._heard.add(node)
 

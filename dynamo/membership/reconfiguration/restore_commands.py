@@ -21,7 +21,7 @@ from dynamo.messages.membership import AdminRequest
 from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.restores import Restore, Restores
 from dynamo.model.schema import Schema
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_14
 from dynamo.ring.ring import Ring
 
 TABLE_RESTORES_MAX = 16
@@ -41,7 +41,8 @@ def plan_restore_command(
     """
     if protocol < PROTOCOL_11:
         raise InvalidRequest(f"`{command.action}` needs protocol 11; run `dynamo upgrade finalize`")
-    if topology.is_changing_ring:
+    is_of_table = command.action in ("begin table restore", "end table restore")
+    if topology.is_changing_ring and not (is_of_table and protocol >= PROTOCOL_14):
         reason = f"a membership change is under way ({topology.change}); retry when it has finished"
         raise Failure(Code.NOT_SERVING, reason).error()
     if command.epoch not in (0, topology.epoch):

@@ -3,14 +3,20 @@
     create table NAME {options}  ·  alter table NAME {options}  ·  drop table NAME [id]
 
 These commands name no epoch. One that loses to a concurrent command has no effect and can be sent
-again. They also work during a resize, which they can retarget or end. During a ring change only a
-drop is accepted, because the change may be waiting for its space.
+again. They also work during a resize, which they can retarget or end. During a ring change a table
+must fit both rings, and cannot change its owners or quorums.
 """
 
 from typing import Any
 
-from dynamo.config import STRONG_IS_GLOBAL, check_table_regions, format_regions, parse_regions
-from dynamo.errors import Code, Failure, InvalidRequest
+from dynamo.config import (
+    STRONG_IS_GLOBAL,
+    TableConfig,
+    check_table_regions,
+    format_regions,
+    parse_regions,
+)
+from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.limits import ConfigError, Limits
 from dynamo.membership.reconfiguration.system_regions import (
     advance_moves,
@@ -30,8 +36,17 @@ from dynamo.model.placements import count_in, count_owners
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_12, PROTOCOL_13, PROTOCOL_MAX
+from dynamo.protocol import (
+    PROTOCOL_10,
+    PROTOCOL_11,
+    PROTOCOL_12,
+    PROTOCOL_13,
+    PROTOCOL_14,
+    PROTOCOL_MAX,
+)
 from dynamo.ring.ring import Ring
+
+_QUORUM_OPTIONS = ("n", "r", "w", "regions", "sloppy", "quorum")
 
 
 def plan_table_command(
@@ -41,17 +56,13 @@ def plan_table_command(
     protocol: int = PROTOCOL_MAX,
     receiver: NodeId | None = None,
 ) -> Topology:
-    """Return the next topology. Raises InvalidRequest, or Unavailable during a ring change.
+    """Return the next topology. Raises InvalidRequest, or Unavailable if it may succeed later.
 
     A new table that names no regions is kept in that of `receiver`.
     """
-    if topology.is_changing_ring and (command.action != "drop table" or protocol < PROTOCOL_13):
-        reason = (
-            f"a membership change is under way ({topology.change}); retry when it has finished, "
-            "or end it with `dynamo member cancel`"
-        )
-        raise Failure(Code.NOT_SERVING, reason).error()
     name, options = _parse(command)
+    if topology.is_changing_ring:
+        _check_during_change(command.action, options, topology, protocol)
     _check_regions(name, options, topology.ring)
     if options.get("quorum") == "local":
         rules = [table.conflict_rule for table in topology.schema.tables if table.name == name]
@@ -77,6 +88,8 @@ def plan_table_command(
             )
     if command.action == "drop table" and protocol >= PROTOCOL_12:
         schema = schema.with_shadowed(name)
+    if topology.is_changing_ring and command.action == "create table":
+        _check_target(schema.table(name), topology)
     planned = with_schema(topology, schema, f"{command.action} {name}")
     _require_votes(topology, planned)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
@@ -97,6 +110,42 @@ def plan_undoing_moves(topology: Topology, limits: Limits) -> Topology | None:
     return with_schema(topology, schema, f"cancelled: move of {', '.join(names)}")
 
 
+def _check_during_change(action: str, options: Options, topology: Topology, protocol: int) -> None:
+    """Raise Unavailable if a command must wait for the end of the ring change."""
+    ring, target = topology.ring, topology.target or topology.ring
+    if protocol < (needed := PROTOCOL_13 if action == "drop table" else PROTOCOL_14):
+        raise _build_wait_error(topology, f"`{action}` must wait below protocol {needed}")
+    if action == "alter table" and (fixed := [key for key in _QUORUM_OPTIONS if key in options]):
+        raise _build_wait_error(topology, f"a table's {', '.join(fixed)} cannot be altered")
+    if _fits(options, target) and not _fits(options, ring):
+        raise _build_wait_error(topology, "the table needs the nodes that it adds")
+
+
+def _fits(options: Options, ring: Ring) -> bool:
+    """Return whether a ring has the nodes for the replicas that `options` ask for."""
+    try:
+        _check_regions("", options, ring)
+    except InvalidRequest:
+        return False
+    return type(n := options.get("n")) is not int or n <= ring.holders
+
+
+def _check_target(table: TableConfig, topology: Topology) -> None:
+    if not _fits({"regions": dict(table.regions)}, topology.target or topology.ring):
+        raise InvalidRequest(
+            f"the change under way ({topology.change}) leaves too few nodes for {table.name} in "
+            f"{format_regions(table.regions)}; choose other regions or fewer replicas"
+        )
+
+
+def _build_wait_error(topology: Topology, problem: str) -> DynamoError:
+    reason = (
+        f"a membership change is under way ({topology.change}), and {problem}; retry when it has "
+        "finished, or end it with `dynamo member cancel`"
+    )
+    return Failure(Code.NOT_SERVING, reason).error()
+
+
 def _apply_in_regions(
     action: str,
     name: str,
@@ -105,10 +154,11 @@ def _apply_in_regions(
     limits: Limits,
     receiver: NodeId | None,
 ) -> Schema:
-    placed = _with_default_region(options, topology, receiver)
+    is_new = action == "create table"
+    placed = _with_default_region(options, topology, receiver) if is_new else options
     if is_internal(name) and action != "drop table":
         return apply_internal_command(action, name, options, topology, limits, placed)
-    return _apply(action, name, placed if action == "create table" else options, topology, limits)
+    return _apply(action, name, placed, topology, limits)
 
 
 def _with_default_region(
@@ -118,7 +168,10 @@ def _with_default_region(
         return options
     ring = topology.ring
     region = (receiver and topology.region_of(receiver)) or ring.regions[0].name
-    n = options.get("n", min(DEFAULT_N, ring.count_holders()[region]))
+    holders = min(each.count_holders().get(region, 0) for each in (ring, topology.target or ring))
+    if not holders and topology.is_changing_ring:
+        raise _build_wait_error(topology, f"{region} cannot take a new table")
+    n = options.get("n", min(DEFAULT_N, holders))
     return {**options, "regions": {region: n}}
 
 
@@ -156,7 +209,7 @@ def _apply_with_system_tables(
     action: str, name: str, options: Options, topology: Topology, limits: Limits
 ) -> Schema:
     """Apply a command, so that no table has more replicas than those that it depends on."""
-    holders = topology.ring.holders
+    holders = topology.holders
     required = find_required_size(topology.schema, name, holders)
     if type(n := options.get("n")) is int and 0 < n < required and action == "alter table":
         raise InvalidRequest(
@@ -173,7 +226,8 @@ def _apply_with_system_tables(
     if not (table.is_strong and name.startswith(ITEMS_PREFIX)):
         return schema
     if action == "create table":
-        _check_system_tables(schema, min(table.n, DEFAULT_N))
+        if not topology.is_changing_ring:  # The catalog gains its replicas only after the change.
+            _check_system_tables(schema, min(table.n, DEFAULT_N))
     elif "n" in options:
         index = INDEX_PREFIX + name.removeprefix(ITEMS_PREFIX)
         if any(each.name == index and each.n != table.n for each in schema.tables):
@@ -194,7 +248,7 @@ def _check_system_tables(schema: Schema, n: int) -> None:
 
 
 def _apply(action: str, name: str, options: Options, topology: Topology, limits: Limits) -> Schema:
-    schema, holders = topology.schema, topology.ring.holders
+    schema, holders = topology.schema, topology.holders
     if action == "create table":
         return schema.created(name, options, holders, limits)
     if action == "alter table":

@@ -4,6 +4,9 @@ It uses the scans of `Rebuild`. A source must have persisted the joint epoch; un
 old-ring writes that a scan could miss. Writes of the joint epoch reach the new owner directly.
 Progress is logged after the records, so a restart resumes the transfer.
 
+A table that is created meanwhile has only joint writes, so finished partitions stay finished. The
+others include it, because an earlier incarnation of this node may have lost such writes.
+
 In a resize, only the resized tables are copied, and by the remaining owners too.
 
 Copying pauses before it takes the headroom for clients' writes, unless the change frees space here.
@@ -17,7 +20,8 @@ from dynamo.component import Decision, OnDurable
 from dynamo.config import TableConfig
 from dynamo.messages.kv import REGISTER_SCAN, RegisterScan
 from dynamo.messages.registry import Message
-from dynamo.model.schema import Resize
+from dynamo.model.placements import Placement
+from dynamo.model.schema import CopyStart, Resize
 from dynamo.model.system_tables import SHARED_REGISTERS
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import MEMORY_FULL, RecordStore
@@ -27,7 +31,7 @@ from dynamo.ring.ring import Ring
 from dynamo.ring.space import count_moves, is_relieved
 
 COPIED = "copied partitions"
-"""Metadata name of the epoch followed by the partitions copied in it."""
+"""Metadata name of the epoch in which the copying began, followed by the copied partitions."""
 PAUSED = "copying is paused to leave disk space for writes; free some, or undo the change"
 EPOCH_BYTES = 8
 LEAVER_WAIT_MS = 5000.0
@@ -54,17 +58,21 @@ class Transfers(Rebuild):
         store: RecordStore,
         resizes: tuple[Resize, ...] = (),
         lost: frozenset[NodeId] = frozenset(),
+        start: CopyStart | None = None,
     ) -> None:
         """`copied` is the progress from before a restart. `holds` returns whether a node has
-        persisted the joint epoch."""
+        persisted the joint epoch. `start` defaults to the epoch of `old`."""
+        self._first_epoch = start.epoch if start else old.epoch
         self._new, self._store = new, store
         self.only_tables = tuple(resize.table for resize in resizes)
         """The strong tables to copy; empty for the whole partition."""
         self._moves = sorted(
-            {(each.before, each.after, each.w) for each in resizes}
-            or {(group, group, table.w_least) for table in tables for group in table.quorum_groups}
+            {(each.before, each.after, each.w) for each in resizes} or _list_moves(tables)
         )
         """The old placement, the new one and the old W."""
+        older = [table for table in tables if start is None or table.id < start.next_id]
+        self._new_moves = set() if resizes else _list_moves(tables) - _list_moves(older)
+        """Those that only the tables created during the change have."""
         self._recopied = {each.before for each in resizes if each.is_recopy}
         self.gained = frozenset(
             partition
@@ -93,7 +101,19 @@ class Transfers(Rebuild):
         self._up: set[NodeId] = set()
         self._leaving = frozenset(leaving(old, new)) - lost
         self._late_leavers = frozenset[NodeId]()
+        self._unlinked_leavers = frozenset[NodeId]()
         self._began_ms: float | None = None
+        self.knows_all_tables: Callable[[], bool] = lambda: True
+        """Returns whether no earlier incarnation can have stored a table that this one lacks."""
+        self._may_begin = True
+
+    def keep_finished(self, previous: "Transfers") -> None:
+        """Take over the partitions that the previous kernel has copied."""
+        self._began_ms = previous._began_ms
+        self.done, syncing = self.gained & previous.done, self.gained & previous._syncing
+        for partition in self.done | syncing:
+            del self._copied[partition]
+        self._log_progress(syncing)
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         self._up = {node for node in up if self._holds_epoch(node)}
@@ -101,9 +121,15 @@ class Transfers(Rebuild):
             self._began_ms = now_ms
         is_waiting = now_ms - self._began_ms < LEAVER_WAIT_MS
         self._late_leavers = self._leaving & (up - self._up) if is_waiting else frozenset()
+        unlinked = frozenset() if is_waiting or not self._new_moves else self._leaving - up
+        self._needs_recount |= unlinked != self._unlinked_leavers
+        self._unlinked_leavers = unlinked
+        self._may_begin = self.knows_all_tables()
         return super().advance(self._up, now_ms)
 
     def _pick_source(self, partition: PartitionId, up: set[NodeId], now_ms: float) -> NodeId | None:
+        if not self._may_begin:
+            return None
         if any(self._late_leavers.intersection(at) for at, _ in self._required_sources(partition)):
             return None
         return super()._pick_source(partition, up, now_ms)
@@ -121,16 +147,19 @@ class Transfers(Rebuild):
         return self._keeps_headroom and self._store.copy_room_bytes() <= in_flight_bytes
 
     def _on_complete(self, partition: PartitionId) -> list[Decision]:
-        """Log the completion after the partition's records."""
-        self._syncing.add(partition)
-        listed = tuple(sorted(self.done | self._syncing))
-        value = self._ring.epoch.to_bytes(EPOCH_BYTES, "big") + encode_partitions(listed)
-        self._store.put_meta(COPIED, value, OnDurable(partial(self._on_durable, partition)))
+        self._log_progress(frozenset([partition]))
         return []
 
-    def _on_durable(self, partition: PartitionId, now_ms: float) -> list[Decision]:
-        self._syncing.discard(partition)
-        self.done |= {partition}
+    def _log_progress(self, copied: frozenset[PartitionId]) -> None:
+        """Log the completion after the partitions' records."""
+        self._syncing |= copied
+        listed = tuple(sorted(self.done | self._syncing))
+        value = self._first_epoch.to_bytes(EPOCH_BYTES, "big") + encode_partitions(listed)
+        self._store.put_meta(COPIED, value, OnDurable(partial(self._on_durable, copied)))
+
+    def _on_durable(self, copied: frozenset[PartitionId], now_ms: float) -> list[Decision]:
+        self._syncing -= copied
+        self.done |= copied
         return []
 
     def _required_sources(self, partition: PartitionId) -> Iterator[tuple[Sequence[NodeId], int]]:
@@ -140,6 +169,8 @@ class Transfers(Rebuild):
             if must_copy(self._me, old, new, n in self._recopied):
                 # Departing owners first: their data will soon be unavailable.
                 others = sorted((node for node in old if node != self._me), key=new.__contains__)
+                if (n, n_after, w) in self._new_moves:  # A dead node must not block its removal.
+                    others = [node for node in others if node not in self._unlinked_leavers]
                 yield others, min(max(len(old) - w + 1, 1), len(others))
 
     def _build_scan(self, id: int, partition: PartitionId, after: ItemKey) -> Message:
@@ -167,7 +198,13 @@ class Transfers(Rebuild):
                     f"{len(copied)} of {needed} sources copied; {damage}"
                     f"{lost}: not linked, or not yet in this epoch"
                 )
+        if not self._may_begin:
+            return "waits for a majority of the members to confirm the epoch"
         return f"waits for its turn, {max(SCANS_MAX, len(self._active_scans()))} at a time"
+
+
+def _list_moves(tables: Sequence[TableConfig]) -> set[tuple[Placement, Placement, int]]:
+    return {(group, group, table.w_least) for table in tables for group in table.quorum_groups}
 
 
 def decode_copied(value: bytes | None, epoch: int) -> frozenset[PartitionId]:

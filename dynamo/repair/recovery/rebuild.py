@@ -44,6 +44,9 @@ RESCAN_MS = 5000.0
 """Delay before a source with corrupt records is read again. Raising it repeats fewer scans while
 another source is unreachable; lowering it notices a repair sooner."""
 SCAN_TIMEOUT_MS = 5000.0
+SCAN_TIMEOUT_MS_MAX = 40_000.0
+"""A late page is requested again with twice the timeout, up to this one. Then the scan is dropped.
+Raising it waits longer for a hung source; lowering it lets a slow one restart its partition."""
 PAUSE_MS = 5.0
 """Pause between pages at full pace. Raising it favours clients on both nodes and slows the copy.
 A node that sees no client traffic does not pause."""
@@ -53,15 +56,14 @@ MISSING = "missing partitions"
 """Metadata name of the partitions still to rebuild."""
 
 
-class _Scan:
+class _Scan(NamedTuple):
     """An outstanding page request."""
 
-    __slots__ = ("after", "node", "partition", "sent_ms")
-
-    def __init__(
-        self, node: NodeId, partition: PartitionId, after: ItemKey, sent_ms: float
-    ) -> None:
-        self.node, self.partition, self.after, self.sent_ms = node, partition, after, sent_ms
+    node: NodeId
+    partition: PartitionId
+    after: ItemKey
+    sent_ms: float
+    timeout_ms: float
 
 
 class _PausedScan(NamedTuple):
@@ -71,6 +73,7 @@ class _PausedScan(NamedTuple):
     partition: PartitionId
     after: ItemKey
     due_ms: float
+    timeout_ms: float
 
 
 class _Quorum(NamedTuple):
@@ -122,6 +125,8 @@ class Rebuild(Component):
         self._pause_ms = PAUSE_MS
         self._not_before_ms: dict[tuple[PartitionId, NodeId], float] = {}
         self._retry_ms = 0.0
+        self._needs_recount = False
+        """Whether a partition may need fewer sources than at its last page."""
         self.total = len(missing)
         self._incomplete: dict[PartitionId, set[NodeId]] = {}
         """With regions: the sources that were found to be rebuilding themselves."""
@@ -146,17 +151,39 @@ class Rebuild(Component):
     def is_missing(self, partition: PartitionId) -> bool:
         return partition in self._copied
 
+    def continue_from(self, previous: "Rebuild") -> None:
+        """Take over the unfinished partitions of the previous kernel, each at its last page."""
+        kept = self._copied.keys() & previous._copied.keys()
+        for own, earlier in (
+            (self._copied, previous._copied),
+            (self._partial, previous._partial),
+            (self._incomplete, previous._incomplete),
+        ):
+            own.update({at: nodes for at, nodes in earlier.items() if at in kept})
+        self._omitting = previous._omitting & kept
+        self._paused = [
+            _PausedScan(scan.node, scan.partition, scan.after, 0.0, scan.timeout_ms)
+            for scan in previous._active_scans()
+            if scan.partition in kept
+        ]
+        self._needs_recount = True
+
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
+        """Drop the scans of a source, which may return with another disk."""
+        self._scans = {id: scan for id, scan in self._scans.items() if scan.node != node}
+        self._paused = [scan for scan in self._paused if scan.node != node]
+        return []
+
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Drop timed-out scans, resume paused ones, and start new ones up to the limit."""
+        """Repeat late requests, resume paused scans, and start new ones up to the limit."""
         self._absent = self._lost - up
-        up = {node for node in up if self._holds_epoch(node)}
-        for id, scan in list(self._scans.items()):
-            if scan.node not in up or now_ms - scan.sent_ms > SCAN_TIMEOUT_MS:
-                del self._scans[id]
+        self._expire_scans(up, now_ms)
         effects: list[Decision] = self._resume_scans(up, now_ms)
+        up = {node for node in up if self._holds_epoch(node)}
         scans_max = IDLE_SCANS_MAX if self.is_idle() else SCANS_MAX
         busy = {scan.partition for scan in self._active_scans()}
-        if self._absent:  # no page arrives for a partition whose unread sources are all absent
+        if self._absent or self._needs_recount:  # no further page may arrive for such a partition
+            self._needs_recount = False
             for partition in [at for at in self._copied if at not in busy]:
                 effects += self._finish_if_complete(partition)
         for partition in self._copied:
@@ -166,7 +193,8 @@ class Rebuild(Component):
                 continue
             if (node := self._pick_source(partition, up, now_ms)) is not None:
                 self._omitting.discard(partition)
-                effects.append(self._request_page(node, partition, ItemKey(b""), now_ms))
+                first = _PausedScan(node, partition, ItemKey(b""), now_ms, SCAN_TIMEOUT_MS)
+                effects.append(self._request_page(first, now_ms))
         self._retry_ms = now_ms + RETRY_MS
         return effects
 
@@ -174,7 +202,8 @@ class Rebuild(Component):
         """After a page was merged, schedule the next one or count the source as copied."""
         if not self.waits_for(node, page.id):
             return []
-        partition = self._scans.pop(page.id).partition
+        scan = self._scans.pop(page.id)
+        partition = scan.partition
         if page.kind == REPLICA_PARTIAL_PAGE or not page.whole:
             self._omitting.add(partition)
         if page.whole:
@@ -188,7 +217,8 @@ class Rebuild(Component):
             self._unusable.setdefault(partition, set()).add(node)
         if whole and not page.last and page.items:
             due_ms = now_ms + (0.0 if self.is_idle() else self._pause_ms)
-            self._paused.append(_PausedScan(node, partition, page.items[-1][0], due_ms))
+            timeout_ms = min(max(SCAN_TIMEOUT_MS, 2 * (now_ms - scan.sent_ms)), SCAN_TIMEOUT_MS_MAX)
+            self._paused.append(_PausedScan(node, partition, page.items[-1][0], due_ms, timeout_ms))
             return []
         if not whole or not page.last:
             self._not_before_ms[partition, node] = now_ms + RETRY_MS
@@ -301,6 +331,17 @@ class Rebuild(Component):
     def _active_scans(self) -> list[_Scan | _PausedScan]:
         return [*self._scans.values(), *self._paused]
 
+    def _expire_scans(self, up: set[NodeId], now_ms: float) -> None:
+        for id, (node, partition, after, sent_ms, timeout_ms) in list(self._scans.items()):
+            if node in up and now_ms - sent_ms <= timeout_ms:
+                continue
+            del self._scans[id]
+            if timeout_ms < SCAN_TIMEOUT_MS_MAX:
+                longer_ms = min(2 * timeout_ms, SCAN_TIMEOUT_MS_MAX)
+                self._paused.append(_PausedScan(node, partition, after, now_ms, longer_ms))
+            else:  # Another source goes first.
+                self._not_before_ms[partition, node] = now_ms + RETRY_MS
+
     def _resume_scans(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Request the next pages that are due. Drop scans whose source has disconnected."""
         paused, self._paused = self._paused, []
@@ -311,7 +352,7 @@ class Rebuild(Component):
             elif scan.node not in up or scan.partition not in self._copied:
                 continue
             elif self._has_room():
-                effects.append(self._request_page(scan.node, scan.partition, scan.after, now_ms))
+                effects.append(self._request_page(scan, now_ms))
             else:
                 self._paused.append(scan._replace(due_ms=now_ms + FULL_RETRY_MS))
         return effects
@@ -329,12 +370,10 @@ class Rebuild(Component):
                 return node
         return None
 
-    def _request_page(
-        self, node: NodeId, partition: PartitionId, after: ItemKey, now_ms: float
-    ) -> Send:
+    def _request_page(self, scan: _PausedScan, now_ms: float) -> Send:
         id = self._next_id()
-        self._scans[id] = _Scan(node, partition, after, now_ms)
-        return Send(node, self._build_scan(id, partition, after))
+        self._scans[id] = _Scan(scan.node, scan.partition, scan.after, now_ms, scan.timeout_ms)
+        return Send(scan.node, self._build_scan(id, scan.partition, scan.after))
 
     def _build_scan(self, id: int, partition: PartitionId, after: ItemKey) -> Message:
         if self._list_stranded(partition):

@@ -77,6 +77,10 @@ class StaleRecords:
         self._applied: dict[PartitionId, Vectors] = {}
         """For each table, those of the first source that was read to its end."""
 
+    def continue_from(self, previous: "StaleRecords") -> None:
+        """Take over the unfinished copies of the previous kernel."""
+        self._reading, self._applied = previous._reading, previous._applied
+
     def record_page(
         self, partition: PartitionId, after: ItemKey, page: ReplicaPage, vectors: Vectors
     ) -> None:

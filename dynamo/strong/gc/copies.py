@@ -54,6 +54,10 @@ class RegisterCopies:
         self._verified: dict[PartitionId, dict[NodeId, dict[TableId, Floor]]] = {}
         """The verified floors of those sources, from their first pages."""
 
+    def continue_from(self, previous: "RegisterCopies") -> None:
+        """Take over the unfinished copies of the previous kernel."""
+        self._lacking, self._verified = previous._lacking, previous._verified
+
     def merge_page(
         self,
         source: NodeId,

@@ -23,6 +23,14 @@ from dynamo.testing.faults.network import Episode
 CHANGE_MS = (200.0, 1500.0)
 CANCEL_MS = (5.0, 400.0)
 CANCELLED_SHARE = 0.2
+NEW_TABLES: tuple[dict[str, Any], ...] = (
+    {},
+    {"conflict_rule": "strong"},
+    {"n": 2},
+    {"n": 4, "r": 3, "w": 2},
+)
+"""The options of tables that are created during a change. Each survives the loss of a disk."""
+TABLE_COMMANDS = 4
 OPERATOR = 0
 """The client number for admin commands. It has no connection, so responses are dropped."""
 
@@ -40,6 +48,7 @@ class MemberFaults:
         "resize",
         "resize to few",
         "new table",
+        "tables in change",
         "table move",
         "undone move",
         "workers",
@@ -129,6 +138,30 @@ class MemberFaults:
         name = f"table-{operator.core.topology.epoch}"
         self.send_command(operator, "create table", name, {})
         return self.rng.uniform(*CHANGE_MS), lambda: None
+
+    def tables_in_change(self) -> Episode | None:
+        """Request a change, and create and drop tables while it, or any other, copies."""
+        begun = self.rng.choice((self.join, self.leave, self.weight))()
+        if begun is None:
+            return None
+        running = [True]
+
+        def send_if_running(name: str, options: dict[str, Any]) -> None:
+            if running:
+                self._create_or_drop(name, options)
+
+        for _ in range(TABLE_COMMANDS):
+            table = f"extra-{self.rng.choice('ab')}", self.rng.choice(NEW_TABLES)
+            self._cluster.world.at(self.rng.uniform(0, begun[0]), send_if_running, *table)
+        return begun[0], running.clear
+
+    def _create_or_drop(self, name: str, options: dict[str, Any]) -> None:
+        if (operator := self._choose_member()) is None:
+            return
+        if any(table.name == name for table in self._cluster.topology.schema.tables):
+            self.send_command(operator, "drop table", name)
+        else:
+            self.send_command(operator, "create table", name, options)
 
     def table_move(self) -> Episode | None:
         """Give a table of several regions one region more or less, or another home."""

@@ -57,6 +57,8 @@ def draw_config(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
         schema_changes=Random(f"{seed} table orders").choice((0, 0, 6, 20)),
     )
     config = config._replace(deaths=_draw_deaths(seed, config.tables))
+    if Random(f"{seed} tables in change").random() < 0.25:
+        config = config._replace(kinds=(*config.kinds, "tables in change"))
     config = _add_ttl_clients(seed, config)
     overrides = {
         name: value for name, value in base._asdict().items() if value != getattr(DEFAULT, name)
