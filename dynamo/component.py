@@ -43,10 +43,13 @@ Handler: TypeAlias = Callable[[Any, Any, Instant], Sequence[Decision]]
 class OnDurable:
     """A store token whose callback, `then(now_ms)`, runs once the write is durable."""
 
-    __slots__ = ("then",)
+    __slots__ = ("needs_sync", "then")
 
-    def __init__(self, then: Callable[[float], Sequence[Decision]]) -> None:
-        self.then = then
+    def __init__(
+        self, then: Callable[[float], Sequence[Decision]], needs_sync: bool = False
+    ) -> None:
+        """`needs_sync`: sync the log first, even with `interval` durability."""
+        self.then, self.needs_sync = then, needs_sync
 
     def __repr__(self) -> str:
         return "Durable"  # No address, so simulator traces are reproducible.

@@ -4,10 +4,19 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
 
+from dynamo.limits import Timing
 from dynamo.messages.events import Effect
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 
 Rows: TypeAlias = list[tuple[ItemKey, bytes]]
+
+INTERVAL_MS_MAX = 60_000
+"""Raising it lets a long `exchange_interval_ms` keep expired values on disk for longer."""
+
+
+def choose_interval_ms(timing: Timing) -> int:
+    """Return the unit of the jobs' retries, and of the time that owners leave to each other."""
+    return min(timing.exchange_interval_ms, INTERVAL_MS_MAX)
 
 
 class Place(NamedTuple):

@@ -22,10 +22,12 @@ DELETED_RECORD: Final = 1
 EXPIRING_REGISTER: Final = 2
 DELETED_REGISTER: Final = 3
 MARKED_REGISTER: Final = 4
-STAGES: Final = 5
-"""The stages that the kernel works on."""
-EXPIRING_ITEM: Final = STAGES
+EXPIRING_ITEM: Final = 5
 """Transactional items, whose time is in their values. Their upkeep adds and takes the entries."""
+STRIPPED_RECORD: Final = 6
+"""Expired values without their payloads, which wait for all owners."""
+EXPIRING_HINT: Final = 7
+STAGES: Final = 8
 
 Due: TypeAlias = tuple[int, int]
 """A stage, and the cluster time of the expiry or the delete. It excludes configurable delays."""
@@ -39,12 +41,14 @@ BUFFERS_BYTES_MAX: Final = 4 << 20
 """Pages shrink to keep all buffers within this. Raising it: larger checkpoints, but fewer pages."""
 
 _FORMAT: Final = 1
+_WIDE_FORMAT: Final = 2
+"""The same with entries in the stages that release 0.5.0 lacks. It then rebuilds its index."""
 
 
 class DueIndex:
     def __init__(self, store: MetadataStore, *, has_snapshots: bool = False) -> None:
         self.pages = DuePages(store, has_snapshots=has_snapshots)
-        self.queues: list[dict[bytes, DueQueue]] = [{} for _ in range(EXPIRING_ITEM + 1)]
+        self.queues: list[dict[bytes, DueQueue]] = [{} for _ in range(STAGES)]
         """By stage and key prefix."""
         self.reached_ms = [0] * STAGES
         """By stage, the time up to which work is due."""
@@ -103,18 +107,19 @@ class DueIndex:
         queues = [{prefix: each.dump() for prefix, each in stage.items()} for stage in self.queues]
         numbers = pages.count, pages.free[:], pages.list_unused()
         fields = self.scan_cursor, self.bookmark, self.unindexed[:], numbers, queues
-        return partial(msgpack.packb, (_FORMAT, number, *fields))
+        form = _WIDE_FORMAT if any(queues[STRIPPED_RECORD:]) else _FORMAT
+        return partial(msgpack.packb, (form, number, *fields))
 
     def restore(self, data: bytes | None, number: int) -> None:
         """Load the snapshot of a checkpoint. An earlier release leaves none, or an outdated one."""
         form, stamp, *fields = msgpack.unpackb(data) if data else (0, 0)
-        if form == _FORMAT:
+        if is_known := form in (_FORMAT, _WIDE_FORMAT):
             self.scan_cursor, self.bookmark, self.unindexed, numbers, queues = fields
             self.pages.count, self.pages.free, self.pages.obsolete = numbers
             for stage, saved in enumerate(queues):
                 for prefix, state in saved.items():
                     self._create_queue(stage, prefix).load(*state)
-        if number and (form, stamp) != (_FORMAT, number):
+        if number and not (is_known and stamp == number):
             self.rebuild()
             self.pages.discard_all()
 

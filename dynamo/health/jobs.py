@@ -23,7 +23,7 @@ class Job(NamedTuple):
 
 
 JOBS: dict[str, Job] = {
-    "expiry": Job("Expiry", needs="all owners"),
+    "expiry": Job("Expiry"),
     "tombstone": Job("Tombstone GC", needs="all owners"),
     "register": Job("Expiry of strong items"),
     "register_gc": Job("GC of deleted strong items", needs="all owners"),

@@ -6,16 +6,27 @@ from collections.abc import Set as AbstractSet
 from dynamo.component import Component, Decision, Handler
 from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import CoordinatorState
-from dynamo.due.index import DELETED_RECORD, EXPIRING_RECORD, EXPIRING_REGISTER, STAGES
-from dynamo.due_job import DueJob, Place
+from dynamo.due.index import (
+    DELETED_RECORD,
+    DELETED_REGISTER,
+    EXPIRING_HINT,
+    EXPIRING_RECORD,
+    EXPIRING_REGISTER,
+    MARKED_REGISTER,
+    STRIPPED_RECORD,
+)
+from dynamo.due_job import DueJob, Place, choose_interval_ms
 from dynamo.kernel.due_scan import DueScan
 from dynamo.kernel.due_work import DueWork
 from dynamo.messages.batch import ReplicaRecords
 from dynamo.model.types import Instant, NodeId, PartitionId, TableId
-from dynamo.protocol import PROTOCOL_10
+from dynamo.ports import MEMORY_FULL
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_14
 from dynamo.repair.gc.expiry_check import ExpiryCheck
+from dynamo.repair.gc.hint_expiry import HintExpiry
 from dynamo.repair.gc.pass_proofs import TombstoneGcWithPasses
 from dynamo.repair.gc.safety_check import GcSafetyCheck
+from dynamo.repair.gc.stripper import Stripper
 from dynamo.repair.gc.ttl_reaper import TtlReaper
 from dynamo.repair.handoff.hints import HintStore
 from dynamo.repair.passes.service import Passes
@@ -46,20 +57,14 @@ class GarbageCollection:
         """`is_resize`: the change in progress moves only registers."""
         self._state, self._ready, self._is_resize = state, ready, is_resize
         self._is_restore_over, self._is_restoring = is_restore_over, is_restoring
-        self._is_synced = state.config.node(state.me).durability == "fsync"
-        timing = state.timing
-        self._check = ExpiryCheck(SHARED, state.shared_ids.next, timing.exchange_interval_ms)
-        reaper = TtlReaper(
-            repair.trees,
-            state.ring,
-            issuer=state.identity,
-            tables=state.tables,
-            window=state.window,
-            interval_ms=timing.exchange_interval_ms,
+        timing, interval_ms = state.timing, choose_interval_ms(state.timing)
+        self._check = ExpiryCheck(SHARED, state.shared_ids.next, interval_ms)
+        self.stripper = Stripper(
+            state,
+            self._check,
+            ready=ready,
             over_ms=lambda: max(expiry_clock_ms() - timing.skew_ms_max, 0),
-            metrics=state.metrics,
-            may_delete=self._may_expire_in,
-            check=self._check,
+            is_enabled=self._may_strip,
         )
         tombstones = TombstoneGcWithPasses(
             passes,
@@ -68,7 +73,7 @@ class GarbageCollection:
             ready=ready,
             wall_ms=lambda: wall_ms() if state.peers.clocks.is_checked() else 0,
             metrics=state.metrics,
-            may_collect=self._may_collect_records,
+            may_collect=self._is_stable,
             first_round=state.identity.first_request(),
             safety_check=GcSafetyCheck(
                 repair.writer, state.rings, repair.trees, hints, state.tables
@@ -85,8 +90,21 @@ class GarbageCollection:
             rewrite=lambda key, now_ms, held: wake_strong().schedule_repair(key, now_ms, held),
             metrics=state.metrics,
         )
-        jobs: dict[int, DueJob] = {EXPIRING_RECORD: reaper, DELETED_RECORD: tombstones}
-        for stage in range(EXPIRING_REGISTER, STAGES):
+        jobs: dict[int, DueJob] = {
+            DELETED_RECORD: tombstones,
+            EXPIRING_HINT: HintExpiry(state, hints, self.stripper, self._check),
+        }
+        for stage in (EXPIRING_RECORD, STRIPPED_RECORD):
+            jobs[stage] = TtlReaper(
+                state,
+                repair.trees,
+                self._check,
+                self.stripper,
+                interval_ms=interval_ms,
+                may_delete=self._may_expire_in,
+                are_stripped=stage == STRIPPED_RECORD,
+            )
+        for stage in (EXPIRING_REGISTER, DELETED_REGISTER, MARKED_REGISTER):
             jobs[stage] = RegisterSweep(
                 stage,
                 state,
@@ -96,7 +114,7 @@ class GarbageCollection:
                 removal=removal,
                 is_restoring=is_restoring,
             )
-        self.work = DueWork(state, jobs)
+        self.work = DueWork(state, jobs, hints)
         self.components: list[Component] = [
             self._check,
             DueScan(state.store),
@@ -127,9 +145,13 @@ class GarbageCollection:
         """A ring change or a restore could bring back a deleted value."""
         return self._state.rings.target is None and self._is_restore_over()
 
-    def _may_collect_records(self) -> bool:
-        """A power loss could bring back a deleted value, unless every write is synced."""
-        return self._is_synced and self._is_stable()
+    def _may_strip(self, place: Place) -> bool:
+        """An earlier release would merge a stripped value and its touched copy into neither."""
+        state = self._state
+        if state.protocol < PROTOCOL_14 or place.table not in state.tables:
+            return False
+        is_open = self._is_restore_over() and not self._is_restoring(place.table)
+        return is_open and state.store.refusal() != MEMORY_FULL
 
     def _may_collect_registers(self) -> bool:
         return self._is_stable() and self._state.protocol >= PROTOCOL_10

@@ -10,16 +10,20 @@ from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import MEMORY_FULL, RecordStore
 from dynamo.repair.anti_entropy.service import PAUSE_MS
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
-from dynamo.repair.gc.due_times import find_record_due
+from dynamo.repair.gc.due_times import find_hint_due, find_record_due
+from dynamo.repair.handoff.hints import build_due_key, is_hint_key, parse_hint_key
 from dynamo.strong.gc.due_times import find_acceptor_due
 
-_END = ItemKey(HINT_PREFIX)
+_END = ItemKey(HINT_PREFIX + b"\xff")
 
 
 def index_row(index: DueIndex, key: ItemKey, data: bytes | None) -> None:
-    """Add the entry of a stored record or register, if it needs one."""
+    """Add the entry of a stored record, register or hint, if it needs one."""
     find_due = find_acceptor_due if is_register_key(key) else find_record_due
-    if key < _END and (due := find_due(data)) is not None:
+    if is_hint_key(key):
+        if (due := find_hint_due(data)) is not None:
+            index.add(due[0], due[1], build_due_key(*parse_hint_key(key)))
+    elif (due := find_due(data)) is not None:
         index.add(due[0], due[1], find_item(key))
 
 

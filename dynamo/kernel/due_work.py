@@ -16,18 +16,26 @@ from dynamo.due.budget import VisitBudget
 from dynamo.due.index import (
     DELETED_RECORD,
     DELETED_REGISTER,
+    EXPIRING_HINT,
     EXPIRING_RECORD,
     EXPIRING_REGISTER,
     MARKED_REGISTER,
+    STRIPPED_RECORD,
 )
 from dynamo.due.queue import NEVER_MS, TIME_BYTES, DueQueue, is_retry_entry
-from dynamo.due_job import DueJob, Place
+from dynamo.due_job import DueJob, Place, choose_interval_ms
 from dynamo.errors import CorruptData
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET
 from dynamo.model.keys import partition_of_key, register_key, table_bounds, table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import MEMORY_FULL
-from dynamo.repair.gc.due_times import find_deletion_due, find_expiry_due
+from dynamo.repair.gc.due_times import (
+    find_deletion_due,
+    find_expiry_due,
+    find_hint_due,
+    find_stripped_due,
+)
+from dynamo.repair.handoff.hints import HintStore, hint_key, parse_due_key
 from dynamo.strong.gc.due_times import find_acceptor_due
 
 SURVEYS_PER_INTERVAL = 4
@@ -47,7 +55,12 @@ STEP_ITEMS_MAX = 1024
 BYTES_PER_ITEM = 16 << 10
 """A large value counts as one more entry for each this many bytes."""
 
-_RECORD_READERS = {EXPIRING_RECORD: find_expiry_due, DELETED_RECORD: find_deletion_due}
+_RECORD_READERS = {
+    EXPIRING_RECORD: find_expiry_due,
+    DELETED_RECORD: find_deletion_due,
+    STRIPPED_RECORD: find_stripped_due,
+    EXPIRING_HINT: find_hint_due,
+}
 
 
 @dataclass(slots=True)
@@ -68,9 +81,9 @@ class _Stage:
         self._state, self._stage, self._job = state, stage, job
         self._store, self._index = state.store, state.store.due_index
         self._queues = self._index.queues[stage]
-        self._has_registers = stage >= EXPIRING_REGISTER
+        self._has_registers = stage not in _RECORD_READERS
         self._find_due = _RECORD_READERS.get(stage, find_acceptor_due)
-        self._interval_ms = state.timing.exchange_interval_ms
+        self._interval_ms = choose_interval_ms(state.timing)
         self._cutoff_ms, self._budget = 0, VisitBudget()
         self._order_seed = mmh3.hash(state.me, signed=False)
         self.turns: dict[bytes, None] = {}
@@ -140,7 +153,10 @@ class _Stage:
         return writes
 
     def _check_ownership(self, prefix: bytes) -> bool:
-        """Drop the queue of another owner, or of a dropped table, once its items are gone."""
+        """Return whether to work on a queue. A former owner only strips expired values.
+
+        The queue of another owner, or of a dropped table, is dropped once its items are gone.
+        """
         state, place = self._state, _find_place(prefix)
         table = state.tables.get(place.table)
         if table is not None and state.me in state.rings.owners(place.partition, table.placement):
@@ -149,7 +165,11 @@ class _Stage:
         first, until = map(self._find_stored_key, table_bounds(*place))
         if not self._store.scan_keys(first, until, 1):
             self._index.drop_queue(self._stage, prefix)
-        return False
+            return False
+        return table is not None and self._stage == EXPIRING_RECORD
+
+    def _request_repair(self, key: ItemKey) -> list[Decision]:
+        return [NeedsRepair(self._find_stored_key(key))]  # which adds a new entry
 
     def _find_stored_key(self, key: ItemKey) -> ItemKey:
         return register_key(key) if self._has_registers else key
@@ -207,9 +227,9 @@ class _Stage:
         for key in keys:
             count += 1
             try:
-                data = self._store.get(register_key(key) if self._has_registers else key)
+                data = self._store.get(self._find_stored_key(key))
             except CorruptData:
-                out.append(NeedsRepair(self._find_stored_key(key)))  # which adds a new entry
+                out += self._request_repair(key)
                 continue
             if data is not None:
                 found[key], size = data, size + len(data)
@@ -238,14 +258,39 @@ class _Stage:
         backlog.retried_until_ms = now_ms + backlog.delay_ms + 2 * self._interval_ms
 
 
+class _HintStage(_Stage):
+    def __init__(self, state: CoordinatorState, job: DueJob, hints: HintStore) -> None:
+        super().__init__(state, EXPIRING_HINT, job)
+        self._hints = hints
+
+    def _check_ownership(self, prefix: bytes) -> bool:
+        if self._hints.kept() and _find_place(prefix).table in self._state.tables:
+            return True
+        self._index.drop_queue(self._stage, prefix)
+        return False
+
+    def _find_stored_key(self, key: ItemKey) -> ItemKey:
+        return hint_key(*parse_due_key(key))
+
+    def _request_repair(self, key: ItemKey) -> list[Decision]:
+        return []  # hinted handoff drops a corrupt hint
+
+
 class DueWork(Component):
     kind = "endings"
     share_min = 0.25
 
-    def __init__(self, state: CoordinatorState, jobs: Mapping[int, DueJob]) -> None:
+    def __init__(
+        self, state: CoordinatorState, jobs: Mapping[int, DueJob], hints: HintStore
+    ) -> None:
         """`jobs` are by stage."""
-        self._stages = [_Stage(state, stage, job) for stage, job in sorted(jobs.items())]
-        self._period_ms = state.timing.exchange_interval_ms / SURVEYS_PER_INTERVAL
+        self._stages = {
+            stage: _HintStage(state, job, hints)
+            if stage == EXPIRING_HINT
+            else _Stage(state, stage, job)
+            for stage, job in sorted(jobs.items())
+        }
+        self._period_ms = choose_interval_ms(state.timing) / SURVEYS_PER_INTERVAL
         self._tombstone_age_ms = state.timing.tombstone_age_ms
         self._survey_ms = self._step_ms = 0.0
         self._pause_ms = PAUSE_MS
@@ -254,12 +299,12 @@ class DueWork(Component):
         self._pause_ms = PAUSE_MS / share
 
     def tables_changed(self) -> None:
-        for stage in self._stages:
+        for stage in self._stages.values():
             stage.owned.clear()
 
     def is_busy(self) -> bool:
         """Return whether work from the last survey remains."""
-        return any(stage.turns for stage in self._stages)
+        return any(stage.turns for stage in self._stages.values())
 
     def deadline(self) -> float | None:
         return min(self._step_ms, self._survey_ms) if self.is_busy() else self._survey_ms
@@ -267,21 +312,27 @@ class DueWork(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         if now_ms >= self._survey_ms:
             self._survey_ms = now_ms + self._period_ms
-            for stage in self._stages:
+            for stage in self._stages.values():
                 stage.survey(up, now_ms)
         if now_ms < self._step_ms:
             return []
         self._step_ms = now_ms + self._pause_ms
-        return [each for stage in self._stages if stage.turns for each in stage.step(up, now_ms)]
+        return [
+            each
+            for stage in self._stages.values()
+            if stage.turns
+            for each in stage.step(up, now_ms)
+        ]
 
     def status(self, now_ms: float) -> dict[str, Any]:
-        lags_ms = [stage.measure_lag_ms(now_ms) for stage in self._stages]
+        lags_ms = {number: stage.measure_lag_ms(now_ms) for number, stage in self._stages.items()}
         waiting = self._stages[DELETED_RECORD].backlogs.values()
         # Most unmarked entries are promises that a value followed. None is removable any sooner.
         unmarked_ms = lags_ms[DELETED_REGISTER] - self._tombstone_age_ms
+        stripped_ms = lags_ms[STRIPPED_RECORD] - self._tombstone_age_ms
         return {
-            "expiry_lag_ms": lags_ms[EXPIRING_RECORD],
-            "tombstone_lag_ms": lags_ms[DELETED_RECORD],
+            "expiry_lag_ms": max(lags_ms[EXPIRING_RECORD], lags_ms[EXPIRING_HINT]),
+            "tombstone_lag_ms": max(stripped_ms, lags_ms[DELETED_RECORD]),
             "register_lag_ms": lags_ms[EXPIRING_REGISTER],
             "register_gc_lag_ms": max(unmarked_ms, lags_ms[MARKED_REGISTER]),
             "tombstones_waiting": sum([backlog.blocked for backlog in waiting]),

@@ -1,5 +1,6 @@
 """The replica side of reads and writes: serves them from local records, or from hints."""
 
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from dynamo.component import Component, Handler
@@ -13,6 +14,7 @@ from dynamo.coordination.request_ids import (
     TAG_MASK,
 )
 from dynamo.coordination.state import CoordinatorState
+from dynamo.due_job import Rows
 from dynamo.messages.batch import (
     BYTES_AT_ONCE_TARGET,
     REPLICA_RECORDS,
@@ -40,7 +42,7 @@ from dynamo.messages.kv import (
 from dynamo.messages.registry import Message
 from dynamo.model.keys import table_of_key
 from dynamo.model.placements import count_in
-from dynamo.model.types import Instant, NodeId, TableId
+from dynamo.model.types import Instant, ItemKey, NodeId, TableId
 from dynamo.ports import UNKNOWN_TABLE
 from dynamo.protocol import PROTOCOL_13, PROTOCOL_MIN
 from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
@@ -62,7 +64,9 @@ class ReplicaService(Component):
         snapshots: SnapshotService,
         floors: Floors,
         vectors: StableVectors,
+        strip_page: Callable[[Sequence[tuple[ItemKey, bytes]]], Rows],
     ) -> None:
+        self._strip_page = strip_page
         self._state, self._replica, self._floors = state, replica, floors
         self._hints, self._snapshots, self._vectors = hints, snapshots, vectors
         self._narrow: set[int] = set()
@@ -125,6 +129,7 @@ class ReplicaService(Component):
         response = self._replica.scan(source, message, protocol, tables)
         page, floors = response.message, self._floors.encoded
         assert isinstance(page, ReplicaPage), "a scan is answered with a page"
+        page = page._replace(items=tuple(self._strip_page(page.items)))
         if floors:
             page = page._replace(items=((FLOORS_ROW, floors), *page.items))
         if protocol >= PROTOCOL_13 and (verified := self._floors.encode_verified()):

@@ -32,7 +32,6 @@ from dynamo.records.record import (
     CausalContext,
     Record,
     Value,
-    siblings,
 )
 from dynamo.records.shapes import decode_expiring, decode_plain, decode_retried
 from dynamo.util.tuples import has_types, new_tuple
@@ -86,10 +85,16 @@ def compute_mark(record: Record) -> bytes:
 
     The digest cannot serve: replicas prune ids at different times and map order varies, so
     equivalent records differ in bytes. Payloads are left out because a dot identifies its value.
+    Anti-entropy thus does not copy an expired item to an owner that has stripped it. Stripped
+    values count only beside others, which may have extended them.
     """
     (vector, gaps), _, _, values, retried, expiries = record
     dots = [value[:2] for value in values]
     dots.sort()
+    if len(values) > 1:
+        stripped = [value[:2] for value in values if value.payload is None]
+        if stripped and len(stripped) < len(values):
+            dots += sorted(stripped)
     known = sorted(vector.items()), sorted(gaps.items()) if gaps else None, dots
     if expiries:
         return hash_version((*known, retried, sorted(expiries.items())))
@@ -145,7 +150,7 @@ def live_payloads(record: Record, rule: ConflictRule, now_ms: int = 0) -> tuple[
     """
     if rule == "crdt":
         if not record.expiries:
-            return tuple([_pack(value) for value in siblings(record)])
+            return tuple([_pack(value) for value in live_values(record, now_ms)])
         record = align_expiries(record)
         return tuple(
             [_pack(value) for value in live_values(record, evaluation_time_ms(record, now_ms))]
@@ -181,6 +186,16 @@ def has_expired(data: bytes, now_ms: int) -> bool:
             for _, _, _, operation, payload in values
         )
     except (ValueError, TypeError, LookupError, AttributeError):
+        return False
+
+
+def has_stripped_value(data: bytes | None) -> bool:
+    """Return whether this is a valid record with a stripped value. It may also be a digest."""
+    if data is None or len(data) < MARK_AT or data[DIGEST_BYTES + 1] != EXPIRING_FORMAT:
+        return False
+    try:
+        return any(value.payload is None for value in decode_record(data).values)
+    except CorruptData:
         return False
 
 

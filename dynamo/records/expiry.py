@@ -2,10 +2,11 @@
 
     put with TTL ─▶ expires at E ─▶ touched before any clock reaches E ─▶ expires later
                          ├─ E has passed on the reader's clock ─▶ hidden
+                         ├─ E has passed on all clocks, and an owner is away ─▶ stripped
                          └─ E has passed on all clocks and all owners agree ─▶ tombstone
 
-Invariant: replicas never consult their own clocks. The coordinator evaluates the merged record at a
-single time. The entries of a CRDT document expire together.
+Invariant: no merge consults a clock. The coordinator evaluates the merged record at a single
+time. The entries of a CRDT document expire together.
 """
 
 from collections.abc import Set as AbstractSet
@@ -96,6 +97,24 @@ def evaluation_time_ms(record: Record, now_ms: int) -> int:
     """
     expiries = {record.expiries.get(value.operation, NEVER) for value in record.values}
     return max([now_ms, *sorted(expiries)[-2:-1]])
+
+
+def adopt_expiries(record: Record, merged: Record, now_ms: int) -> Record:
+    """Extend the values that are unexpired in `merged`, a merge that includes `record`."""
+    ends = {each.operation: merged.expiries.get(each.operation, NEVER) for each in merged.values}
+    later = dict(record.expiries)
+    for value in record.values:
+        end_ms = ends.get(value.operation, 0)
+        if value.payload is not None and later.get(value.operation, NEVER) <= now_ms < end_ms:
+            later[value.operation] = end_ms
+    return record._replace(expiries={each: end for each, end in later.items() if end < NEVER})
+
+
+def strip_expired(record: Record, now_ms: int) -> Record:
+    """Return the record without the payloads of its expired values. Needs protocol 14."""
+    expired = expired_operations(record, now_ms)
+    values = [v._replace(payload=None) if v.operation in expired else v for v in record.values]
+    return record._replace(values=tuple(values))
 
 
 def delete_expired(

@@ -53,7 +53,8 @@ RETRIED_MS: Final = 3_600_000
 
 
 class Value(NamedTuple):
-    """One live value under its dot; `payload` None is a last-write-wins tombstone."""
+    """One live value under its dot; `payload` is None in a last-write-wins tombstone, and in an
+    expired value that was stripped (decision 028)."""
 
     actor: Actor
     counter: int
@@ -115,6 +116,7 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         return one
     if supersedes(other, one):
         return other
+    one, other = restore_payloads(one, other), restore_payloads(other, one)
     retired = _joined_operations(one.operations, other.operations)
     survivors = _survivors(one, other)
     surviving = _index_values(survivors)
@@ -141,7 +143,7 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
 
 
 def supersedes(one: Record, other: Record) -> bool:
-    """Return whether `other` adds no dot, id, retry mark, replacement or TTL extension to `one`."""
+    """Return whether `other` adds no dot, id, retry mark, replacement, extension or payload."""
     if not one.history.descends(other.history):
         return False
     if (one.expiries or other.expiries) and not expires_no_earlier(
@@ -163,6 +165,7 @@ def supersedes(one: Record, other: Record) -> bool:
         return False
     if one.values == other.values:
         return True
+    other = restore_payloads(other, one)
     held = _index_values(one.values)
     for value in other.values:
         if value in held:
@@ -178,6 +181,20 @@ def supersedes(one: Record, other: Record) -> bool:
     return not any(
         value not in kept and covered(value.actor, value.counter) for value in one.values
     )
+
+
+def restore_payloads(record: Record, source: Record) -> Record:
+    """Return `record` with the payloads that it has stripped and `source` still has."""
+    if all(value.payload is not None for value in record.values):
+        return record
+    whole = {(each.actor, each.counter): each for each in source.values if each.payload is not None}
+    values = tuple([whole.get((each.actor, each.counter), each) for each in record.values])
+    return record if values == record.values else record._replace(values=values)
+
+
+def is_stripped(record: Record, value: Value) -> bool:
+    """Return whether a value has lost its payload to expiry. A tombstone has no expiry."""
+    return value.payload is None and value.operation in record.expiries
 
 
 def _index_values(values: Sequence[Value]) -> Collection[Value]:
@@ -303,8 +320,10 @@ def may_be_forgotten(record: Record, operation: OperationId) -> bool:
 
 
 def siblings(record: Record) -> list[Value]:
-    """Return the live values, one per write."""
+    """Return the live values, one per write and without the stripped ones."""
     values = record.values
+    if record.expiries:
+        values = tuple([value for value in values if value.payload is not None])
     if len(values) < 2:
         return list(values)
     first = {write_identity(value.operation): value for value in reversed(values)}
@@ -313,7 +332,7 @@ def siblings(record: Record) -> list[Value]:
 
 def reader_context(record: Record) -> CausalContext:
     """Return the context for a reader, which covers the whole record."""
-    if len(record.values) == 1:
+    if len(record.values) == 1 and record.values[0].payload is not None:
         _, _, stamp, operation, _ = record.values[0]
         return new_tuple(CausalContext, (record.history, stamp, (operation,)))
     operations = tuple(value.operation for value in siblings(record))

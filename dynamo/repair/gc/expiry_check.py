@@ -1,4 +1,4 @@
-"""Confirms with all co-owners that a batch of values has expired (decision 028).
+"""Reads a batch of expired items from other owners (decision 028).
 
     ReplicaGets of digests ─▶ all equal: confirmed
                            └▶ otherwise: ReplicaGets of records ─▶ confirmed with those
@@ -19,8 +19,10 @@ from dynamo.model.types import ItemKey, NodeId
 TIMEOUT_MS = 2000.0
 """A check is then abandoned, and its items are retried later."""
 
-Reap = Callable[[dict[ItemKey, list[bytes]]], list[Effect]]
-"""Deletes the expired values of some items, given the co-owners' differing records of each."""
+Copies = dict[NodeId, bytes | None]
+"""An item's record on each owner that did not refuse it; None if it is absent or the local one."""
+Reap = Callable[[dict[ItemKey, Copies]], list[Effect]]
+"""Deletes or strips the expired values of some items."""
 
 
 class _Check(NamedTuple):
@@ -41,6 +43,11 @@ class ExpiryCheck(Component):
         self._usable_ms: dict[NodeId, float] = {}
         """When each linked peer may be asked: an interval after its link opened, which lets hints
         arrive first, and after it failed a check."""
+        self._failed_until_ms: dict[NodeId, float] = {}
+
+    def is_responsive(self, node: NodeId, now_ms: float) -> bool:
+        """Return whether a peer is linked, and has failed no check for an interval."""
+        return node in self._usable_ms and self._failed_until_ms.get(node, now_ms) <= now_ms
 
     def may_ask(self, nodes: Sequence[NodeId], now_ms: float) -> bool:
         return all(node in self._usable_ms and self._usable_ms[node] <= now_ms for node in nodes)
@@ -53,7 +60,7 @@ class ExpiryCheck(Component):
         reap: Reap,
         now_ms: float,
     ) -> Effect:
-        """Read from all co-owners items whose expiry has passed on every clock."""
+        """Read from these co-owners items whose expiry has passed on every clock."""
         id = self._next_id()
         self._checks[id] = _Check(keys, digests, co_owners, reap, now_ms + TIMEOUT_MS, {})
         return Broadcast(co_owners, ReplicaGets(REPLICA_GETS, id, len(digests), keys))
@@ -61,9 +68,10 @@ class ExpiryCheck(Component):
     def count_items(self, now_ms: float) -> int:
         """Abandon the checks that have timed out, and return the number of items in the others."""
         for id, check in list(self._checks.items()):
-            for node in check.co_owners if check.until_ms <= now_ms else ():
-                if node not in check.responses:
-                    self.refused(node, id, "timeout", now_ms)
+            if check.until_ms <= now_ms:
+                del self._checks[id]
+                for node in set(check.co_owners).difference(check.responses):
+                    self._record_failure(node, now_ms)
         return sum([len(check.keys) for check in self._checks.values()])
 
     def waits_for(self, id: int) -> bool:
@@ -89,9 +97,13 @@ class ExpiryCheck(Component):
         return []
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Effect]:
-        if self._checks.pop(id, None) is not None and node in self._usable_ms:
-            self._usable_ms[node] = now_ms + self._interval_ms
+        if self._checks.pop(id, None) is not None:
+            self._record_failure(node, now_ms)
         return []
+
+    def _record_failure(self, node: NodeId, now_ms: float) -> None:
+        if node in self._usable_ms:
+            self._usable_ms[node] = self._failed_until_ms[node] = now_ms + self._interval_ms
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         self._usable_ms.pop(node, None)
@@ -99,20 +111,18 @@ class ExpiryCheck(Component):
         return []
 
 
-def _compare(check: _Check) -> tuple[dict[ItemKey, list[bytes]], tuple[ItemKey, ...]]:
-    """Return the confirmed items, and those whose records are needed. Refused ones are omitted."""
-    responses = check.responses.values()
-    refused = {at for response in responses for at in response.refused}
-    answers = list(zip(*[response.found for response in responses], strict=False))
-    confirmed: dict[ItemKey, list[bytes]] = {}
-    undecided = list(check.keys[len(answers) :])
-    for at, (key, found) in enumerate(zip(check.keys, answers, strict=False)):
-        if at in refused:
-            continue
+def _compare(check: _Check) -> tuple[dict[ItemKey, Copies], tuple[ItemKey, ...]]:
+    """Return the items whose copies are known, and those whose records are needed."""
+    responses = check.responses
+    answered = min([len(response.found) for response in responses.values()])
+    confirmed: dict[ItemKey, Copies] = {}
+    undecided = list(check.keys[answered:])
+    for at, key in enumerate(check.keys[:answered]):
+        found = {node: each.found[at] for node, each in responses.items() if at not in each.refused}
         if not check.digests:
-            confirmed[key] = [record for record in found if record is not None]
-        elif found.count(check.digests[at]) == len(found):
-            confirmed[key] = []
+            confirmed[key] = found
+        elif all(digest == check.digests[at] for digest in found.values()):
+            confirmed[key] = dict.fromkeys(found)
         else:
             undecided.append(key)
     return confirmed, tuple(undecided)

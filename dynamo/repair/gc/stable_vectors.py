@@ -41,6 +41,7 @@ from dynamo.records.record import (
     OVERWRITTEN,
     Record,
     Value,
+    is_stripped,
     operation_stamp,
     operation_state,
     restrict_record,
@@ -261,11 +262,11 @@ class StableVectors:
         state = self._partitions.get(self._name(key))
         if state is None or not state.durable:
             return record
-        held = () if mine is None else mine.values
+        held = () if mine is None else {value[:2] for value in mine.values}
         values = tuple(
             value
             for value in record.values
-            if value in held or value.counter > state.durable.get(value.actor, 0)
+            if value[:2] in held or value.counter > state.durable.get(value.actor, 0)
         )
         if mine is None and not values and covers(state.durable, record.history):
             return None
@@ -297,7 +298,7 @@ class StableVectors:
         return partition_of_key(key), self._copies.get(table_of_key(key), 0)
 
     def _persist(self, name: TreeName, state: _TreeState) -> None:
-        """Log the vector after the records that it covers."""
+        """Log the vector after the records that it covers. A new one must survive a power loss."""
         seen = state.seen
 
         def durable(_: float) -> list[Effect]:
@@ -308,7 +309,8 @@ class StableVectors:
             return []
 
         value = msgpack.packb((self._actor, {**state.wanted, **seen}, state.floor))
-        self._store.put_meta(_meta_name(name), value, OnDurable(durable))
+        token = OnDurable(durable, needs_sync=seen is not state.durable)
+        self._store.put_meta(_meta_name(name), value, token)
 
     def _read_meta(self, name: TreeName) -> bytes:
         """Return the stored state; empty if it is missing or corrupt."""
@@ -356,7 +358,7 @@ def newest_operation(record: Record) -> int:
 
 def is_removed(seen: SeenVector, record: Record) -> bool:
     """Return whether an owner that has this vector and lacks the record has collected it."""
-    live = any(value.payload is not None for value in record.values)
+    live = record.expiries or any(value.payload is not None for value in record.values)
     return not live and bool(seen) and covers(seen, record.history)
 
 
@@ -369,7 +371,7 @@ def list_missing(record: Record, held: Record | None, seen: SeenVector) -> list[
     return [
         value
         for value in record.values
-        if value.payload is not None
+        if (value.payload is not None or is_stripped(record, value))
         and value.counter <= seen.get(value.actor, 0)
         and not known.history.covers(value.actor, value.counter)
         and operation_state(known, value.operation) is None

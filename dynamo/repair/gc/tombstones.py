@@ -74,8 +74,8 @@ class TombstoneGc(Component, DueJob):
         versions: ProtocolVersions,
         is_restoring: Callable[[TableId], bool],
     ) -> None:
-        """`may_collect` is true if GC is safe: durable writes survive a power loss, and no ring
-        change or restore is running. `first_round` exceeds the rounds of earlier epochs and boots.
+        """`may_collect` is true if GC is safe: no ring change or restore is running.
+        `first_round` exceeds the rounds of earlier epochs and boots.
         `may_compare` is false while a touch may still arrive: nodes before protocol 13 take a match
         of the roots as the confirmation of an expiry.
         """

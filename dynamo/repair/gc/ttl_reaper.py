@@ -4,30 +4,30 @@ An owner confirms each expiry with all co-owners (`expiry_check`), deletes the v
 the delete. That has its own dot, and is collected like any other tombstone.
 
 A partition's first owner is in charge. The others follow later, for values that only they have.
+
+While an owner is down or rebuilding, and during a ring change, every node strips its own copy
+instead (`stripper`). The value then waits in another queue, which costs no work until that is over.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
-from typing import Protocol
 
-from dynamo.config import TableConfig
-from dynamo.due.queue import NEVER_MS
 from dynamo.due_job import DueJob, Place, Progress, Rows
 from dynamo.errors import CorruptData
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
 from dynamo.messages.events import Broadcast, Effect
-from dynamo.metrics import Metrics
-from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.table_config import ConflictRule
-from dynamo.model.types import Actor, ItemKey, NodeId, OperationId, PartitionId, TableId
-from dynamo.ports import MEMORY_FULL
+from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId
+from dynamo.ports import COPIED, MEMORY_FULL
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.expiry import align_expiries, delete_expired, expired_operations
-from dynamo.records.record import Record, RetryWindow, adds_values, merge, operation_id
+from dynamo.records.record import Record, adds_values, merge, operation_id
 from dynamo.repair.anti_entropy.trees import MerkleStore
-from dynamo.repair.gc.expiry_check import ExpiryCheck
-from dynamo.ring.ring import Ring
+from dynamo.repair.gc.due_times import find_expiry_due, find_stripped_due
+from dynamo.repair.gc.expiry_check import Copies, ExpiryCheck
+from dynamo.repair.gc.expiry_view import ExpiryView
+from dynamo.repair.gc.stripper import Stripper, find_document_due_ms
 
 NO_REQUEST_ID = 0
 """Acknowledgements are ignored; anti-entropy repairs a lost delete."""
@@ -35,48 +35,36 @@ NO_SESSION = 0
 """The session in operation ids that no client issued."""
 
 
-class DotIssuer(Protocol):
-    """Implemented by `dynamo.coordination.identity`."""
-
-    node: NodeId
-    actor: Actor
-
-    def next_dot(self, partition: PartitionId, above: int = 0) -> Dot:
-        """Issue a new dot."""
-
-    def forgotten_up_to(self, partition: PartitionId, *, non_owner: bool = False) -> int:
-        """Return the highest counter that this node may have issued and forgotten."""
-
-
 class TtlReaper(DueJob):
+    """The job of the expiring records, or that of the stripped ones."""
+
     def __init__(
         self,
+        state: ExpiryView,
         trees: MerkleStore,
-        ring: Ring,
-        issuer: DotIssuer,
-        tables: Mapping[TableId, TableConfig],
-        window: RetryWindow,
-        interval_ms: int,
-        over_ms: Callable[[], int],
-        metrics: Metrics,
-        may_delete: Callable[[Place], bool],
         check: ExpiryCheck,
+        stripper: Stripper,
+        *,
+        interval_ms: int,
+        may_delete: Callable[[Place], bool],
+        are_stripped: bool,
     ) -> None:
-        """`over_ms` returns a wall-clock time that has passed on every node. `may_delete` is false
-        during a ring change, a rebuild or a restore, which could still deliver a touch."""
-        self._trees, self._ring, self._issuer = trees, ring, issuer
-        self._tables, self._window, self._interval_ms = tables, window, interval_ms
-        self._over_ms, self._metrics = over_ms, metrics
-        self._may_delete, self._check = may_delete, check
+        """`may_delete` is false during a ring change, a rebuild or a restore, which could still
+        deliver a touch."""
+        self._state, self._tables, self._window = state, state.tables, state.window
+        self._trees, self._check, self._stripper = trees, check, stripper
+        self._interval_ms, self._over_ms = interval_ms, stripper.over_ms
+        self._may_delete, self._are_stripped = may_delete, are_stripped
+        self._refused_ms: dict[Place, float] = {}
+        """When a co-owner last refused a whole batch, as it does while it rebuilds."""
 
     def find_cutoff_ms(self) -> int:
         return self._over_ms()
 
     def find_delay_ms(self, place: Place, up: set[NodeId], now_ms: float) -> int | None:
-        owners, me = self._list_owners(place), self._issuer.node
-        if me not in owners or not self._may_delete(place):
-            return None
-        delay_ms = owners.index(me) * self._interval_ms
+        if not self._can_confirm(place, now_ms):
+            return 0 if not self._are_stripped and self._stripper.can_strip(place, now_ms) else None
+        delay_ms = self._list_owners(place).index(self._state.me) * self._interval_ms
         # After an outage, the first owner also gets a head start on the backlog.
         may_ask = self._check.may_ask(self._list_co_owners(place), now_ms - delay_ms)
         return delay_ms if may_ask else None
@@ -84,30 +72,61 @@ class TtlReaper(DueJob):
     def adjust_time_ms(self, place: Place, data: bytes, time_ms: int) -> int:
         if self._tables[place.table].conflict_rule != "crdt":
             return time_ms
-        try:
-            return min(align_expiries(decode_record(data)).expiries.values(), default=NEVER_MS)
-        except CorruptData:
-            return NEVER_MS
+        return find_document_due_ms(data, stripped=self._are_stripped)
 
     def count_in_flight(self, now_ms: float) -> int:
         return self._check.count_items(now_ms)
 
     def process(self, place: Place, rows: Rows, up: set[NodeId], now_ms: float) -> Progress:
-        keys, reap = tuple([key for key, _ in rows]), partial(self._reap, place, self._over_ms())
+        if not self._can_confirm(place, now_ms):
+            return self._stripper.begin(place, rows, self._rewrite, now_ms)
+        keys = tuple([key for key, _ in rows])
+        finish = partial(self._finish, place, self._over_ms(), now_ms)
         if not (co_owners := self._list_co_owners(place)):
-            return Progress(reap({key: [] for key in keys}), started=keys)
+            return Progress(finish({key: {} for key in keys}), started=keys)
         digests = [data[:DIGEST_BYTES] for _, data in rows]
-        return Progress([self._check.begin(keys, digests, co_owners, reap, now_ms)], started=keys)
+        return Progress([self._check.begin(keys, digests, co_owners, finish, now_ms)], started=keys)
+
+    def _can_confirm(self, place: Place, now_ms: float) -> bool:
+        """Return whether this node is an owner, and all others are likely to report their items."""
+        if place in self._refused_ms and now_ms < self._refused_ms[place] + self._interval_ms:
+            return False
+        if self._state.me not in self._list_owners(place) or not self._may_delete(place):
+            return False
+        return all(self._check.is_responsive(node, now_ms) for node in self._list_co_owners(place))
 
     def _list_owners(self, place: Place) -> tuple[NodeId, ...]:
-        return self._ring.preference_list(place.partition, self._tables[place.table].placement)
+        ring = self._state.rings.ring
+        return ring.preference_list(place.partition, self._tables[place.table].placement)
 
     def _list_co_owners(self, place: Place) -> tuple[NodeId, ...]:
-        return tuple([node for node in self._list_owners(place) if node != self._issuer.node])
+        return tuple([node for node in self._list_owners(place) if node != self._state.me])
+
+    def _finish(
+        self, place: Place, over_ms: int, began_ms: float, items: dict[ItemKey, Copies]
+    ) -> list[Effect]:
+        """Delete from the items that every co-owner has reported, and strip the others."""
+        if place.table not in self._tables:
+            return []
+        needed = len(self._list_co_owners(place))
+        refused = {key: copies for key, copies in items.items() if len(copies) < needed}
+        self._stripper.finish(place, over_ms, self._rewrite, refused)
+        if len(refused) == len(items):
+            self._refused_ms[place] = began_ms
+        whole = {key: [*filter(None, items[key].values())] for key in items if key not in refused}
+        return self._reap(place, over_ms, whole)
+
+    def _rewrite(self, key: ItemKey, strip: Callable[[bytes], bytes]) -> None:
+        """Change streams report an expiry once, when the value is deleted."""
+        if (data := self._trees.held(key)) is None or (after := strip(data)) is data:
+            return
+        self._trees.put(key, after, COPIED)
+        if (due := find_stripped_due(after)) is not None and due != find_expiry_due(after):
+            self._trees.due_index.add(*due, key)  # its other values may be extended for ever
 
     def _reap(self, place: Place, over_ms: int, items: dict[ItemKey, list[bytes]]) -> list[Effect]:
         """Delete what had expired at `over_ms`, given the co-owners' differing records."""
-        if place.table not in self._tables or not self._may_delete(place):
+        if not self._may_delete(place):
             return []
         if self._trees.refusal() == MEMORY_FULL:
             return []  # deletes need memtable space too
@@ -159,7 +178,9 @@ class TtlReaper(DueJob):
         expired: frozenset[OperationId],
     ) -> bytes:
         """Store and return the record without the expired values."""
-        issuer = self._issuer
+        issuer = self._state.identity
+        if self._are_stripped:  # the wait for the owners counts towards the tombstone's age
+            stamp = max([record.expiries[each] for each in expired]) << LOGICAL_BITS
         dot = issuer.next_dot(partition, record.history.vector.get(issuer.actor, 0))
         operation = operation_id(stamp, NO_SESSION, dot.counter & 0xFFFFFFFF)
         forgotten = issuer.forgotten_up_to(partition)
@@ -167,5 +188,5 @@ class TtlReaper(DueJob):
             delete_expired(record, expired, dot, operation, rule, self._window, forgotten)
         )
         self._trees.put(key, after, None)
-        self._metrics.values_expired += len(expired)
+        self._state.metrics.values_expired += len(expired)
         return after

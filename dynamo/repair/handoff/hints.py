@@ -8,13 +8,14 @@ deleted only if the owner has acknowledged exactly its current bytes.
 
 At the size limit, or while leaving the cluster, a node refuses new hints and the coordinator tries
 the next fallback. A leaving node accepts those without which a write would fail. Stored hints are
-never evicted.
+never evicted, but their expired values are stripped (`dynamo.repair.gc.hint_expiry`).
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
+from dynamo.due.index import PREFIX_BYTES
 from dynamo.errors import CorruptData
 from dynamo.messages.events import Ack, Disconnect, Effect, Send, Source
 from dynamo.messages.kv import (
@@ -38,6 +39,7 @@ from dynamo.model.workers import count_nodes
 from dynamo.ports import CORRUPT, DISK_FULL, NO_HINT, RecordStore
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
 from dynamo.records.record import RetryWindow, merge
+from dynamo.repair.gc.due_times import find_hint_due
 from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings, leaving
 from dynamo.ring.quorums import count_needed
@@ -155,7 +157,18 @@ class HintStore:
         self._store.put(store_key, merged, token)
         self._adjust_usage(hint.owner, 0 if stored is not None else 1, growth)
         self._metrics.hints_kept += 1
+        if (due := find_hint_due(merged)) is not None:
+            due_key = build_due_key(hint.owner, hint.key)
+            self._store.due_index.record_write(due_key, find_hint_due(stored), due)
         return True
+
+    def rewrite(self, owner: NodeId, key: ItemKey, change: Callable[[bytes], bytes]) -> None:
+        """Apply a function to a hint's record, unless the hint has been delivered."""
+        store_key = hint_key(owner, key)
+        stored = self._read_or_drop(store_key)
+        if stored is not None and (after := change(stored)) is not stored:
+            self._store.put(store_key, after, None)
+            self._adjust_usage(owner, 0, len(after) - len(stored))
 
     def refuses(self, owner: NodeId, key: ItemKey, size: int) -> str:
         """Return why `keep_own` may not store `size` bytes, or an empty string."""
@@ -391,6 +404,16 @@ def hint_key(owner: NodeId, key: ItemKey) -> ItemKey:
 def parse_hint_key(store_key: ItemKey) -> tuple[NodeId, ItemKey]:
     end = len(PREFIX) + 1 + store_key[len(PREFIX)]
     return NodeId(store_key[len(PREFIX) + 1 : end].decode()), ItemKey(store_key[end:])
+
+
+def build_due_key(owner: NodeId, key: ItemKey) -> ItemKey:
+    """Return a hint's key in the due index, which must begin with the partition and table."""
+    return ItemKey(key[:PREFIX_BYTES] + owner.encode() + b"\0" + key[PREFIX_BYTES:])
+
+
+def parse_due_key(due_key: ItemKey) -> tuple[NodeId, ItemKey]:
+    owner, _, rest = due_key[PREFIX_BYTES:].partition(b"\0")
+    return NodeId(owner.decode()), ItemKey(due_key[:PREFIX_BYTES] + rest)
 
 
 def is_hint_key(key: bytes) -> bool:

@@ -10,7 +10,7 @@ partition. The others follow later, for the tombstones that only they have.
 from collections.abc import Callable
 
 from dynamo.due.index import DELETED_REGISTER, EXPIRING_REGISTER, MARKED_REGISTER
-from dynamo.due_job import DueJob, Place, Progress, Rows
+from dynamo.due_job import DueJob, Place, Progress, Rows, choose_interval_ms
 from dynamo.messages.events import Effect
 from dynamo.messages.strong import Tombstone
 from dynamo.model.hlc import LOGICAL_BITS
@@ -18,6 +18,7 @@ from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import RETRIED_MS
 from dynamo.strong.acceptor import Acceptor
+from dynamo.strong.ballot_round import VoterSet
 from dynamo.strong.gc.removal import TombstoneRemoval
 from dynamo.strong.home import list_home_first
 from dynamo.strong.register import decode_register
@@ -58,12 +59,12 @@ class RegisterSweep(DueJob):
 
     def find_delay_ms(self, place: Place, up: set[NodeId], now_ms: float) -> int | None:
         owners, reachable = self._list_owners(place, up)
-        if self._is_restoring(place.table) or 2 * len(reachable) <= len(owners):
+        if self._is_restoring(place.table) or not self._is_quorum(place, reachable):
             return None
         if self._stage != EXPIRING_REGISTER and not (reachable == owners and self._may_collect()):
             return None
         rank = reachable.index(self._state.me)
-        return rank * BACKUP_INTERVALS * self._state.timing.exchange_interval_ms
+        return rank * BACKUP_INTERVALS * choose_interval_ms(self._state.timing)
 
     def adjust_time_ms(self, place: Place, data: bytes, time_ms: int) -> int:
         """A retry of an idempotency key has a new stamp, above any floor, so its item must stay."""
@@ -93,6 +94,12 @@ class RegisterSweep(DueJob):
         if tombstones:
             effects.append(self._removal.begin(owners, tuple(tombstones)))
         return Progress(effects, started=[key for key, _ in rows])
+
+    def _is_quorum(self, place: Place, nodes: tuple[NodeId, ...]) -> bool:
+        """During a change, a majority of each ring can be half of all owners."""
+        sides = zip(self._state.rings.counted, self._state.tables[place.table].sides, strict=False)
+        voters = VoterSet([ring.preference_list(place.partition, n) for ring, n in sides])
+        return voters.is_quorum(nodes)
 
     def _list_owners(
         self, place: Place, up: set[NodeId]

@@ -48,7 +48,7 @@ from dynamo.model.keys import is_register_key
 from dynamo.model.load import Caller
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.codec import decode_record
-from dynamo.records.record import supersedes
+from dynamo.records.record import restore_payloads, supersedes
 from dynamo.repair.recovery.boot import (
     FORGOT,
     IDENTITY,
@@ -414,7 +414,8 @@ def _covers(key: ItemKey, recovered: bytes, durable: bytes) -> bool:
     """Return whether the recovered record is at least as new as the durable one."""
     if is_register_key(key):
         return Acceptor.decoded(recovered)[:2] >= Acceptor.decoded(durable)[:2]
-    return supersedes(decode_record(recovered), decode_record(durable))
+    newer, older = decode_record(recovered), decode_record(durable)
+    return supersedes(restore_payloads(newer, older) if newer.expiries else newer, older)
 
 
 def _handle(core: NodeCore, event: Event, now: Instant) -> list[Effect]:

@@ -217,11 +217,14 @@ def test_late_copy_does_not_revive_an_expired_value() -> None:
     assert is_gone(cluster, KEY)
 
 
-def test_reaper_runs_with_memory_durability() -> None:
-    cluster = new_cluster(durability="memory")
+@pytest.mark.parametrize("durability", ["memory", "interval"])
+def test_values_and_tombstones_are_removed_without_fsync(durability: str) -> None:
+    cluster = new_cluster(durability=durability)
     done(cluster.put("n1", KEY, bytes(1000), ttl_ms=TTL_MS))
     cluster.pass_ms(TTL_MS + 10 * MINUTE_MS)
     assert all(not cluster.record(node, KEY).values for node in NODES)
+    cluster.pass_ms(HOUR_MS + 10 * MINUTE_MS)
+    assert is_gone(cluster, KEY)
 
 
 def test_fast_clock_deletes_nothing_early() -> None:

@@ -137,14 +137,16 @@ def test_a_dead_owner_does_not_show_as_lag_in_the_expiry_of_strong_items():
     assert cluster.cores[N1].kernel.status()["register_lag_ms"] > 300
 
 
-def test_a_dead_owner_shows_as_lag_until_it_returns():
+def test_a_dead_owner_shows_as_lag_of_gc_until_it_returns():
     cluster = Cluster()
     cluster.stop(N3)
     for rule in RULES:
         cluster.write(rule, 20)
         cluster.write(rule, 20, ttl_ms=0, value=None)
     cluster.run(2000)
-    assert all(1500 < lag_ms <= 2000 for node in (N1, N2) for lag_ms in cluster.read_lags(node))
+    for expiry_ms, *gc_ms in map(cluster.read_lags, (N1, N2)):
+        assert expiry_ms == 0
+        assert all(1500 < lag_ms <= 2000 for lag_ms in gc_ms)
     cluster.start(N3)
     cluster.run(3000)
     assert (cluster.count_rows(), cluster.read_lags(N1)) == (0, [0, 0, 0])

@@ -1,6 +1,7 @@
 """Mutations that make values expire early or reappear."""
 
 from dataclasses import replace
+from typing import Any
 
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.writes import documents, touch
@@ -23,6 +24,10 @@ _convert = ClusterTime.convert
 def _use_local_clock(self: ClusterTime, local: Instant) -> Instant:
     _convert(self, local)  # the status and the peers still need its record of the local clock
     return local
+
+
+def _report_equal(check: Any) -> tuple[Any, ...]:
+    return {key: dict.fromkeys(check.co_owners) for key in check.keys}, ()
 
 
 def _read_one(quorum: OwnerQuorum) -> QuorumRead:
@@ -80,7 +85,7 @@ MUTATIONS = {
     ),
     "expiry check ignores differing records": Mutation(
         "An owner that missed a touch appears in sync, and deletes the value.",
-        ((expiry_check, "_compare", lambda check: ({key: [] for key in check.keys}, ())),),
+        ((expiry_check, "_compare", _report_equal),),
         _MISSED_TOUCHES,
     ),
     "touch reads one replica": Mutation(

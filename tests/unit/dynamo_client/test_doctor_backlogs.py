@@ -43,7 +43,7 @@ async def test_hints_wait_for_a_stopped_owner(tmp_path: Path) -> None:
         await doctor.until_quiet("backlogs", "Hinted handoff")
 
 
-async def test_expiry_and_tombstone_gc_wait_for_a_stopped_owner(tmp_path: Path) -> None:
+async def test_gc_waits_for_every_owner_and_expiry_for_a_quorum(tmp_path: Path) -> None:
     config = replace(builtin(3), limits=Limits(retry_window_ms=500))
     timing = replace(config.timing, tombstone_age_ms=1500, exchange_interval_ms=200)
     async with (
@@ -55,17 +55,18 @@ async def test_expiry_and_tombstone_gc_wait_for_a_stopped_owner(tmp_path: Path) 
         doctor, cart = Doctor(cluster.seeds), db.table("cart")
         read_metric = cluster.node("n1").status.build_registry().get_sample_value
         await cluster.stop("n3")
-        async with doctor.turns_red("backlogs", "Expiry is"):
+        async with doctor.turns_red("backlogs", "Tombstone GC is"):
             for number in range(20):
                 await cart.put(f"expiring {number}", number, ttl="1s")
-        await doctor.until(lambda _: read_metric("dynamo_expiry_lag_seconds") > 1)
-        async with doctor.turns_red("backlogs", "Tombstone GC is"):
-            await cart.delete("deleted", await cart.put("deleted", 1))
         async with doctor.turns_red("backlogs", "strong items is") as report:
             await db.strong("ledger").put("expiring", 1, ttl="1s")
         problems = [each["problem"] for each in report["findings"] if each["check"] == "backlogs"]
-        assert len(problems) == 3
+        assert len(problems) == 2
         assert all("n3 is down" in each and "disk" in each for each in problems)
+        await db.strong("ledger").put("stuck", 1, ttl="3s")
+        await cluster.stop("n2")
+        await doctor.until(lambda _: read_metric("dynamo_expiry_lag_seconds") > 1)
+        await cluster.start("n2")
         await cluster.start("n3")
         await doctor.until(
             lambda report: (

@@ -21,16 +21,17 @@ def respond(check, node, id, found, refused=()):
     return check.on_records(node, ReplicaRecords(REPLICA_RECORDS, id, found, refused), 0)
 
 
-def test_differing_items_are_read_and_refused_ones_are_kept():
+def test_differing_items_are_read_and_a_refusal_is_no_report():
     check, reaped = begin()
     for node in ("n2", "n2", "n9"):
         respond(check, node, 0, DIGESTS)
     assert not reaped
     (second,) = respond(check, "n3", 0, (b"1", b"other", None), (2,))
-    assert (reaped, second.message.keys, second.message.brief) == ({b"a": []}, (b"b",), 0)
+    known = {b"a": {"n2": None, "n3": None}, b"c": {"n2": None}}
+    assert (reaped, second.message.keys, second.message.brief) == (known, (b"b",), 0)
     respond(check, "n2", 1, (None,))
     respond(check, "n3", 1, (b"touched",))
-    assert reaped == {b"a": [], b"b": [b"touched"]}
+    assert reaped == {**known, b"b": {"n2": None, "n3": b"touched"}}
 
 
 @pytest.mark.parametrize(
