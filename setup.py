@@ -24,6 +24,7 @@ HOT_MODULES = [
     "dynamo/coordination/hot_keys.py",
     "dynamo/coordination/item_requests.py",
     "dynamo/coordination/load_meter.py",
+    "dynamo/coordination/write_visibility.py",
     "dynamo/messages/registry.py",
     "dynamo/messages/validation.py",
     "dynamo/messages/factories.py",

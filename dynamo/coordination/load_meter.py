@@ -27,6 +27,7 @@ from dynamo.coordination.item_requests import (
     find_item,
     measure_value,
 )
+from dynamo.coordination.write_visibility import VisibilityMeter
 from dynamo.messages.batch import BATCH_GET, BATCH_PUT, REPLICA_GETS
 from dynamo.messages.events import Source
 from dynamo.messages.kv import GET, PUT, REPLICA_GET
@@ -140,6 +141,7 @@ class _TableMeter:
         self.latency_ms: dict[str, Distribution] = {}
         self.value_bytes: Distribution = {}
         self.staleness: StaleCounts | None = None
+        self.visibility: StaleCounts | None = None
         self.reads_per_check = float(READS_PER_CHECK_MIN)
         """It only rises, so a draw that its last value rejects needs no new one."""
         self.keys: dict[bytes, tuple[float, float]] = {}
@@ -153,6 +155,7 @@ class _TableMeter:
 
     def summarize(self) -> TableTraffic:
         traffic = TableTraffic({}, self.latency_ms, self.value_bytes, staleness=self.staleness)
+        traffic.visibility = self.visibility
         for kind, count in self.counts.items():
             if count:
                 operation = READ if _OPERATIONS[kind] == REPLICA_READ else _OPERATIONS[kind]
@@ -181,6 +184,7 @@ class LoadMeter:
         self.on_read: Callable[[SampledRead], None] = lambda read: None
         self.staleness: dict[int, StaleCounts] = {}
         """By table, since the node started."""
+        self.visibility: VisibilityMeter = VisibilityMeter(self._count_visibility)
         self._reads: dict[int, float] = {}
         self._reads_before: dict[int, float] = {}
         """Estimates of the plain reads by table, in this period and in the previous one."""
@@ -313,6 +317,7 @@ class LoadMeter:
         """
         if now_ms >= self._until_ms:
             self._begin_period(now_ms)
+        self.visibility.expire(now_ms)
         since_ms = round((now_ms - window_s * 1000) / PERIOD_MS) * PERIOD_MS
         seconds = max(now_ms - max(since_ms, started_ms), 1.0) / 1000
         parts = {id: [meter.summarize()] for id, meter in self._tables.items()}
@@ -325,6 +330,13 @@ class LoadMeter:
                 for id, traffic in tables.items():
                     parts.setdefault(id, []).append(traffic)
         return seconds, {id: sum_traffic(each, 1 / seconds) for id, each in parts.items()}, callers
+
+    def _count_visibility(self, id: int, sample: StaleCounts, now_ms: float) -> None:
+        if now_ms >= self._until_ms:
+            self._begin_period(now_ms)
+        meter = self._tables.get(id) or self._add_table(id)
+        meter.visibility = meter.visibility or StaleCounts()
+        meter.visibility.add(sample)
 
     def _look_up(self, name: Any, tables: dict[TableId, TableConfig]) -> _TableMeter | None:
         """`name` is a table's id, or its bytes in an item key."""
@@ -415,6 +427,7 @@ class LoadMeter:
         before = self._seen_before.values()
         self._busy_tables = len([n for n in before if n * len(before) >= SAMPLES_PER_PERIOD])
         self._tables, self._known, self._callers, self._sampled_bytes = {}, {}, {}, 0
+        self.visibility.begin_period()
         self._until_ms = (now_ms // PERIOD_MS + 1) * PERIOD_MS
 
     def _log_arrival(

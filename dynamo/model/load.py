@@ -66,7 +66,8 @@ class TableTraffic(Struct, omit_defaults=True):
     forgotten: float = 0.0
     """The most that a key's count lacks, because only the hottest keys are kept."""
     staleness: StaleCounts | None = None
-    """Always as counts."""
+    visibility: StaleCounts | None = None
+    """The sampled gets and the sampled writes, always as counts."""
 
     def keep_keys(self, count: int) -> None:
         """Forget all but the first keys, which must be sorted."""
@@ -158,6 +159,9 @@ def sum_traffic(parts: Iterable[TableTraffic], scale: float = 1.0) -> TableTraff
         if part.staleness is not None:
             total.staleness = total.staleness or StaleCounts()
             total.staleness.add(part.staleness)
+        if part.visibility is not None:
+            total.visibility = total.visibility or StaleCounts()
+            total.visibility.add(part.visibility)
         add_weights(total.counts, part.counts, scale)
         add_weights(total.value_bytes, part.value_bytes, scale)
         for operation, latency in part.latency_ms.items():

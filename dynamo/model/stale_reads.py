@@ -6,7 +6,7 @@ from typing import Final
 from msgspec import Struct, field
 
 AGES_MS: Final = (10, 100, 1000, 10_000)
-"""A read is stale at an age if it missed a write that was issued at least so long before it."""
+"""The times after a write for which staleness is reported."""
 OWN_WRITES_WARNING: Final = (
     "R + W <= N, so a client may no longer read its own writes; where it must, use session "
     "guarantees (`db.session()`, or a session token over gRPC)"
@@ -15,7 +15,7 @@ _Z: Final = 1.96
 
 
 class StaleShare(Struct, frozen=True):
-    """The share of reads that missed a write at least `age_ms` old, and its 95 % interval."""
+    """A share of stale reads for writes that are `age_ms` old, and its 95 % interval."""
 
     age_ms: int
     share: float
@@ -28,7 +28,10 @@ class StaleShare(Struct, frozen=True):
 
 
 class StaleCounts(Struct):
-    """One table's samples. Each has as its weight the number of reads that it stands for."""
+    """One table's samples. Each has as its weight the number of reads that it stands for.
+
+    A sampled write stands for one read of it at each age.
+    """
 
     samples: int = 0
     reads: float = 0.0
@@ -49,6 +52,8 @@ class StaleCounts(Struct):
 
     def estimate(self, stale: list[float]) -> tuple[StaleShare, ...]:
         """Return the shares for one of the two lists. An unverified read raises the upper end."""
+        if not self.samples:
+            return tuple(StaleShare(age_ms, 0.0, 0.0, 1.0) for age_ms in AGES_MS)
         size = self.reads**2 / self.squares  # Kish's effective sample size
         return tuple(
             StaleShare(

@@ -18,7 +18,7 @@ from stale_reads import (
     wait_until_current,
 )
 
-from dynamo.coordination import load_meter
+from dynamo.coordination import load_meter, write_visibility
 from dynamo.coordination.reads import sampler
 from dynamo.kernel.catch_up import CatchUpMonitor
 from dynamo.messages.batch import BATCH_GET, BatchGet
@@ -155,6 +155,58 @@ def test_only_an_older_client_is_taken_to_rely_on_a_node_that_catches_up(
     simulation = build_simulation(CATALOG)
     simulation.get_protocol = lambda _: version
     simulation.run(scenario)
+
+
+@pytest.mark.parametrize("rule", ["lww", "siblings", "crdt", "lww batch"])
+@pytest.mark.parametrize(("w", "at_r2"), [(1, [1, 1, 0, 0]), (2, [0, 0, 0, 0])])
+def test_late_copies_are_measured_although_nobody_reads_them(
+    rule: str, w: int, at_r2: list[int]
+) -> None:
+    """Of five nodes, those outside the write's quorum get it 200 ms late."""
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await wait_until_current(simulation)
+        table, place = db.table("catalog"), db._operations.place(CATALOG.id, "k", b"")
+        for owner in db._operations.router.owners(place.partition, 3)[w:]:
+            for node in simulation.cluster.machines:
+                simulation.cluster.network.route(node, owner.node).wan_ms = 200
+        if rule == "crdt":
+            await table.counter("k").add(1)
+        else:
+            await (table.batch_put([("k", 1, None)]) if "batch" in rule else table.put("k", 1))
+        await simulation.passing(500)
+        (counts,) = [
+            traffic.visibility
+            for machine in simulation.cluster.members()
+            for traffic in machine.process.kernel.state.load.measure_rates(
+                60, 0, machine.clock.instant()[0]
+            )[1].values()
+            if traffic.visibility
+        ]
+        assert (counts.samples, counts.stale, counts.stale_at_r1) == (1, at_r2, [1, 1, 0, 0])
+
+    config = replace(CATALOG, r=2, w=w, conflict_rule=rule.split()[0])
+    build_simulation(config, nodes=5).run(scenario)
+
+
+def test_tracked_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(write_visibility, "TRACKED_MAX", 3)
+    samples: list[list[float]] = []
+    meter = write_visibility.VisibilityMeter(lambda _, sample, __: samples.append(sample.stale))
+    for id, owner in enumerate(["silent", "silent", "lost", "failed"]):
+        meter.track(id, CATALOG, 1, [owner], 0.0)
+        if owner != "failed":
+            meter.note_acknowledged(id, 0.0)
+    meter.note_lost("lost", 50.0)
+    meter.expire(10_000.0)
+    assert samples == [[1, 1, 1, 1], [1, 0, 0, 0], [1, 1, 1, 1]]
+
+
+def test_few_writes_stand_for_many() -> None:
+    meter = load_meter.LoadMeter("n1").visibility
+    weights = [weight for _ in range(20_000) if (weight := meter.draw(1, 1))]
+    assert (len(weights) < 300, sum(weights)) == (True, pytest.approx(20_000, rel=0.04))
+    assert meter.draw(2, 1) == 1, "a quiet table is sampled beside a busy one"
 
 
 def test_open_samples_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -186,6 +186,7 @@ class GroupedPuts:
     ) -> list[GroupResult]:
         """Count a node's acknowledgement. `refused` indexes the items it did not store, `merged`
         those it merged with other versions."""
+        self._state.load.visibility.note_stored(id, node, now_ms)
         group = self._open.get(id)
         results: list[GroupResult] = []
         if group is None or node not in group.pending:
@@ -201,6 +202,7 @@ class GroupedPuts:
             self._detach(group, index, now_ms, results)
         if group.acks == group.needed and not group.answered:
             self._time(group, [node], now_ms, is_over=True)
+            self._state.load.visibility.note_acknowledged(id, now_ms)
             self._respond(group, now_ms, results)
         if not group.pending:
             self._settle(id, group, results)
@@ -345,6 +347,10 @@ class GroupedPuts:
         state, id = self._state, self._ids.next()
         self._open[id] = group
         self._in_flight += len(group.items)
+        first, visibility = group.items[0], state.load.visibility
+        if first is not None and (weight := visibility.draw(first.put.table, len(group.items))):
+            table = state.tables[first.put.table]
+            visibility.track(id, table, weight, list(group.owners), group.started_ms)
         self._timers.add(group.started_ms + NOTICED_AFTER_MS, id)
         self._timers.add(group.until_ms, id)
         state.store.put_meta(

@@ -159,6 +159,7 @@ class PutCoordinator(Component):
         `identical`: the replica holds exactly the bytes sent. `whole`: it is not rebuilding, so it
         holds everything it ever acknowledged.
         """
+        self._state.load.visibility.note_stored(id, node, now_ms)
         put = self._open.get(id) or self._answered.get(id)
         if put is None or node not in put.pending:
             return self._count_extra_hint(node, id, now_ms, is_stored=True)
@@ -218,6 +219,7 @@ class PutCoordinator(Component):
         return hint_puts if put.pending else hint_puts + self._settle(id, put)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
+        self._state.load.visibility.note_lost(node, now_ms)
         decisions: list[Decision] = []
         for id, put in (self._open | self._answered).items():
             if node in put.pending:
@@ -378,6 +380,11 @@ class PutCoordinator(Component):
         state = self._state
         id = self._ids.next()
         self._open[id] = put
+        if put.joint is None and (weight := state.load.visibility.draw(request.table, 1)):
+            table = state.tables[request.table]
+            owners = state.owners(partition_of_key(put.key), table)
+            reachable = [node for node in owners if node in state.peers.up or node == state.me]
+            state.load.visibility.track(id, table, weight, reachable, now_ms)
         timeout_ms = state.timeout_ms(request.deadline_ms)
         self._timers.add(now_ms + timeout_ms, id)
         if self._slow_check_ms is None:
@@ -540,6 +547,7 @@ class PutCoordinator(Component):
         """Acknowledge the write to the client and keep tracking the remaining replicas."""
         put.answered = True
         del self._open[id]
+        self._state.load.visibility.note_acknowledged(id, now_ms)
         self._state.admission.leave(put.source)
         self._state.metrics.put_ok.observe(now_ms - put.started_ms)
         if self._state.region is not None:

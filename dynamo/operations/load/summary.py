@@ -72,14 +72,22 @@ class ConflictedItem(Struct, frozen=True):
 
 
 class Staleness(Struct, frozen=True):
-    """How many of a table's gets were stale, from `samples` that were compared with all owners."""
+    """A table's staleness. Limits such as `tune --stale 0.1%@100ms` refer to `after_write`."""
 
     samples: int
+    """The gets that were compared with all owners."""
     unverified_share: float
-    """The reads for which too few owners answered. The intervals allow for all being stale."""
+    """The gets for which too few owners answered. The intervals allow for all being stale."""
     by_age: tuple[StaleShare, ...]
+    """Of all gets, those that missed a write of at least that age. It is low if writes are rare."""
     by_age_at_r1: tuple[StaleShare, ...]
-    """What the same reads would have returned at R=1."""
+    """What the same gets would have returned at R=1."""
+    write_samples: int = 0
+    """The writes that were followed to every reachable owner. Nodes before 0.6.0 follow none."""
+    after_write: tuple[StaleShare, ...] = ()
+    """Of the reads that start so long after a write's acknowledgement, those that can miss it.
+    This is an upper bound, for a reader that asks the slowest owners."""
+    after_write_at_r1: tuple[StaleShare, ...] = ()
 
 
 class TableLoad(Struct, frozen=True):
@@ -235,15 +243,26 @@ def _summarize_table(
         largest=tuple(LargeItem(each.key, each.sort_key, each.amount) for each in largest),
         most_siblings=tuple(ConflictedItem(at.key, at.sort_key, at.amount) for at in conflicted),
         is_internal=False,
-        staleness=summarize_staleness(traffic.staleness),
+        staleness=summarize_staleness(traffic.staleness, traffic.visibility),
     )
 
 
-def summarize_staleness(counts: StaleCounts | None) -> Staleness | None:
-    if counts is None or not counts.samples:
+def summarize_staleness(
+    counts: StaleCounts | None, visibility: StaleCounts | None = None
+) -> Staleness | None:
+    """`counts` has the sampled gets, and `visibility` the sampled writes."""
+    gets, writes = counts or StaleCounts(), visibility or StaleCounts()
+    if not gets.samples and not writes.samples:
         return None
-    shares = counts.estimate(counts.stale), counts.estimate(counts.stale_at_r1)
-    return Staleness(counts.samples, _round(counts.unverified / counts.reads), *shares)
+    return Staleness(
+        samples=gets.samples,
+        unverified_share=_round(gets.unverified / gets.reads) if gets.samples else 0.0,
+        by_age=gets.estimate(gets.stale),
+        by_age_at_r1=gets.estimate(gets.stale_at_r1),
+        write_samples=writes.samples,
+        after_write=writes.estimate(writes.stale),
+        after_write_at_r1=writes.estimate(writes.stale_at_r1),
+    )
 
 
 def _merge_ranked(lists: Iterable[list[RankedItem]]) -> list[RankedItem]:

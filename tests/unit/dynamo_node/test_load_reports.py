@@ -238,7 +238,11 @@ async def test_staleness_is_shown_by_the_cli_and_the_console(
     while (found := (await fetch(cluster.root, "prices")).tables["prices"].staleness) is None:
         await cluster.root.table("prices").batch_get([f"k{number}" for number in range(100)])
     assert [(each.share, each.high > 0) for each in found.by_age_at_r1] == [(0, True)] * 4
-    assert "if R=1" in (await run_cli(cluster, "load", "prices", "--seconds", "60")).stdout
+    await cluster.root.table("prices").put("k", 1, w=3)
+    found = (await fetch(cluster.root, "prices")).tables["prices"].staleness
+    assert (found.write_samples, found.after_write_at_r1[0].share) == (1, 0)
+    text = (await run_cli(cluster, "load", "prices", "--seconds", "60")).stdout
+    assert text.index("after a write") < text.index("if R=1") < text.index("of all gets")
     path, is_listed = "/console/quorums", lambda page: "prices" in page.text("staleness")
     page = await console.get(path, is_listed, ssl=login(cluster, "root"))
     assert "if R=1" in page.text("staleness")

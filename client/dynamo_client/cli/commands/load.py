@@ -10,7 +10,7 @@ import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.load import WINDOW_S_MAX, WINDOW_S_MIN, SlowRequest
-from dynamo.model.stale_reads import AGES_MS, format_age, format_share
+from dynamo.model.stale_reads import AGES_MS, StaleShare, format_age, format_share
 from dynamo.model.workers import node_of
 from dynamo.operations.load.summary import LoadReport, TableLoad, rank_items
 from dynamo.util.quantities import format_bytes, format_elapsed
@@ -172,14 +172,26 @@ def _describe_table(name: str, table: TableLoad) -> Row:
 
 
 def _format_staleness(tables: dict[str, TableLoad], db: Database) -> list[str]:
-    rows: list[Row] = []
+    def build_rows(name: str, r: int, samples: int, *lists: tuple[StaleShare, ...]) -> list[Row]:
+        return [
+            (name, label, f"{samples:,}", *(each.describe() for each in shares))
+            for label, shares in zip((f"R={r}", "if R=1"), lists[:r], strict=False)
+            if samples
+        ]
+
+    writes: list[Row] = []
+    gets: list[Row] = []
     for name, table in tables.items():
         if (found := table.staleness) and (config := db.view().by_name.get(name)):
-            lines = [(f"R={config.r}", found.by_age), ("if R=1", found.by_age_at_r1)]
-            for label, shares in lines[: config.r]:
-                rows.append((name, label, f"{found.samples:,}", *(at.describe() for at in shares)))
+            after_write = found.after_write, found.after_write_at_r1
+            writes += build_rows(name, config.r, found.write_samples, *after_write)
+            gets += build_rows(name, config.r, found.samples, found.by_age, found.by_age_at_r1)
+    after = (f"after {format_age(age_ms)}" for age_ms in AGES_MS)
     ages = (f"by {format_age(age_ms)} or more" for age_ms in AGES_MS)
-    return _format_section(("stale reads", "", "samples", *ages), rows)
+    return [
+        *_format_section(("stale after a write, at most", "", "samples", *after), writes),
+        *_format_section(("outdated, of all gets", "", "samples", *ages), gets),
+    ]
 
 
 def _qualify_staleness(tables: dict[str, TableLoad]) -> list[str]:
