@@ -14,6 +14,7 @@ from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.requirements import Requirements, ToleranceCheck, find_unmet
 from dynamo_bench.tuning.traffic import TrafficSummary
 
+NOTHING_QUALIFIES = "No configuration meets all requirements."
 MUCH_SLOWER = 1.1
 """Latencies within this factor of the fastest are treated as noise."""
 FRESH = 0.001
@@ -33,6 +34,7 @@ class Advice(NamedTuple):
             "sloppy": not choice.is_strict,
             "read_p99_ms": round_figure(round(choice.read_p99_ms, 3)),
             "write_p99_ms": round_figure(round(choice.write_p99_ms, 3)),
+            "measured": choice.probed is not None,
             "lacks": self.lacks,
             "gives_up": self.gives_up,
         }
@@ -81,13 +83,16 @@ def is_too_close(one: QuorumChoice, other: QuorumChoice, read_share: float) -> b
 
 
 def build_ranking_table(ranking: Sequence[Advice]) -> Table:
-    table = Table(*numeric_columns("", "N", "R", "W", "read p99", "write p99 ms"), "trade-offs")
+    is_tried = any(each.choice.probed for each in ranking)
+    figures = numeric_columns("", "N", "R", "W", "read p99", "write p99 ms")
+    table = Table(*figures, *["from"] * is_tried, "trade-offs")
     for rank, (choice, lacks, gives_up) in enumerate(ranking, 1):
         table.add_row(
             "" if lacks else str(rank),
             *map(str, choice[:3]),
             format_figure(choice.read_p99_ms, ",.2f"),
             format_figure(choice.write_p99_ms, ",.2f"),
+            *["trial" if choice.probed else "model"] * is_tried,
             Text(f"no: {'; '.join(lacks)}", "red") if lacks else "; ".join(gives_up),
         )
     return table

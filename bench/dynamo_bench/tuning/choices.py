@@ -36,9 +36,11 @@ class QuorumChoice(NamedTuple):
     """Half the 95 % confidence interval of `read_p99_ms`; 0 for published delays."""
     write_error_ms: float = 0.0
     probed: tuple[int, int] | None = None
-    """After a trial: how many reads right after a write missed it, and how many there were."""
+    """After a trial: how many reads after a write missed it, and how many there were."""
     unsteady: Sequence[tuple[str, float, float]] = ()
     """After a trial: the operations whose median may be far off, with its range in ms."""
+    probe_age_ms: float = 0.0
+    """How long after its write each read of `probed` started."""
 
     @property
     def is_strict(self) -> bool:

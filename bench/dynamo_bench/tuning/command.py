@@ -40,8 +40,8 @@ Stale = Annotated[
     str | None,
     typer.Option(
         metavar="0.1%@100ms",
-        help="Maximum share of stale reads at this time after a write; without @, the share of "
-        "all reads in --trace.",
+        help="Of the reads that start this long after a write, the maximum share that may miss it. "
+        "Without @, the reads have the timing of --trace.",
     ),
 ]
 Survive = Annotated[
@@ -96,10 +96,17 @@ def tune(
     rate: Annotated[
         float | None,
         typer.Option(
-            min=1, help="Requests per second in the trial. [default: the table's, from 100 to 500]"
+            min=1,
+            help="Requests per second in the trial. [default: from 100 to 500, by the table's "
+            "rate and --stale]",
         ),
     ] = None,
-    seconds: Annotated[float, typer.Option(min=1, help="Length of the trial.")] = 60,
+    seconds: Annotated[
+        float | None,
+        typer.Option(
+            min=1, help="Length of the trial. [default: from 60 to 120, as --stale needs]"
+        ),
+    ] = None,
     report: Annotated[
         Path | None,
         typer.Option(dir_okay=False, help="With --seeds: write the comparison to this HTML file."),
@@ -112,6 +119,7 @@ def tune(
     """
     from dynamo.staleness.regions import RegionalModel
     from dynamo_bench.tuning.advice import (
+        NOTHING_QUALIFIES,
         build_ranking_table,
         format_table_config,
         is_too_close,
@@ -162,9 +170,8 @@ def tune(
         refuse_options(context, ("rtt",), "--seeds measures the round trips")
         counts = parse_choices(n, REPLICA_COUNTS, "--n") if is_given(context, "n") else None
         question = Question(table, requirements, demand, counts, users, strong)
-        if not is_given(context, "seconds"):
-            seconds = demand.options.get("duration", seconds)
-        asking = _ask_cluster(seeds, question, bool(trace), seconds if trial else None, rate)
+        seconds = seconds or demand.options.get("duration")
+        asking = _ask_cluster(seeds, question, bool(trace), trial, seconds, rate)
         advice = run_interruptibly(asking)
         show(advice, table, report, as_json=as_json)
         raise typer.Exit(0 if advice.proposed else 1)
@@ -196,25 +203,34 @@ def tune(
         output.print_json({"choices": rows, "cluster_yml": best, "too_close": close})
     else:
         out = output.create_console()
+        verdict = f"Recommendation: use n={first.n} r={first.r} w={first.w}"
+        out.print(verdict if best else NOTHING_QUALIFIES, style="bold", highlight=False)
         out.print(build_ranking_table(ranking))
         if rivals:
             names = "; ".join(f"N={each.n} R={each.r} W={each.w}" for each in rivals)
             out.print(f"The measurements are too noisy to rank the first against {names}.")
-        out.print(best or "No configuration meets all requirements.", markup=False, soft_wrap=True)
+        if best:
+            out.print(best, markup=False, soft_wrap=True)
     raise typer.Exit(0 if best else 1)
 
 
 async def _ask_cluster(
-    seeds: str, question: "Question", has_trace: bool, trial_s: float | None, rate: float | None
+    seeds: str,
+    question: "Question",
+    has_trace: bool,
+    has_trial: bool,
+    trial_s: float | None,
+    rate: float | None,
 ) -> "Recommendation":
     from dynamo_bench.tuning.live.demand import fetch_staleness, learn_demand
     from dynamo_bench.tuning.live.recommendation import recommend
-    from dynamo_bench.tuning.live.trial import TrialPlan
+    from dynamo_bench.tuning.live.sizing import TrialPlan
 
     async with connect(seeds, timeout_ms=TIMEOUT_MS) as db:
         demand = question.demand if has_trace else await learn_demand(db, question.table)
+        is_fixed = rate is not None or "rate" in demand.options
         rate = rate or demand.choose_trial_rate()
-        plan = TrialPlan(demand.profile, rate, trial_s) if trial_s else None
+        plan = TrialPlan(demand.profile, rate, trial_s, is_fixed) if has_trial else None
         measured = await fetch_staleness(db, question.table)
         return await recommend(db, question._replace(demand=demand, trial=plan, measured=measured))
 

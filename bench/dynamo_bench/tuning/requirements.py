@@ -124,7 +124,8 @@ def find_unmet(
         if share > limit:
             yield f"{share:.2%} stale" + ("" if after_ms is None else f" after {after_ms:g} ms")
         stale, probes = choice.probed or (0, 0)
-        if after_ms == 0 and stale and compute_interval(stale / probes, probes)[0] > limit:
+        is_probed = stale and after_ms == choice.probe_age_ms
+        if is_probed and compute_interval(stale / probes, probes)[0] > limit:
             yield f"{stale / probes:.2%} stale in the trial"
     if requirements.tolerance:
         yield from (check or check_assumed_zones)(choice, requirements.tolerance)

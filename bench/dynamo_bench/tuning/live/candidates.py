@@ -1,6 +1,6 @@
 """Lists and ranks the settings that a live table could have, as its clients would see them."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 from typing import Any, NamedTuple
@@ -11,8 +11,8 @@ from dynamo.config import QuorumScope, TableConfig
 from dynamo.staleness.fits import Samples
 from dynamo.staleness.regions import Kind, RegionalModel, TableDesign
 from dynamo.staleness.store import ClusterModel, Sampler, sample_indexed, simulate_cluster
-from dynamo.staleness.wars import Array
-from dynamo_bench.tuning.advice import Advice, rank_choices
+from dynamo.staleness.wars import Array, find_quantile
+from dynamo_bench.tuning.advice import Advice, describe_tradeoffs, rank_choices
 from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice, choices_from_model, with_latencies
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
@@ -23,6 +23,8 @@ from dynamo_bench.tuning.traffic import TrafficSummary
 
 TRIALS = 100_000
 USUAL_N, LARGE_N = 3, 5
+HEDGE_QUANTILE, HEDGE_MS_MIN = 0.95, 2.0
+"""When the client hedges a read."""
 
 
 class Candidate(NamedTuple):
@@ -47,6 +49,36 @@ class Ranking(NamedTuple):
     candidates: Sequence[Candidate]
     """One for each row."""
     present: Candidate
+
+    def revise(
+        self, judge: Callable[[Candidate], Candidate], first: Sequence[Candidate] = ()
+    ) -> "Ranking":
+        """Apply `judge` to each candidate and its row. Sort by `first`, then by what they lack."""
+        places = {each.config: at for at, each in enumerate(first)}
+        pairs = sorted(
+            zip(self.rows, map(judge, self.candidates), strict=True),
+            key=lambda pair: (places.get(pair[1].config, len(first)), len(pair[1].lacks)),
+        )
+        candidates = [each for _, each in pairs]
+        rows = [
+            _build_row(each, candidates)
+            if isinstance(row, Advice)
+            else row._replace(lacks=each.lacks)
+            for row, each in pairs
+        ]
+        return Ranking(rows, candidates, judge(self.present))
+
+    def include_present(self) -> "Ranking":
+        """Give the present settings a row, in place of the same quorums if they qualify."""
+        own = self.present
+        if any(each.config == own.config for each in self.candidates):
+            return self
+        candidates = [
+            own if each.choice[:3] == own.choice[:3] and not own.lacks else each
+            for each in self.candidates
+        ]
+        candidates += [own] * all(each is not own for each in candidates)
+        return Ranking([_build_row(each, candidates) for each in candidates], candidates, own)
 
 
 def rank_quorums(
@@ -149,6 +181,17 @@ def rank_placements(
     return Ranking(rows, candidates, next(each for each in candidates if each.config == now))
 
 
+def _build_row(candidate: Candidate, candidates: Sequence[Candidate]) -> Advice:
+    """Measured latencies are compared only with measured ones."""
+    choice = candidate.choice
+    others = [
+        each.choice if choice.probed else each.modelled or each.choice
+        for each in candidates
+        if each.choice.probed or not choice.probed
+    ]
+    return Advice(choice, candidate.lacks, tuple(describe_tradeoffs(choice, others)))
+
+
 def _apply(table: TableConfig, choice: QuorumChoice) -> TableConfig:
     regions = tuple((name, choice.n) for name, _ in table.regions)
     sloppy = table.sloppy if table.is_global else not choice.is_strict
@@ -191,4 +234,14 @@ def _sample_client(
     coordinator = np.take_along_axis(replicas, first_live, axis=0)
     _, acknowledged = Sampler(model, random).write(coordinator, replicas)
     writes = np.sort(acknowledged, axis=0) + np.take_along_axis(taken, first_live, axis=0)
-    return np.maximum.accumulate(nearest, axis=0), writes
+    return np.array([_hedge(nearest, r) for r in range(1, len(nearest) + 1)]), writes
+
+
+def _hedge(nearest: Array, r: int) -> Array:
+    """Return the read times of a client that asks one more owner if the nearest R are slow."""
+    unhedged: Array = nearest[:r].max(axis=0)
+    if r == len(nearest) or not np.isfinite(unhedged).any():
+        return unhedged
+    delay_ms = max(find_quantile(unhedged, HEDGE_QUANTILE), HEDGE_MS_MIN)
+    hedged: Array = np.sort(np.vstack([nearest[:r], nearest[r] + delay_ms]), axis=0)[r - 1]
+    return hedged

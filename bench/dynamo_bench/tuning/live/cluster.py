@@ -18,9 +18,10 @@ from dynamo_bench.harness.tables import TableTemplate, fetch_template
 from dynamo_bench.tuning.pbs.measured import Pages, fetch_delays, read_pages
 from dynamo_client import Database, Unavailable, UnknownTable
 
-PROBES = 300
-"""Round trips to each node."""
-PROBE_S_MAX = 5.0
+PROBES = 1000
+"""Round trips to each node. A read waits for the slowest of R nodes, so its p99 is about a node's
+p99.7 at R=3. With a few hundred probes, that would be the slowest one."""
+PROBE_S_MAX = 10.0
 PROBES_PER_S = 300
 """To all nodes together. Back to back, they would miss the time that a process takes to wake."""
 
@@ -36,10 +37,14 @@ class LiveCluster(NamedTuple):
     region: str
 
     def count_samples(self) -> tuple[int, int]:
-        """Return how many measurements the model's read and write latencies rest on."""
+        """Return how many measurements the model's read and write latencies rest on.
+
+        A read draws on one probe of each owner.
+        """
         probes = sum(map(len, self.round_trips_ms.values()))
         stored = sum(page.get("", {}).get(inf, 0) for page in self.pages.values())
-        return probes, min(probes, int(stored))
+        owners = min(self.table.config.n, len(self.round_trips_ms))
+        return probes // owners, min(probes, int(stored))
 
 
 async def observe(db: Database, name: str, *, strong: bool) -> LiveCluster:

@@ -1,12 +1,14 @@
 """The present and the proposed settings side by side, and the command that applies the change."""
 
 from collections.abc import Sequence
+from math import isfinite
 from typing import Any, NamedTuple
 
 from rich.table import Table
 from rich.text import Text
 
 from dynamo.config import TableConfig, format_regions
+from dynamo.model.stale_reads import format_age
 from dynamo.staleness.wars import round_figure
 from dynamo_bench.tuning.live.candidates import Candidate
 from dynamo_bench.tuning.pbs.report import format_figure
@@ -34,6 +36,7 @@ class Side(NamedTuple):
             "p_stale_at_0": round_figure(choice.stale_after(0)),
             "stale_probes": stale,
             "probes": probes,
+            "probe_age_ms": choice.probe_age_ms if choice.probed else None,
             "failed_share": choice.failed.get("none", 0.0),
             "survives": [f"{count}-{unit}" for count, unit in self.survives],
             "lacks": lacks,
@@ -44,9 +47,14 @@ class Side(NamedTuple):
         cells = {"settings": format_settings(config)}
         for name in LATENCIES:
             cells[name.replace("_", " ")] = format_figure(getattr(choice, name), ",.2f")
+        for name, error_ms in ("read", choice.read_error_ms), ("write", choice.write_error_ms):
+            if error_ms:
+                cells[f"{name} p99 ms"] += f" ± {error_ms:,.2f}" if isfinite(error_ms) else " ± ?"
         cells["stale at once, model"] = f"{choice.stale_after(0):.1%}"
         if choice.probed:
-            cells["stale at once, trial"] = "{:,} of {:,}".format(*choice.probed)
+            stale, probes = choice.probed
+            label = f"stale after {format_age(choice.probe_age_ms)}, trial"
+            cells[label] = f"{stale:,} of {probes:,}" if probes else "not probed"
             cells["failed"] = f"{choice.failed['none']:.1%}"
         survived = [
             each.describe()

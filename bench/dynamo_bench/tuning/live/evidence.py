@@ -1,7 +1,6 @@
 """Checks the model against the staleness that nodes have measured, and qualifies the advice."""
 
 from collections.abc import Iterator, Sequence
-from math import ceil
 
 from dynamo.config import TableConfig
 from dynamo.model.stale_reads import (
@@ -15,34 +14,50 @@ from dynamo.operations.load.summary import Staleness
 from dynamo_bench.tuning.live.candidates import Candidate, Ranking
 from dynamo_bench.tuning.requirements import Requirements, StalenessLimit
 
-CLEAN_SAMPLES = 3.84
-"""Divided by a share: the samples, all fresh, that put the 95 % interval below that share."""
+UNCONFIRMED = "gives up R + W > N, unconfirmed"
 
 
 def apply_measurements(
     ranking: Ranking, measured: Staleness | None, limit: StalenessLimit | None
 ) -> Ranking:
-    """Reject the settings under which the table's real reads exceed the limit.
+    """Reject the settings under which the table's real traffic exceeds the limit.
 
+    The share of all gets can only understate the share after a write, so either can reject.
     The present settings get the benefit of the sampling error, and others do not.
     """
     if measured is None or limit is None:
         return ranking
     now = ranking.present.config
+    figures = [("{} of all gets outdated by {}", measured.by_age, measured.by_age_at_r1)]
+    if limit.after_ms is not None:
+        wording = "up to {} stale {} after real writes"
+        figures.insert(0, (wording, measured.after_write, measured.after_write_at_r1))
 
     def judge(candidate: Candidate) -> Candidate:
-        found = _select_age(_list_shares(candidate.config, now, measured), limit)
-        if found is None or (found.low if candidate.config == now else found.share) <= limit.share:
-            return candidate
-        problem = f"{format_share(found.share)} of real reads stale by {format_age(found.age_ms)}"
-        return candidate._replace(lacks=(*candidate.lacks, problem))
+        for wording, own, at_r1 in figures:
+            found = _select_age(_list_shares(candidate.config, now, own, at_r1), limit)
+            if found and (found.low if candidate.config == now else found.share) > limit.share:
+                problem = wording.format(format_share(found.share), format_age(found.age_ms))
+                return candidate._replace(lacks=(*candidate.lacks, problem))
+        return candidate
 
-    pairs = sorted(
-        zip(ranking.rows, map(judge, ranking.candidates), strict=True),
-        key=lambda pair: len(pair[1].lacks),
-    )
-    rows = [row._replace(lacks=each.lacks) for row, each in pairs]
-    return Ranking(rows, [each for _, each in pairs], judge(ranking.present))
+    return ranking.revise(judge)
+
+
+def gives_up_overlap(table: TableConfig, now: TableConfig) -> bool:
+    """Return whether reads could begin to miss writes, within a region or across regions."""
+    becomes_local = now.is_global and not table.is_global and len(table.regions) > 1
+    return becomes_local or (has_overlap(now) and not has_overlap(table))
+
+
+def require_confirmation(
+    candidate: Candidate, now: TableConfig, limit: StalenessLimit | None
+) -> Candidate:
+    """Reject a candidate that gives up R + W > N, unless a trial has confirmed a stated limit."""
+    if candidate.lacks or not gives_up_overlap(candidate.config, now):
+        return candidate
+    is_confirmed = limit is not None and _is_confirmed(candidate, limit)
+    return candidate if is_confirmed else candidate._replace(lacks=(UNCONFIRMED,))
 
 
 def explain_measurements(
@@ -50,38 +65,29 @@ def explain_measurements(
 ) -> Iterator[str]:
     if limit is None or now.is_strong:
         return
-    if measured is None:
-        yield "The nodes sampled no reads of this table in the last minute; staleness is modelled."
+    if measured is None or not measured.write_samples:
+        yield "The nodes sampled no writes of this table in the last minute."
         return
-    own, at_r1 = (
-        _select_age(each, limit) or each[-1] for each in (measured.by_age, measured.by_age_at_r1)
-    )
+    lists = measured.after_write, measured.after_write_at_r1
+    own, at_r1 = (_select_age(each, limit) or each[-1] for each in lists)
     yield (
-        f"Of {measured.samples:,} real reads sampled in the last minute, {own.describe()} were "
-        f"stale by {format_age(own.age_ms)} or more"
-        + (f"; at R=1, {at_r1.describe()} would have been." if now.r > 1 else ".")
-        + " That is too few to confirm the limit at R=1." * (at_r1.low <= limit.share < at_r1.high)
+        f"Of {measured.write_samples:,} real writes sampled in the last minute, a read "
+        f"{format_age(own.age_ms)} later could miss at most {own.describe()}"
+        + (f"; at R=1, {at_r1.describe()}." if now.r > 1 else ".")
     )
 
 
-def explain_probes(best: Candidate, limit: StalenessLimit | None) -> Iterator[str]:
-    """Say if a trial could not test the limit. Overlapping quorums need no test."""
-    if limit is None or best.choice.probed is None or has_overlap(best.config):
+def explain_probes(candidate: Candidate, limit: StalenessLimit | None) -> Iterator[str]:
+    """Give a trial's verdict on the limit. Overlapping quorums need no test."""
+    config, choice = candidate.config, candidate.choice
+    if limit is None or choice.probed is None or has_overlap(config):
         return
-    stale, probes = best.choice.probed
-    quorums = f"at R={best.config.r} W={best.config.w}"
-    if not probes or compute_interval(0.0, probes)[1] > limit.share:
-        needed = f"{ceil(CLEAN_SAMPLES / limit.share):,}" if limit.share else ""
-        yield (
-            f"The trial has too few reads to test a limit of {format_share(limit.share)} "
-            f"{quorums}: it made {probes:,} right after a write"
-            + (f", and needs {needed}. Raise --rate or --seconds." if needed else ".")
-        )
-    elif compute_interval(stale / probes, probes)[1] > limit.share:
-        yield (
-            f"The trial does not confirm the staleness limit {quorums}: {stale:,} of {probes:,} "
-            "reads right after a write missed it, and later reads are only modelled."
-        )
+    stale, probes = choice.probed
+    yield (
+        f"The trial {'confirms' if _is_confirmed(candidate, limit) else 'does not confirm'} the "
+        f"staleness limit at R={config.r} W={config.w}: {stale:,} of {probes:,} reads "
+        f"{format_age(choice.probe_age_ms)} after a write missed it."
+    )
 
 
 def list_conditions(table: TableConfig, requirements: Requirements) -> Iterator[str]:
@@ -112,16 +118,26 @@ def list_conditions(table: TableConfig, requirements: Requirements) -> Iterator[
 
 
 def has_overlap(table: TableConfig) -> bool:
-    return table.r + table.w > table.n
+    return table.is_global or table.r + table.w > table.n
 
 
-def _list_shares(table: TableConfig, now: TableConfig, measured: Staleness) -> Sequence[StaleShare]:
+def _is_confirmed(candidate: Candidate, limit: StalenessLimit) -> bool:
+    if candidate.choice.probed is None:
+        return False
+    stale, probes = candidate.choice.probed
+    is_within = probes > 0 and compute_interval(stale / probes, probes)[1] <= limit.share
+    return is_within or has_overlap(candidate.config)
+
+
+def _list_shares(
+    table: TableConfig, now: TableConfig, own: Sequence[StaleShare], at_r1: Sequence[StaleShare]
+) -> Sequence[StaleShare]:
     """Return the measurements that `table` could not improve on."""
     if table == now:
-        return measured.by_age
+        return own
     if has_overlap(table) or table.n - table.w < now.n - now.w:
         return ()
-    return measured.by_age_at_r1 if table.r == 1 else measured.by_age if table.r <= now.r else ()
+    return at_r1 if table.r == 1 else own if table.r <= now.r else ()
 
 
 def _select_age(shares: Sequence[StaleShare], limit: StalenessLimit) -> StaleShare | None:

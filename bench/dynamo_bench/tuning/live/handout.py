@@ -21,21 +21,22 @@ from dynamo_bench.tuning.reports.page import (
 from dynamo_bench.tuning.reports.sweep import Mark, plot_marks
 
 CANDIDATES_SHOWN = 12
+PLOTTED_MAX = 4
 
 
 def render_handout(table: str, parts: Iterable[str]) -> str:
     return render_page(f"Settings for {table}", parts)
 
 
-def render_verdict(proposed: Side | None, other: Side | None, command: str | None) -> Iterator[str]:
+def render_verdict(
+    headline: str, proposed: Side | None, other: Side | None, command: str | None
+) -> Iterator[str]:
     """Yield the recommendation, with what it gains and what it gives up against `other`."""
+    yield render_heading(headline)
     if proposed is None:
-        yield render_heading("No configuration meets all requirements")
         yield render_paragraph("The list of candidates shows what each lacks.")
         return
-    settings = format_settings(proposed.candidate.config)
-    yield render_heading(f"Recommendation: {'use' if command else 'keep'} {settings}")
-    keep = "The present settings meet the requirements, and no others are measurably faster."
+    keep = "No other settings that qualify are measurably faster."
     yield render_paragraph(f"`{command}`" if command else keep)
     if other:
         settings = format_settings(other.candidate.config)
@@ -60,47 +61,52 @@ def render_evidence(sides: Sequence[Side], ranking: Ranking, notes: Sequence[str
         yield render_table(headers, list_rows(sides), text_columns=range(len(headers)))
     yield from (render_paragraph(note, muted=True) for note in notes)
     yield render_heading("Candidates")
-    listed = {each.config: each for each in (*ranking.candidates, ranking.present)}
     titles = {side.candidate.config: side.title for side in sides}
-    order = {"proposed": 0, "present": 1, "alternative": 2, "": 3}
-    ordered = sorted(listed.values(), key=lambda each: order[titles.get(each.config, "")])
-    shown = ordered[:CANDIDATES_SHOWN]
-    labels = [f"#{at} {titles.get(each.config, '')}".strip() for at, each in enumerate(shown, 1)]
-    for name, share in ("Read", 1.0), ("Write", 0.0):
-        yield from _render_chart(name, share, shown, labels)
+    shown = [
+        ("" if each.lacks else f"#{rank}", titles.get(each.config, ""), each)
+        for rank, each in enumerate(ranking.candidates, 1)
+        if rank <= CANDIDATES_SHOWN or each.config in titles
+    ]
     rows = [
         [
-            label,
+            f"{rank} {title}".strip(),
             format_settings(config),
             format_figure(choice.read_p99_ms, ",.2f"),
             format_figure(choice.write_p99_ms, ",.2f"),
+            "trial" if choice.probed else "model",
             format_share(choice.stale_after(0)),
             "; ".join(lacks),
         ]
-        for label, (config, choice, lacks, *_) in zip(labels, shown, strict=True)
+        for rank, title, (config, choice, lacks, *_) in shown
     ]
-    headers = ["", "settings", "read p99 ms", "write p99 ms", "stale at once", "unmet"]
-    yield render_table(headers, rows, "Modelled for this client", text_columns=(0, 1, 5))
+    headers = ["", "settings", "read p99 ms", "write p99 ms", "from", "stale at once", "unmet"]
+    yield render_table(headers, rows, "For this client, best first", text_columns=(0, 1, 4, 6))
+    is_tried = any(each.choice.probed for each in ranking.candidates)
+    plotted = [
+        (f"{rank or title} R{each.config.r} W{each.config.w}".strip(), each)
+        for at, (rank, title, each) in enumerate(shown)
+        if (each.choice.probed if is_tried else title or at < PLOTTED_MAX)
+    ]
+    for name, share in ("Read", 1.0), ("Write", 0.0):
+        yield from _render_chart(name, share, plotted, "measured" if is_tried else "modelled")
 
 
 def _render_chart(
-    name: str, read_share: float, shown: Sequence[Candidate], labels: Sequence[str]
+    name: str, read_share: float, plotted: Sequence[tuple[str, Candidate]], source: str
 ) -> Iterator[str]:
-    points, marks = [], []
-    for label, (config, choice, *_) in zip(labels, shown, strict=True):
+    """Candidates at the same point share a label."""
+    marks: dict[tuple[float, float], Mark] = {}
+    for label, (config, choice, *_) in plotted:
         if isfinite(p99_ms := choice.weigh_p99_ms(read_share)):
-            points.append((choice.stale_after(0), p99_ms))
-            marks.append(
-                Mark(
-                    f"{label} R{config.r} W{config.w}",
-                    config.r,
-                    has_overlap(config),
-                    is_key=" " in label,
-                )
-            )
-    if points:
-        chart = partial(plot_marks, points, marks, "99th percentile, ms")
-        caption = "Modelled. Lower and further left is better; the numbers are those of the table."
+            point = choice.stale_after(0), p99_ms
+            text = f"{marks[point].label}, {label}" if point in marks else label
+            marks[point] = Mark(text, config.r, has_overlap(config), is_key=not marks)
+    if marks:
+        chart = partial(plot_marks, [*marks], [*marks.values()], "99th percentile, ms")
+        caption = (
+            f"The leading candidates, with {source} latency and modelled staleness. "
+            "Lower and further left is better."
+        )
         yield render_figure(name, f"{name} latency against staleness", caption, chart)
 
 

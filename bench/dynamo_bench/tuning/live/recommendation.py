@@ -1,6 +1,6 @@
 """What `tune` does with a running cluster: rank, try, and compare with the present settings."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -8,16 +8,19 @@ from typing import Any, NamedTuple
 
 import typer
 
+from dynamo.config import TableConfig
 from dynamo.operations.load.summary import Staleness
 from dynamo_bench.harness import output
-from dynamo_bench.tuning.advice import Advice, build_ranking_table, is_too_close
+from dynamo_bench.tuning.advice import NOTHING_QUALIFIES, Advice, build_ranking_table, is_too_close
+from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.live import comparison, evidence
 from dynamo_bench.tuning.live.candidates import Candidate, Ranking, rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster, observe
 from dynamo_bench.tuning.live.comparison import Side, format_settings
 from dynamo_bench.tuning.live.demand import Demand
+from dynamo_bench.tuning.live.sizing import TrialPlan, TrialSize
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
-from dynamo_bench.tuning.live.trial import TrialPlan, run_trial, warm_up
+from dynamo_bench.tuning.live.trial import run_trial, warm_up
 from dynamo_bench.tuning.pbs.measured import ClusterIdle
 from dynamo_bench.tuning.regions.advice import RegionalAdvice
 from dynamo_bench.tuning.regions.options import parse_users
@@ -41,7 +44,7 @@ class Question(NamedTuple):
     strong: bool = False
     trial: TrialPlan | None = None
     measured: Staleness | None = None
-    """The staleness of the table's real reads."""
+    """The staleness of the table's real traffic."""
 
     @property
     def traffic(self) -> TrafficSummary:
@@ -75,8 +78,15 @@ class Recommendation(NamedTuple):
     @property
     def verdict(self) -> str:
         if self.proposed is None:
-            return "No configuration meets all requirements."
+            return NOTHING_QUALIFIES
         return self.command or "Keep the present settings."
+
+    @property
+    def headline(self) -> str:
+        if self.proposed is None:
+            return NOTHING_QUALIFIES
+        settings = format_settings(self.proposed.candidate.config)
+        return f"Recommendation: {'use' if self.command else 'keep'} {settings}"
 
     def as_json(self) -> dict[str, Any]:
         choices = [
@@ -110,18 +120,23 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         ranking = _rank(live, question)
     limit, measured = question.requirements.stale, question.measured if live.exists else None
     ranking = evidence.apply_measurements(ranking, measured, limit)
+    tried: dict[TableConfig, Candidate] = {}
+    size = None
+    if question.trial and (contenders := _list_contenders(live, ranking, question)):
+        choices, size = await run_trial(db, contenders, question.trial, limit)
+        for each, choice in zip(contenders, choices, strict=True):
+            tried[each.config] = _apply_trial(each, choice, question)
+    now = ranking.present.config
+    ranking = (ranking.include_present() if live.exists else ranking).revise(
+        lambda each: evidence.require_confirmation(tried.get(each.config, each), now, limit)
+    )
     present = ranking.present if live.exists else None
-    qualified = [each for each in ranking.candidates if not each.lacks]
-    qualified = _drop_risky(qualified, question.requirements)
+    qualified = _list_qualified(ranking, question, among=tried)
     best, rivals = _choose(present, qualified, question)
-    if question.trial and (qualified or present):
-        if best and _has_regions(live):  # this client cannot measure for other regions' users
-            present, left = await _try(db, present, [best], question, question.trial)
-            rivals = rivals if left and left[0].config == best.config else []
-            best, qualified = next(iter(left), None), left
-        else:
-            present, qualified = await _try(db, present, qualified, question, question.trial)
-            best, rivals = _choose(present, qualified, question)
+    first = [best, *(each for each in qualified if each.config != best.config)] if best else []
+    ranking = ranking.revise(
+        lambda each: each if best or each.lacks else each._replace(lacks=("not tried",)), first
+    )
     analysis = SurvivalAnalysis(live.report)
 
     def describe(title: str, candidate: Candidate | None) -> Side | None:
@@ -132,12 +147,18 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         command = comparison.format_command(question.table, best.config, exists=live.exists)
     if best and live.table.spec is None:
         definition = comparison.format_definition(best.config)
-    notes = [*_explain(live, question, analysis.impaired), *_explain_ties(best, rivals, question)]
+    notes = [
+        *_explain(live, question, size, analysis.impaired),
+        *_explain_ties(best, rivals, question),
+    ]
     notes += _explain_medians(best)
     notes += evidence.explain_measurements(present.config, measured, limit) if present else ()
     other = next(iter(_list_others(qualified, best)), None) if best and not command else None
-    probed = other if best and evidence.has_overlap(best.config) else best
-    notes += evidence.explain_probes(probed, limit) if probed else ()
+    notes += [note for each in tried.values() for note in evidence.explain_probes(each, limit)]
+    if not (tried and limit) and any(evidence.UNCONFIRMED in each.lacks for each in ranking.rows):
+        notes.append(
+            "To give up R + W > N, state a limit with --stale and confirm it with --trial."
+        )
     conditions = [*evidence.list_conditions(best.config, question.requirements)] if best else []
     sides = describe("present", present), describe("proposed", best)
     return Recommendation(
@@ -159,6 +180,7 @@ def show(advice: Recommendation, table: str, report: Path | None, *, as_json: bo
         output.print_json(advice.as_json())
     else:
         out, rows = output.create_console(), advice.ranking.rows
+        out.print(advice.headline, style="bold", markup=False, highlight=False, soft_wrap=True)
         if placements := [row for row in rows if isinstance(row, RegionalAdvice)]:
             out.print(ranking_table(placements))
             if not (first := placements[0]).lacks:
@@ -174,7 +196,7 @@ def show(advice: Recommendation, table: str, report: Path | None, *, as_json: bo
         notes = [note for note in advice.notes if note not in advice.conditions]
         other = advice.present if advice.command else advice.alternative
         parts = [
-            *handout.render_verdict(advice.proposed, other, advice.command),
+            *handout.render_verdict(advice.headline, advice.proposed, other, advice.command),
             *handout.render_context(advice.setting, advice.conditions),
             *handout.render_evidence(advice.sides, advice.ranking, notes),
         ]
@@ -200,33 +222,39 @@ def _rank(live: LiveCluster, question: Question) -> Ranking:
     return rank_quorums(live, question.counts, requirements, traffic)
 
 
-async def _try(
-    db: Database,
-    present: Candidate | None,
-    qualified: Sequence[Candidate],
-    question: Question,
-    plan: TrialPlan,
-) -> tuple[Candidate | None, list[Candidate]]:
-    """Return the present settings and those that still qualify, best first, as measured."""
-    contenders = {each.config: each for each in qualified[:TRIED_MAX]}
-    contenders |= {
-        each.config: each for each in qualified if present and each.config == present.config
-    }
-    tried = contenders | ({present.config: present} if present else {})
-    requirements, traffic = question.requirements, question.traffic
-    for config, choice in zip([*tried], await run_trial(db, [*tried.values()], plan), strict=True):
-        lacks = tuple(find_unmet(choice, requirements, traffic, lambda *_: ()))
-        modelled = {*find_unmet(tried[config].choice, requirements, traffic, lambda *_: ())}
-        earlier = [each for each in tried[config].lacks if each not in modelled]
-        unmet = tuple(dict.fromkeys([*earlier, *lacks]))
-        tried[config] = tried[config]._replace(
-            choice=choice, lacks=unmet, modelled=tried[config].choice
-        )
-    left = [tried[config] for config in contenders if not tried[config].lacks]
-    if present and not (own := tried[present.config]).lacks and not left:
-        left = [own]
-    left.sort(key=lambda each: each.choice.weigh_p99_ms(traffic.read_share))
-    return present and tried[present.config], left
+def _list_qualified(
+    ranking: Ranking, question: Question, among: Collection[TableConfig] = ()
+) -> list[Candidate]:
+    """Return the best first. `among` has the settings of a trial, which then compete alone."""
+    qualified = [each for each in ranking.candidates if not each.lacks]
+    if among:
+        qualified = [each for each in qualified if each.config in among]
+        qualified.sort(key=lambda each: each.ranked.weigh_p99_ms(question.traffic.read_share))
+    return _drop_risky(qualified, question.requirements)
+
+
+def _list_contenders(live: LiveCluster, ranking: Ranking, question: Question) -> list[Candidate]:
+    """Return the present settings and the best others, one of which needs no confirmation."""
+    own, others = ranking.present, _list_qualified(ranking, question)
+    if live.exists and not own.lacks:
+        others = _list_others(others, own)
+    safe = [each for each in others if not evidence.gives_up_overlap(each.config, own.config)]
+    count = 1 if _has_regions(live) else TRIED_MAX  # other regions' users cannot be measured
+    best = (others if question.requirements.stale else safe)[:count]
+    if safe and not any(each is safe[0] for each in best):
+        best = [*best[: TRIED_MAX - 1], safe[0]]
+    return [*best, own] if live.exists else best
+
+
+def _apply_trial(candidate: Candidate, choice: QuorumChoice, question: Question) -> Candidate:
+    """Judge by the measured figures. What the model did not cause remains unmet."""
+    modelled, measured = (
+        [*find_unmet(each, question.requirements, question.traffic, lambda *_: ())]
+        for each in (candidate.choice, choice)
+    )
+    earlier = [each for each in candidate.lacks if each not in modelled]
+    lacks = tuple(dict.fromkeys([*earlier, *measured]))
+    return candidate._replace(choice=choice, lacks=lacks, modelled=candidate.choice)
 
 
 def _choose(
@@ -271,13 +299,15 @@ def _describe_setting(live: LiveCluster, question: Question) -> list[tuple[str, 
     ]
 
 
-def _explain(live: LiveCluster, question: Question, impaired: Sequence[str]) -> Iterator[str]:
+def _explain(
+    live: LiveCluster, question: Question, size: TrialSize | None, impaired: Sequence[str]
+) -> Iterator[str]:
     where = f"a client on this machine{f', in {live.region},' if live.region else ''}"
-    if plan := question.trial:
+    if size:
         yield (
-            f"The comparison is what {where} measured on scratch tables in {plan.seconds:g} s, at "
-            f"{plan.rate:g} requests per second. The ranking is modelled."
-        )
+            f"The comparison is what {where} measured on scratch tables in {size.seconds:g} s, at "
+            f"{size.rate:.0f} requests per second. {size.shortfall}"
+        ).strip()
         if live.table.spec is not None:
             yield "The trial leaves out the cost of indexes, change logs and transactions."
     else:

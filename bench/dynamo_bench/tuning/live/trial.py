@@ -3,6 +3,7 @@
 One open loop deals its operations to the tables in turn, so that a disturbance hits all alike.
 """
 
+import asyncio
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -10,9 +11,9 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from itertools import count, cycle, takewhile
 from random import Random
-from typing import NamedTuple
 
 import numpy as np
+import typer
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId
@@ -26,27 +27,21 @@ from dynamo_bench.harness.tables import TableTemplate
 from dynamo_bench.harness.workloads.actions import Action, Profile, generate_actions
 from dynamo_bench.tuning.choices import QuorumChoice, with_latencies
 from dynamo_bench.tuning.live.candidates import Candidate
+from dynamo_bench.tuning.live.evidence import has_overlap
+from dynamo_bench.tuning.live.sizing import TrialPlan, TrialSize, size_trial
 from dynamo_bench.tuning.pbs.measured import ClusterIdle, build_model, fetch_delays, read_pages
+from dynamo_bench.tuning.requirements import StalenessLimit
 from dynamo_bench.tuning.workloads.items import open_items
 from dynamo_bench.tuning.workloads.load_client import LatencyRecorder, LoadClient
 from dynamo_client import Database, DynamoError
 
-FILL_SHARE = 0.2
-"""The part of a trial in which the items are written."""
-PROBE_ONE_IN = 10
-"""One in this many turns writes a new item and reads it at once."""
+OVERRUN_MAX = 1.25
+"""On a slow cluster, the probes may take this many times as long as planned."""
 IN_FLIGHT_MAX = 256
 PLACED_KEYS = 32
 SHIFT, MEDIAN_ERROR, NOISE_MS = 0.1, 0.15, 1.0
 """A median is unsteady if this share of the requests would move it by this part, and these ms."""
 WARM_UP_STEP_S, WARM_UP_STEPS = 2.0, 10
-
-
-class TrialPlan(NamedTuple):
-    profile: Profile
-    rate: float
-    """Requests per second, over all tables."""
-    seconds: float
 
 
 class _Subject:
@@ -68,20 +63,22 @@ class _Subject:
         else:
             self.taken_ms[action.kind != "read"].append((time.monotonic() - began_s) * 1000)
 
-    async def probe(self) -> None:
+    async def probe(self, age_ms: float) -> None:
         key = b"probe%d" % next(self._numbers)
         with suppress(DynamoError):  # `operate` counts failures
             await self.client.items.insert(key, b"", b"new")
+            await asyncio.sleep(age_ms / 1000)
             is_stale = not await self.client.items.read(key, b"")
             self.counts.update(probes=1, stale=is_stale)
 
-    def summarize(self, modelled: QuorumChoice) -> QuorumChoice:
+    def summarize(self, modelled: QuorumChoice, age_ms: float) -> QuorumChoice:
         """A figure for which the workload had no operation stays as modelled."""
         counts = self.counts
         reads, writes = ((np.array(each), len(each)) for each in self.taken_ms.values())
         return with_latencies(modelled, reads, writes)._replace(
             failed={"none": counts["failed"] / counts["operations"]},
             probed=(counts["stale"], counts["probes"]),
+            probe_age_ms=age_ms,
             unsteady=find_unsteady({"read": self.taken_ms[False], "write": self.taken_ms[True]}),
         )
 
@@ -101,15 +98,18 @@ def find_unsteady(taken_ms: Mapping[str, Sequence[float]]) -> list[tuple[str, fl
 
 
 async def run_trial(
-    db: Database, candidates: Sequence[Candidate], plan: TrialPlan
-) -> list[QuorumChoice]:
+    db: Database, candidates: Sequence[Candidate], plan: TrialPlan, limit: StalenessLimit | None
+) -> tuple[list[QuorumChoice], TrialSize]:
     """Return each candidate's choice with measured figures. Raises CannotMeasure or DynamoError.
 
     A transactional table is tried as the strong table of its items: a copy with another N or other
     regions would make the nodes move the tables that all transactional tables share.
     """
-    fill_s = FILL_SHARE * plan.seconds
-    keys = max(1, min(len(plan.profile.sizes), round(fill_s * plan.rate / len(candidates))))
+    age_ms = (limit.after_ms or 0.0) if limit else 0.0
+    partial = [at for at, each in enumerate(candidates) if limit and not has_overlap(each.config)]
+    size = size_trial(plan, limit if partial else None, len(partial or candidates))
+    typer.echo(size.describe(), err=True)
+    keys = max(1, min(len(plan.profile.sizes), round(size.fill_s * plan.rate / len(candidates))))
     profile, partitions = plan.profile.shrink(keys), db.ring().partitions
     async with AsyncExitStack() as stack:
         subjects = []
@@ -123,7 +123,7 @@ async def run_trial(
             each: generate_actions(each.profile, 1, 1, np.random.default_rng(seed))
             for seed, each in enumerate(subjects)
         }
-        turns = ((at, each, next(streams[each])) for at in count(1) for each in subjects)
+        turns = ((each, next(streams[each])) for each in cycle(subjects))
 
         async def fill(_: float) -> None:
             subject, action = next(initial)
@@ -131,18 +131,21 @@ async def run_trial(
                 await subject.client.execute(action, 0)
 
         async def operate(_: float) -> None:
-            at, subject, action = next(turns)
-            await (subject.operate(action) if at % PROBE_ONE_IN else subject.probe())
+            subject, action = next(turns)
+            await subject.operate(action)
 
         with progress_bar("trial") as progress:
-            async with report_elapsed(progress, plan.seconds):
+            async with report_elapsed(progress, size.seconds):
                 offsets = (at / plan.rate for at in range(keys * len(subjects)))
                 await open_loop(fill, offsets, time.monotonic(), time.monotonic)
-                turns_per_s = plan.rate / (1 + 1 / PROBE_ONE_IN)  # a probe is two requests
-                await _drive(operate, turns_per_s, plan.seconds - fill_s)
+                async with asyncio.TaskGroup() as group:
+                    probed = [subjects[at] for at in partial] or subjects
+                    group.create_task(_probe(probed, size, age_ms))
+                    await _drive(operate, size.workload_rate, size.seconds - size.fill_s)
     if not all(each.counts["operations"] for each in subjects):
         raise CannotMeasure("the trial was too short to measure; raise --rate or --seconds")
-    return [each.summarize(c.choice) for each, c in zip(subjects, candidates, strict=True)]
+    pairs = zip(subjects, candidates, strict=True)
+    return [subject.summarize(each.choice, age_ms) for subject, each in pairs], size
 
 
 def place_hot_keys(profile: Profile, real: TableId, scratch: TableId, partitions: int) -> Profile:
@@ -188,6 +191,19 @@ async def _open(
     table = await stack.enter_async_context(scratch_table(db, TableTemplate(config.name, config)))
     items = await open_items(db, table.name, table.kind)
     return LoadClient(items, LatencyRecorder(0, 0)), db.view().table(table.name).id
+
+
+async def _probe(subjects: Sequence[_Subject], size: TrialSize, age_ms: float) -> None:
+    clock, begin_s, per_s = time.monotonic, time.monotonic(), size.probe_rate / 2
+    until_s, turns = begin_s + OVERRUN_MAX * (size.seconds - size.fill_s), cycle(subjects)
+    planned = (at / per_s for at in range(size.probes * len(subjects)))
+    await open_loop(
+        lambda _: next(turns).probe(age_ms),
+        takewhile(lambda _: clock() < until_s, planned),
+        begin_s,
+        clock,
+        in_flight_max=IN_FLIGHT_MAX + round(per_s * age_ms / 1000),
+    )
 
 
 async def _drive(

@@ -6,7 +6,13 @@ from itertools import product
 import numpy as np
 import typer
 
-from dynamo.config import ConfigError, TableConfig, check_table_regions, parse_regions
+from dynamo.config import (
+    ConfigError,
+    TableConfig,
+    check_table_regions,
+    format_regions,
+    parse_regions,
+)
 from dynamo.model.stale_reads import OWN_WRITES_WARNING
 from dynamo.model.types import TableId
 from dynamo.staleness.regions import (
@@ -57,10 +63,16 @@ def recommend_design(
         output.print_json({"choices": choices, "cluster_yml": best})
         return best is not None
     out = output.create_console()
+    design = first.design
+    verdict = (
+        f"Recommendation: use a {design.kind} table in {format_regions(design.regions)} "
+        f"with r={design.r} w={design.w}"
+    )
+    out.print(verdict if best else "No placement meets all requirements.", markup=False)
     out.print(ranking_table(ranking))
     if best:
-        out.print(outlooks_table([(first.design, first.outlooks)]))
-    out.print(best or "No placement meets all requirements.", markup=False, soft_wrap=True)
+        out.print(outlooks_table([(design, first.outlooks)]))
+        out.print(best, markup=False, soft_wrap=True)
     return best is not None
 
 

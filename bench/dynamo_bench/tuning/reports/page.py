@@ -6,6 +6,8 @@ from html import escape
 
 from dynamo_bench.tuning.reports.drawing import DARK, LIGHT, Chart, render_svg
 
+UNWRAPPED_MAX = 26
+"""A table cell with more characters may wrap."""
 _STYLE = """
 :root { color-scheme: light dark; LIGHT }
 @media (prefers-color-scheme: dark) { :root { DARK } }
@@ -26,7 +28,8 @@ caption { text-align: left; padding-bottom: .4rem; }
 th, td { padding: .3rem .9rem .3rem 0; border-bottom: 1px solid var(--grid); text-align: left;
   vertical-align: bottom; }
 th { font-weight: 600; }
-td { white-space: nowrap; }
+td { vertical-align: top; }
+td.number, td.short { white-space: nowrap; }
 .number { text-align: right; }
 li { margin: .5rem 0; }
 summary { cursor: pointer; }
@@ -60,7 +63,12 @@ def render_table(
     """Columns not in `text_columns` are right-aligned."""
 
     def line(tag: str, cells: Sequence[str]) -> str:
-        kinds = ("" if at in text_columns else ' class="number"' for at in range(len(cells)))
+        kinds = (
+            ' class="short"' * (len(cell) <= UNWRAPPED_MAX)
+            if at in text_columns
+            else ' class="number"'
+            for at, cell in enumerate(cells)
+        )
         inner = (f"<{tag}{k}>{escape(c)}</{tag}>" for k, c in zip(kinds, cells, strict=True))
         return f"<tr>{''.join(inner)}</tr>"
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from dataclasses import replace
 from math import inf
 from pathlib import Path
@@ -36,8 +37,8 @@ from dynamo_bench.tuning.live import candidates, cluster, comparison, evidence, 
 from dynamo_bench.tuning.live.candidates import rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.recommendation import Question, Recommendation, recommend, show
+from dynamo_bench.tuning.live.sizing import TrialPlan, size_trial
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
-from dynamo_bench.tuning.live.trial import TrialPlan
 from dynamo_bench.tuning.pbs.measured import pool_sparse, read_pages
 from dynamo_bench.tuning.regions import advice
 from dynamo_bench.tuning.requirements import FaultTolerance, Requirements, StalenessLimit
@@ -51,6 +52,7 @@ pytestmark = pytest.mark.slow
 CART = TableConfig("cart", TableId(1))
 LEDGER = TableConfig("ledger", TableId(1), conflict_rule="strong")
 ONE_MS = ((0.999, 0), (1.0, 500), (None, 500))
+PLAN = TrialPlan(build_mix_profile("ycsb-a", 10), 100, is_rate_fixed=False)
 EVEN = TrafficSummary()
 FRESH = Requirements(stale=StalenessLimit(0.001, 100), tolerance=FaultTolerance(1, "node"))
 
@@ -220,19 +222,40 @@ async def test_placements_are_not_ranked_on_too_few_samples(
     assert (advice.command is None) == is_noisy
 
 
-async def advise(live: LiveCluster, stale_at_r1: int = 0) -> Recommendation:
-    """The nodes have sampled 1,000 reads."""
+async def advise(
+    live: LiveCluster,
+    stale_at_r1: int = 0,
+    *,
+    sampled: str = "visibility",
+    probed: tuple[int, int] | None = (0, 5700),
+    requirements: Requirements = FRESH,
+) -> Recommendation:
+    """The nodes have 1,000 samples. With `probed`, a trial finds the modelled latencies."""
 
     async def observe(*_: object, **__: object) -> LiveCluster:
         return live
 
+    async def run_trial(_: Any, tried: Any, plan: TrialPlan, limit: StalenessLimit) -> Any:
+        choices = [
+            choice._replace(
+                probed=(0, 0) if evidence.has_overlap(config) else probed,
+                probe_age_ms=100,
+                failed={"none": 0.0},
+            )
+            for config, choice, *_ in tried
+        ]
+        return choices, size_trial(plan, limit, 1)
+
     at_r1 = [float(stale_at_r1)] * 4
     own = at_r1 if live.table.config.r == 1 else [0.0] * 4
-    measured = summarize_staleness(StaleCounts(1000, 1000, 1000, 0, own, at_r1))
+    counts = StaleCounts(1000, 1000, 1000, 0, own, at_r1)
+    measured = summarize_staleness(**{"counts": None, sampled: counts})
+    question = Question("cart", requirements, measured=measured, trial=probed and PLAN)
     db: Any = None
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(recommendation, "observe", observe)
-        return await recommend(db, Question("cart", FRESH, measured=measured))
+        patch.setattr(recommendation, "run_trial", run_trial)
+        return await recommend(db, question)
 
 
 @pytest.mark.parametrize("round_trips_ms", [[1.0] * 300, [1 + at / 10 for at in range(20)]])
@@ -245,22 +268,75 @@ async def test_settings_stay_unless_others_are_measurably_faster(
 
 
 @pytest.mark.parametrize(("r", "stale", "proposed"), [(2, 0, 1), (2, 2, 2), (1, 2, 1), (1, 50, 2)])
-async def test_measured_staleness_overrides_the_model(r: int, stale: int, proposed: int) -> None:
-    advice = await advise(build_live("abc", replace(CART, r=r)), stale)
+@pytest.mark.parametrize("sampled", ["counts", "visibility"])
+async def test_measured_staleness_overrides_the_model(
+    sampled: str, r: int, stale: int, proposed: int
+) -> None:
+    advice = await advise(build_live("abc", replace(CART, r=r)), stale, sampled=sampled)
     assert advice.proposed.candidate.config.r == proposed
     assert (advice.command is None) == (r == proposed)
     assert any("session guarantees" in note for note in advice.notes) == (proposed == 1)
 
 
+@pytest.mark.parametrize("w", [2, 3])
 @pytest.mark.parametrize(
-    ("probed", "note"),
-    [((0, 0), "too few"), ((0, 200), "3,840"), ((0, 3840), ""), ((50, 5000), "not confirm")],
+    ("probed", "requirements", "r", "note"),
+    [
+        (None, FRESH, 2, "confirm it with --trial"),
+        ((0, 5700), survive(1, "node"), 2, "state a limit"),
+        ((0, 0), FRESH, 2, "not confirm"),
+        ((0, 200), FRESH, 2, "not confirm"),
+        ((50, 5700), FRESH, 2, "not confirm"),
+        ((1, 5700), FRESH, 1, "confirms"),
+    ],
 )
-def test_a_trial_says_when_it_cannot_test_the_limit(probed: tuple[int, int], note: str) -> None:
-    best = rank_quorums(build_live("abc", CART), None, FRESH, EVEN).candidates[0]
-    best = best._replace(choice=best.choice._replace(probed=probed))
-    notes = evidence.explain_probes(best, FRESH.stale)
-    assert [note in each for each in notes] == [True] * bool(note)
+async def test_only_a_trial_gives_up_overlapping_quorums(
+    probed: tuple[int, int] | None, requirements: Requirements, r: int, note: str, w: int
+) -> None:
+    live = build_live("abc", replace(CART, w=w))
+    advice = await advise(live, probed=probed, requirements=requirements)
+    config = advice.proposed.candidate.config
+    assert (config.r, config.w, advice.ranking.candidates[0].config) == (r, 2, config)
+    assert any(note in each for each in advice.notes)
+
+
+@pytest.mark.parametrize("tables", [1, 2, 3])
+@pytest.mark.parametrize("rate", [5, 100, 500])
+def test_a_default_trial_can_confirm_the_limit_in_two_minutes(rate: int, tables: int) -> None:
+    size = size_trial(PLAN._replace(rate=rate), FRESH.stale, tables)
+    assert (size.probes, size.shortfall) == (5700, "")
+    assert size.seconds <= 120
+    assert round(size.rate) <= 500
+    assert 0 < size.workload_rate < rate
+
+
+def test_a_trial_that_is_too_small_names_a_length_that_suffices() -> None:
+    plan = PLAN._replace(is_rate_fixed=True)
+    assert "--seconds 175" in size_trial(plan, FRESH.stale, 1).describe()
+    size = size_trial(plan._replace(seconds=175), FRESH.stale, 1)
+    assert (size.probes, size.rate) == (5700, pytest.approx(100))
+
+
+@pytest.mark.parametrize("probed", [None, (0, 5700)])
+async def test_the_terminal_and_the_report_have_one_ranking(
+    probed: tuple[int, int] | None, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    advice = await advise(build_live("abc", CART), probed=probed)
+    show(advice, "cart", tmp_path / "cart.html", as_json=False)
+    text, page = capsys.readouterr().out, (tmp_path / "cart.html").read_text()
+    assert text.startswith(advice.headline)
+    ranked = re.findall(r"(?m)^\W*?(\d?)\W+3\W+(\d)\W+(\d)\W+\d+\.", text)
+    listed = re.findall(
+        r">#?(\d?)[ a-z]*</td><td[^>]*>n=3 r=(\d) w=(\d)", page.split("Candidates")[1]
+    )
+    assert (ranked, len(ranked)) == (listed, 9)
+
+
+def test_the_model_hedges_slow_reads_as_the_client_does() -> None:
+    near = dict.fromkeys(["n1", "n2", "n3"], [1.0] * 98 + [50.0] * 2)
+    ranking = rank_quorums(build_live("abc", CART)._replace(round_trips_ms=near), None, FRESH, EVEN)
+    p99_ms = {each.choice.r: each.choice.read_p99_ms for each in ranking.candidates}
+    assert (p99_ms[2], p99_ms[3]) == (3, 50)
 
 
 async def test_the_report_leads_with_the_recommendation(tmp_path: Path) -> None:

@@ -1,0 +1,84 @@
+"""Chooses a trial's length and rates, so that it can confirm a staleness limit.
+
+A *probe* writes a new item and reads it after the limit's age, which makes two requests.
+"""
+
+from math import ceil
+from typing import NamedTuple
+
+from dynamo.model.stale_reads import format_share
+from dynamo_bench.harness.workloads.actions import Profile
+from dynamo_bench.tuning.live.demand import RATE_MAX
+from dynamo_bench.tuning.requirements import StalenessLimit
+
+SECONDS_MIN, SECONDS_MAX = 60, 120
+"""The range of the default length."""
+FILL_SHARE, FILL_S_MAX = 0.2, 12.0
+"""The part of a trial in which the items are written."""
+PROBE_SHARE_MIN, PROBE_SHARE_MAX = 0.1, 0.7
+"""The probes' part of the requests."""
+CONFIRMING_SAMPLES = 5.7
+"""Divided by a share: the probes that put the 95 % interval below it, even if one is stale."""
+
+
+class TrialPlan(NamedTuple):
+    profile: Profile
+    rate: float
+    """Requests per second, over all tables."""
+    seconds: float | None = None
+    """None lets the staleness limit decide."""
+    is_rate_fixed: bool = True
+    """Otherwise probes may raise the rate to RATE_MAX."""
+
+
+class TrialSize(NamedTuple):
+    seconds: float
+    workload_rate: float
+    probes: int
+    """For each table that is probed."""
+    probe_rate: float
+    """The probes' requests per second, over all tables."""
+    shortfall: str = ""
+    """Says what the limit needs, if this trial is too small."""
+
+    @property
+    def rate(self) -> float:
+        return self.workload_rate + self.probe_rate
+
+    @property
+    def fill_s(self) -> float:
+        return _compute_fill_s(self.seconds)
+
+    def describe(self) -> str:
+        size = f"The trial takes {self.seconds:g} s, at {self.rate:.0f} requests per second."
+        return f"{size} {self.shortfall}".strip()
+
+
+def size_trial(plan: TrialPlan, limit: StalenessLimit | None, tables: int) -> TrialSize:
+    """Return the shortest trial that can confirm `limit` on this many probed tables."""
+    rate_max = plan.rate if plan.is_rate_fixed else max(plan.rate, RATE_MAX)
+    needed = ceil(CONFIRMING_SAMPLES / limit.share) if limit and limit.share else 0
+
+    def compute_needed_s(rate: float) -> int:
+        return ceil(FILL_S_MAX + 2 * tables * needed / (PROBE_SHARE_MAX * rate))
+
+    needed_s, seconds = compute_needed_s(rate_max), plan.seconds or SECONDS_MIN
+    if plan.seconds is None and needed_s <= SECONDS_MAX:  # rather longer than faster
+        seconds = min(max(compute_needed_s(plan.rate), SECONDS_MIN), SECONDS_MAX)
+    probes_per_rate = (seconds - _compute_fill_s(seconds)) / (2 * tables)
+    probes, shortfall = ceil(PROBE_SHARE_MIN * plan.rate * probes_per_rate), ""
+    if needed <= PROBE_SHARE_MAX * rate_max * probes_per_rate:
+        probes = max(probes, needed)
+    elif limit:
+        shortfall = (
+            f"That is too little to confirm a staleness limit of {format_share(limit.share)}, "
+            f"which needs {needed:,} reads after a write; pass --seconds {needed_s}, or a higher "
+            "--rate."
+        )
+    probe_rate = min(probes / probes_per_rate, PROBE_SHARE_MAX * rate_max)
+    workload_rate = min((1 - PROBE_SHARE_MIN) * plan.rate, rate_max - probe_rate)
+    return TrialSize(seconds, workload_rate, probes, probe_rate, shortfall)
+
+
+def _compute_fill_s(seconds: float) -> float:
+    return min(FILL_SHARE * seconds, FILL_S_MAX)
