@@ -9,7 +9,7 @@ import typer
 import uvloop
 from rich.console import Console
 
-from dynamo.terminal.help import group_commands
+from dynamo.terminal.help import group_commands, show_full_help
 from dynamo_bench.chaos.command import chaos
 from dynamo_bench.chaos.dynamodb.command import chaos_dynamodb
 from dynamo_bench.chaos.lifecycle.command import lifecycle
@@ -84,6 +84,9 @@ from dynamo_client import RAW, connect
 
 SECTIONS = {
     "Choose N, R and W": ("tune", "predict", "run", "sweep", "report"),
+    "Compare with other stores": ("peers",),
+}
+PROJECT_SECTIONS = {
     "Test the project: the store": (
         "batches",
         "strong",
@@ -101,7 +104,6 @@ SECTIONS = {
         "compare",
         "yardstick",
         "history",
-        "peers",
         "grpc",
         "sync",
         "dynamodb",
@@ -119,10 +121,10 @@ SECTIONS = {
 }
 
 app = typer.Typer(
-    cls=group_commands(SECTIONS),
+    cls=group_commands(SECTIONS | PROJECT_SECTIONS, folded=PROJECT_SECTIONS),
     name="dynamo-bench",
     help="Tune and benchmark your cluster. Start with `dynamo-bench tune --seeds HOST:PORT --table "
-    "NAME`. The commands under `Test the project` are for work on dynamo-kv itself.",
+    "NAME`.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
@@ -163,6 +165,21 @@ app.command()(sweep)
 app.command()(tune)
 
 DOWNLOADED = Path("build/online_retail.csv.gz")
+
+
+@app.callback()
+def accept_options(
+    help_all: Annotated[
+        bool,
+        typer.Option(
+            "--help-all",
+            is_eager=True,
+            callback=show_full_help,
+            help="Also list the commands that test dynamo-kv itself.",
+        ),
+    ] = False,
+) -> None:
+    """Declare the options that precede a command."""
 
 
 @app.command()

@@ -20,19 +20,24 @@ from dynamo_bench.harness.options import (
     Rounds,
     Seconds,
     ValueBytes,
+    is_given,
     parse_choices,
     refuse_options,
 )
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.releases import open_release
+from dynamo_bench.harness.scratch import run_interruptibly
 from dynamo_bench.harness.workloads import Workload
 
 if TYPE_CHECKING:
     from dynamo_bench.performance.other_stores.adapter import AdapterOptions, StoreAdapter
     from dynamo_bench.performance.other_stores.comparison import StoreComparisonPlan, StoreResults
+    from dynamo_bench.performance.other_stores.failover.comparison import FailoverPlan
     from dynamo_bench.performance.other_stores.steady import SteadyPlan
 
 NAMES = ("dynamo-kv", "redis", "etcd", "cassandra", "dynamodb")
+FAULT_S = 7.0
+"""Longer than the deadline of a write, so that retries alone cannot hide a fault."""
 ALL = ",".join(NAMES)
 WORKLOADS: tuple[Workload, ...] = ("put", "get", "mixed", "ycsb-a", "ycsb-b", "ycsb-c")
 """Read and overwrite workloads only, which mean the same in every store."""
@@ -59,7 +64,10 @@ DynamoDB = Annotated[
     str | None, typer.Option(metavar="URL", help="A DynamoDB-compatible endpoint.")
 ]
 Page = Annotated[
-    Path | None, typer.Option(dir_okay=False, help="Also write the tables to this Markdown file.")
+    Path | None,
+    typer.Option(
+        dir_okay=False, help="Also write the tables to their section of this Markdown file."
+    ),
 ]
 Rate = Annotated[
     int | None,
@@ -92,6 +100,15 @@ def peers(
             "test on a shared cluster with one on a reused moto server.",
         ),
     ] = False,
+    failover: Annotated[
+        bool,
+        typer.Option(
+            "--failover",
+            help="Instead, count failed and lost writes while each store's most important server "
+            "is killed, frozen or (as root) partitioned. The default is one round, with faults "
+            "of 7 seconds.",
+        ),
+    ] = False,
 ) -> None:
     """Compare dynamo-kv with Redis, etcd, Cassandra or DynamoDB.
 
@@ -100,7 +117,13 @@ def peers(
     """
     from dynamo_bench.performance.other_stores.adapter import AdapterOptions
     from dynamo_bench.performance.other_stores.comparison import StoreComparisonPlan
-    from dynamo_bench.performance.other_stores.report import build_json, build_tables, render_page
+    from dynamo_bench.performance.other_stores.failover.comparison import FailoverPlan
+    from dynamo_bench.performance.other_stores.report import (
+        build_json,
+        build_tables,
+        describe_method,
+        write_section,
+    )
     from dynamo_bench.performance.other_stores.steady import SteadyPlan
 
     if library:
@@ -108,6 +131,22 @@ def peers(
         refuse_options(context, unused, "does not apply to --library")
         _compare_libraries(rounds, directory, as_json)
         return
+    if failover:
+        used = (
+            "failover",
+            "only",
+            "rounds",
+            "seconds",
+            "value_bytes",
+            "page",
+            "directory",
+            "as_json",
+        )
+        refuse_options(context, context.params.keys() - used, "does not apply to --failover")
+        fault_s = seconds if is_given(context, "seconds") else FAULT_S
+        faults = FailoverPlan(fault_s, value_bytes, rounds if is_given(context, "rounds") else 1)
+        chosen = only if is_given(context, "only") else None
+        raise typer.Exit(_compare_failover(chosen, faults, page, directory, as_json))
     names, loads = (
         parse_choices(only, (*NAMES, "strong"), "--only"),
         parse_choices(workloads, WORKLOADS, "--workloads"),
@@ -133,8 +172,7 @@ def peers(
     facts["load_average_after"] = load_average()
     tables = build_tables(results, stores, plan) if stores else []
     if page and stores:
-        page.parent.mkdir(parents=True, exist_ok=True)
-        page.write_text(render_page(tables, absent, plan, facts))
+        write_section(page, "Speed", describe_method(plan, facts), tables, absent)
     console = output.create_console(stderr=as_json)
     for table in tables:
         console.print(table.for_terminal())
@@ -153,6 +191,26 @@ def _compare_libraries(rounds: int, directory: Path | None, as_json: bool) -> No
 
     costs = uvloop.run(measure_costs(rounds, directory))
     output.show_result(as_json, {"costs": [cost._asdict() for cost in costs]}, build_table(costs))
+
+
+def _compare_failover(
+    only: str | None, plan: "FailoverPlan", page: Path | None, directory: Path | None, as_json: bool
+) -> int:
+    """Show the results and return the exit code."""
+    from dynamo_bench.performance.other_stores.failover import comparison, report
+    from dynamo_bench.performance.other_stores.failover.stores import STORES
+    from dynamo_bench.performance.other_stores.report import write_section
+
+    names = [*STORES] if only is None else parse_choices(only, [*STORES], "--only")
+    facts, log = machine_facts(), create_step_logger()
+    results, absent = run_interruptibly(comparison.compare_failover(names, plan, directory, log))
+    tables = report.build_tables(results) if results else []
+    if page and results:
+        write_section(page, "Failover", report.describe_method(plan, facts), tables, absent)
+    document = {"machine": facts, "failover": report.build_json(results), "absent": absent}
+    notes = [Text(f"not compared: {name}: {reason}") for name, reason in absent.items()]
+    output.show_result(as_json, document, *(each.for_terminal() for each in tables), *notes)
+    return 0 if results else 1
 
 
 def _compare_steadily(

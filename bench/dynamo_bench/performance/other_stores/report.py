@@ -1,6 +1,8 @@
 """Tables, JSON and the Markdown page of a store comparison."""
 
+import re
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from statistics import median
 from typing import Any
 
@@ -15,6 +17,7 @@ from dynamo_bench.performance.other_stores.comparison import (
 from dynamo_bench.performance.paper.clusters import median_of
 from dynamo_bench.performance.paper.document import Column, Table, Value
 
+TITLE = "# Comparison with other stores"
 COLUMNS = (
     Column("workload"),
     Column("store"),
@@ -65,14 +68,8 @@ def build_json(results: StoreResults) -> dict[str, object]:
     return {"figures": figures, "batches": batches}
 
 
-def render_page(
-    tables: Sequence[Table],
-    absent: Mapping[str, str],
-    plan: StoreComparisonPlan,
-    machine: Mapping[str, Any],
-) -> str:
-    """Render the comparison as Markdown."""
-    method = (
+def describe_method(plan: StoreComparisonPlan, machine: Mapping[str, Any]) -> str:
+    return (
         f"`dynamo-bench peers` on {machine['cores']} cores "
         f"({machine['processor']}) for three servers of each store and one client process in "
         f"Python: {plan.keys:,} items of {plan.value_bytes:,} bytes, medians of {plan.rounds} "
@@ -81,9 +78,18 @@ def render_page(
         "time, summed over the three servers, does not. Latencies are per call. Load average "
         f"before the run: {machine['load_average'][0]}."
     )
+
+
+def write_section(
+    page: Path, heading: str, method: str, tables: Sequence[Table], absent: Mapping[str, str]
+) -> None:
+    """Add or replace one section of a Markdown page, and keep its other sections."""
     missing = "\n".join(f"- Not compared: {name}: {reason}" for name, reason in absent.items())
-    parts = ["# Comparison with other stores", method, *map(Table.as_markdown, tables), missing]
-    return "\n\n".join(parts).rstrip() + "\n"
+    before = page.read_text("utf-8") if page.exists() else ""
+    sections = {text.partition("\n")[0]: text for text in re.split("(?m)^## ", before)[1:]}
+    sections[heading] = "\n\n".join([heading, method, *map(Table.as_markdown, tables), missing])
+    page.parent.mkdir(parents=True, exist_ok=True)
+    page.write_text("\n\n## ".join([TITLE, *map(str.rstrip, sections.values())]) + "\n", "utf-8")
 
 
 def _describe_batching(store: StoreAdapter) -> str:

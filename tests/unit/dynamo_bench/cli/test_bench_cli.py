@@ -49,6 +49,8 @@ def test_every_command_has_help(
         ("tune", "--fit", "wan", "--stale", "0.1%"),
         ("tune", "--fit", "wan", "--survive", "me"),
         ("tune", "--fit", "wan", "--trial"),
+        ("peers", "--failover", "--only", "cassandra"),
+        ("peers", "--failover", "--rate", "5"),
         ("tune", "--fit", "wan", "--rate", "5"),
         ("shop", "--workload", "sell"),
         ("yardstick", "--concurrency", "1,many"),
@@ -135,6 +137,9 @@ def test_yardstick_measures_puts_and_gets(
 
 def test_help_puts_every_command_in_a_group(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_bench("--help") == 0
+    brief = capsys.readouterr().out
+    assert [each in brief for each in ("  tune ", "--help-all", "chaos")] == [True, True, False]
+    assert run_bench("--help-all") == 0
     output = capsys.readouterr().out
     assert output.index("Choose N, R and W:") < output.index("  run ") < output.index("project:")
     assert "Other commands" not in output

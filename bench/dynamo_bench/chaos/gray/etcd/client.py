@@ -42,8 +42,10 @@ class EtcdClient:
         for channel in self._channels:
             stack.push_async_callback(channel.close)
 
-    async def get(self, key: bytes, end: bytes = b"") -> None:
-        await self.call("Range", self.rpc.RangeRequest(key=key, range_end=end))
+    async def get(self, key: bytes, end: bytes = b"") -> bytes | None:
+        """Return the first value of the range."""
+        response = await self.call("Range", self.rpc.RangeRequest(key=key, range_end=end))
+        return next((each.value for each in response.kvs), None)
 
     async def put(self, key: bytes, value: bytes) -> None:
         await self.call("Put", self.rpc.PutRequest(key=key, value=value))
@@ -53,9 +55,9 @@ class EtcdClient:
         puts = [{"request_put": {"key": key, "value": value}} for key in keys]
         await self.call("Txn", self.rpc.TxnRequest(success=puts))
 
-    async def call(self, method: str, request: object) -> None:
-        """Raises TimeoutError unless an attempt succeeds within DEADLINE_S."""
-        attempts: list[asyncio.Future[bool]] = []
+    async def call(self, method: str, request: object) -> Any:
+        """Return the response. Raises TimeoutError unless an attempt succeeds within DEADLINE_S."""
+        attempts: list[asyncio.Future[Any]] = []
         try:
             async with asyncio.timeout(DEADLINE_S):
                 while True:
@@ -65,7 +67,7 @@ class EtcdClient:
                         if self._in_flight < IN_FLIGHT_MAX:
                             break
                     else:
-                        return
+                        return next(at.result() for at in attempts if at.done() and at.result())
                     self._avoided_until_s[member] = time.monotonic() + AVOID_S
         finally:
             for attempt in attempts:
@@ -96,17 +98,17 @@ class EtcdClient:
         usable = [at for at in members if self._avoided_until_s[at] <= now_s] or members
         return usable[next(self._turns) % len(usable)]
 
-    async def _attempt(self, member: int, method: str, request: object) -> bool:
+    async def _attempt(self, member: int, method: str, request: object) -> Any:
+        """Return the response, or None."""
         self._in_flight += 1
         try:
-            await getattr(self._stubs[member], method)(request, metadata=_REQUIRE_LEADER)
+            return await getattr(self._stubs[member], method)(request, metadata=_REQUIRE_LEADER)
         except grpc.RpcError:
-            return False
+            return None
         finally:
             self._in_flight -= 1
-        return True
 
-    async def _wait_for_success(self, attempts: Sequence[asyncio.Future[bool]]) -> bool:
+    async def _wait_for_success(self, attempts: Sequence[asyncio.Future[Any]]) -> bool:
         """Return False when the next attempt is due, which takes longer each time."""
         until_s = time.monotonic() + HEDGE_S * len(attempts)
         while not any(each.done() and each.result() for each in attempts):

@@ -7,7 +7,7 @@ from pathlib import Path
 from dynamo_bench.harness.etcd import build_etcd_options
 from dynamo_bench.harness.http import fetch_page
 from dynamo_bench.performance.other_stores.adapter import HOST, SERVERS, find_program, free_ports
-from dynamo_bench.performance.other_stores.servers.group import ServerGroup
+from dynamo_bench.performance.other_stores.servers.group import ServerGroup, split_address
 
 
 async def start_etcd(stack: AsyncExitStack, directory: Path) -> ServerGroup:
@@ -25,8 +25,12 @@ async def start_etcd(stack: AsyncExitStack, directory: Path) -> ServerGroup:
         for port in client_ports:
             if await fetch_page(HOST, port, "/health") is None:
                 raise ConnectionError(f"the member on port {port} is not healthy")
-        versions = await fetch_page(HOST, client_ports[0], "/version")
-        servers.version = json.loads(versions or "{}")["etcdserver"]
+        servers.version = await fetch_version(servers.addresses[0])
 
     await servers.wait_ready(probe)
     return servers
+
+
+async def fetch_version(address: str) -> str:
+    versions = await fetch_page(*split_address(address), "/version")
+    return str(json.loads(versions or "{}")["etcdserver"])

@@ -29,7 +29,12 @@ from dynamo_bench.performance.other_stores.comparison import (
     compare,
     open_all,
 )
-from dynamo_bench.performance.other_stores.report import build_json, build_tables, render_page
+from dynamo_bench.performance.other_stores.report import (
+    build_json,
+    build_tables,
+    describe_method,
+    write_section,
+)
 from dynamo_client import connect
 from dynamo_ddb.gateway import Listener, running_gateway
 from dynamo_node import LocalCluster
@@ -121,7 +126,7 @@ async def test_failing_store_is_closed_and_skipped(
     assert absent == {"far": "failed to start: LookupError: no host"}
 
 
-def test_report_shows_single_calls_the_fastest_batch_and_cpu() -> None:
+def test_report_shows_single_calls_the_fastest_batch_and_cpu(tmp_path: Path) -> None:
     def measured(operations: int) -> list[StoreSample]:
         stats = LatencyStats(operations, 2.0, 1.0, 2.0, 3.0, {"TimeoutError": 2})
         return [StoreSample(stats, client_s=0.5, server_s=1.0)]
@@ -139,7 +144,13 @@ def test_report_shows_single_calls_the_fastest_batch_and_cpu() -> None:
     assert [row["ops_per_s"] for row in document["figures"]["a"]["put"]] == [49]
     assert [row["batch_size"] for row in document["batches"]["a"]["put"]] == [32, 128]
     machine = {"date": "2026-01-02T03", "cores": 2, "processor": "x", "load_average": [0.1]}
-    page = render_page(tables, {"etcd": "etcd is missing"}, PLAN, machine)
+    file, method = tmp_path / "stores.md", describe_method(PLAN, machine)
+    write_section(file, "Speed", "outdated", [], {})
+    write_section(file, "Failover", "kept", [], {})
+    write_section(file, "Speed", method, tables, {"etcd": "etcd is missing"})
+    page = file.read_text()
+    assert "outdated" not in page
+    assert page.endswith("is missing\n\n## Failover\n\nkept\n")
     assert "| a | it is on disk | one | nothing | not measured |" in page
     assert "- Not compared: etcd: etcd is missing" in page
 

@@ -1,0 +1,1 @@
+"""Compares what writers see when a store loses its most important server."""
