@@ -223,6 +223,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "simulation/test_measured_staleness.py::test_open_samples_are_bounded",
     ),
     Bound(
+        "sampled writes that wait for their last owners",
+        ("dynamo.coordination.write_visibility:TRACKED_MAX",),
+        "the oldest counts as stale at every age",
+        "",
+        "simulation/test_measured_staleness.py::test_tracked_writes_are_bounded",
+    ),
+    Bound(
         "clients in those periods",
         (
             "dynamo.coordination.load_meter:CALLERS_MAX",
