@@ -108,7 +108,8 @@ class NodeLimits:
     to disk."""
     disk_reserve_bytes: int = 256 * MIB
     """Free space kept for checkpoints and deletes; below it, puts are rejected. Raising it leaves
-    less for data; lowering it (0 disables it) risks a checkpoint filling the disk."""
+    less for data; lowering it shrinks the memtable on a nearly full disk. A node keeps at least
+    16 MiB."""
     repairs_queued_max: int = 1000
     """Queued read repairs; more are dropped until a later read. Raising it costs memory; lowering
     it slows convergence under load."""

@@ -3,7 +3,7 @@
     rows ─▶ wait until handoff has deleted the tables' records, registers and hints
          ─▶ forget their keys and values in the change index and the sketches
          ─▶ continue the log in a new file, flush, and rewrite the table
-    files ─▶ wait until the old table file and all older segments are deleted
+    files ─▶ wait until the old table file, all older segments and any before-images are deleted
 
 Invariant: a table is listed as erased only if no file of the store has its keys or values. The list
 is logged, and loses a table before any new row of it is. A restart repeats an unfinished erasure.
@@ -44,6 +44,8 @@ class ErasableStore(Protocol):
     def scan_keys(self, after: ItemKey, until: ItemKey, limit: int) -> list[ItemKey]: ...
 
     def refusal(self) -> str | None: ...
+
+    def view_bytes(self) -> int: ...
 
     def forget_keys(self, is_erased: Callable[[bytes], bool]) -> int:
         """Drop some keys from all derived state; return the last group that may name them."""
@@ -94,7 +96,7 @@ class Eraser:
         elif self._compactor.rewritten < self._request:
             if self._compactor.has_completed(self._request):
                 self._request, self._pause_checks = 0, RETRY_CHECKS
-        elif not self._log.is_retiring():
+        elif not (self._log.is_retiring() or self._store.view_bytes()):
             self._save(self._erased | self._current, self._pending - self._current)
             self._begin_round()
 
@@ -109,6 +111,7 @@ class Eraser:
             status["warning"] = f"a table that has left this region is not erased yet: {cause}"
         elif self._current:
             is_rewritten = self._compactor.rewritten >= self._request
+            is_rewritten &= not self._store.view_bytes()
             status["erasure_waits_for"] = LOG if is_rewritten else REWRITE
         return status if self._erased or self._pending else {}
 

@@ -141,7 +141,7 @@ class MemoryEngine:
         writes = Memtable()
         for key, record in self._records.items():
             writes.put(key, record)
-        return PinnedLayers((writes,), PinnedMemoryTable({}), ValueCodec())
+        return PinnedLayers((writes,), lambda _: PinnedMemoryTable({}), ValueCodec())
 
     def changed(self, position: int, limit: int) -> ChangeLogPage:
         return self._changed.behind(position, self._number, limit)

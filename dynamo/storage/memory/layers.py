@@ -1,8 +1,7 @@
 """Merged scans over the memtables and the table, and point-in-time views of them.
 
-A view is free just after a freeze: the active memtable is empty, the frozen one is immutable, and a
-read transaction pins the table. While it is open, overwrites grow the table's file and the frozen
-memtable stays in memory.
+A view is free just after a freeze: the active memtable is empty and the frozen one is immutable.
+Once that is flushed, the view reads only the table, which preserves the rows that change later.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -71,9 +70,18 @@ def _take_records(
 class PinnedLayers:
     """A point-in-time view of an engine's records."""
 
-    def __init__(self, memory: Sequence[Memtable], table: PinnedTable, codec: ValueCodec) -> None:
-        """The memtables must no longer be modified."""
-        self._memory, self._table = memory, table
+    def __init__(
+        self,
+        memory: Sequence[Memtable],
+        pin_table: Callable[[Callable[[bytes], bool]], PinnedTable],
+        codec: ValueCodec,
+    ) -> None:
+        """The memtables must stay unchanged. `pin_table` is given the test for their keys."""
+        self._memory = memory
+        self.table = pin_table(self._is_in_memory)
+        self.is_open = True
+        self.has_old_keys = False
+        """Whether the preserved rows may be plaintext, or under an inactive key."""
         self._codec = codec
         self.damaged = 0
         """The number of corrupt records skipped so far."""
@@ -81,11 +89,18 @@ class PinnedLayers:
     def scan(self, after: ItemKey, until: ItemKey, limit: int) -> list[tuple[ItemKey, bytes]]:
         """At most `limit` records with after < key < until, in key order."""
         memory = [layer.scan(after, until) for layer in self._memory]
-        return merge_layers(memory, self._table.scan(after, until), self._verify_row, limit)
+        return merge_layers(memory, self.table.scan(after, until, limit), self._verify_row, limit)
+
+    def release_flushed(self, flushed: Memtable) -> None:
+        """Drop a memtable that the table now holds, before anything newer is written there."""
+        self._memory = [layer for layer in self._memory if layer is not flushed]
 
     def close(self) -> None:
-        self._memory = ()
-        self._table.close()
+        self.table.close()
+        self._memory, self.is_open = (), False
+
+    def _is_in_memory(self, key: bytes) -> bool:
+        return any(key in layer.entries for layer in self._memory)
 
     def _verify_row(self, key: bytes, data: bytes) -> bytes | None:
         try:

@@ -24,7 +24,8 @@ from dynamo.storage.table.heap import RepackProgress
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.pages import UnknownFormat
 from dynamo.storage.table.port import AFTER_ALL_KEYS
-from dynamo.storage.table.rescue import apply_shrinking_writes, create_ballast
+from dynamo.storage.table.repack_budget import RepackBudget
+from dynamo.storage.table.rescue import apply_shrinking_writes, create_ballast, release_ballast
 from dynamo.storage.table.rewrite import Rewrite, remove_copy
 from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.segment import Writes
@@ -47,6 +48,8 @@ STEPS_PER_SAVE = 16
 """Steps of repacking between saves of its cursor. Raising it: a restart repeats more of them."""
 STEPS_PER_CHECKPOINT = 64
 """Raising it: a pass ends sooner on an idle node, and a shutdown waits longer."""
+REPACK_BYTES_MIN = 64 << 10
+"""A step of repacking shrinks with the free space, down to this size."""
 SPARSE_SHARE = 7 / 8
 """A segment with a smaller live share is repacked. Raising it: less space, more copying."""
 DEFERRED_SPARSE_SHARE = 2 / 3
@@ -59,6 +62,10 @@ Within the range, writes are sustained."""
 URGENT_GARBAGE_SHARE = 0.4
 """With this much garbage in the table, a pass no longer yields to writes, which then slow down.
 Raising it: sustained overwrites run faster and use more space."""
+
+
+def _defer_flush() -> int:
+    raise DiskFull("the log has no room for the writes that a flush must wait for")
 
 
 class Compactor:
@@ -87,6 +94,7 @@ class Compactor:
         self._garbage_residue_bytes = min(progress.residue_bytes, self._tolerated_garbage_bytes())
         """The same for garbage in segments that were not sparse enough to repack."""
         self._repack_cursor: bytes | None = progress.cursor
+        self._budget = RepackBudget()
         self._is_rewrite_postponed = False
         self._logged_bytes = self._busy_checks = 0
         self._was_deferring = False
@@ -130,12 +138,17 @@ class Compactor:
         has_unused_pages = usage.unused_bytes - self._residue_bytes >= self._threshold_bytes()
         self._is_wasteful = (has_unused_pages and self._wants_holes()) or self._has_new_garbage()
         self._is_wasteful |= self._is_rewrite_postponed and not self._is_young()
-        is_overdue = self._is_urgent() or (self._is_wasteful and self._table.is_pinned())
-        self._overdue_checks = self._overdue_checks + 1 if is_overdue else 0
+        self._overdue_checks = self._overdue_checks + 1 if self._is_urgent() else 0
 
     def reusable_bytes(self) -> int:
         """Return the disk space in free pages that the next checkpoints can overwrite."""
-        return 0 if self._table.is_pinned() else self._table.usage().unused_bytes
+        return self._table.usage().unused_bytes
+
+    def working_bytes(self) -> int:
+        """Return the space that a transaction can take, including the reserve."""
+        usage = self._table.usage()
+        on_disk = self._files.free_bytes() + usage.unused_bytes
+        return min(on_disk, usage.limit_bytes - usage.used_bytes)
 
     def live_bytes(self) -> int:
         """Return the size of the table without its garbage."""
@@ -158,7 +171,7 @@ class Compactor:
     def wants_checkpoint(self) -> bool:
         """Return whether a checkpoint should run even though the memtable has room."""
         has_work = self._pass is not None or self._is_wasteful or self._requested > self._completed
-        return self._has_waiting_deletes() or (has_work and not self._table.is_pinned())
+        return self._has_waiting_deletes() or has_work
 
     def needs_flush(self) -> bool:
         """Return False if the checkpoint that is wanted can leave the memtable as it is."""
@@ -172,13 +185,39 @@ class Compactor:
 
     def before_flush(self, frozen: Writes) -> Iterator[Slice]:
         """Yield steps that make room on a low disk, where the flush itself may fail."""
-        if self._rewrite is not None and self._spare_bytes() < 0:
+        if self._spare_bytes() < 0:
+            yield from self._drop_rewrite()
+        if self._has_failed_flush:
+            yield from self._rescue(frozen)
+        yield partial(create_ballast, self._files)
+
+    def unblock_log(self, frozen: Writes, unsynced: set[bytes | str]) -> Iterator[Slice]:
+        """Yield steps that make room for the log, which a flush waits for.
+
+        The last one raises DiskFull, because the memtable is not flushed.
+        """
+        yield from self._drop_rewrite()
+        yield from self._rescue({key: frozen[key] for key in frozen if key not in unsynced})
+        yield _defer_flush
+
+    def _drop_rewrite(self) -> Iterator[Slice]:
+        if self._rewrite is not None:
             self._rewrite.failure = "the disk filled up"
             yield self._rewrite.clean_up
-        if self._has_failed_flush:
-            yield from apply_shrinking_writes(self._table, self._files, frozen, self._codec)
-            yield from self._take_steps(self._punch_holes(), lambda: False)
-        yield partial(create_ballast, self._files)
+
+    def _rescue(self, frozen: Writes) -> Iterator[Slice]:
+        """Apply the deletes and repack around them: a deleted value alone frees no heap page."""
+        if self._rewrite is None:  # A suspended pass shares the cursors, and starts again later.
+            self._pass = None
+        yield from self._repack_for_room()
+        yield from apply_shrinking_writes(self._table, self._files, frozen, self._codec)
+        yield from self._repack_for_room()
+        yield from self._take_steps(self._punch_holes(), lambda: False)
+
+    def _repack_for_room(self) -> Iterator[Slice]:
+        if self._has_new_garbage():
+            yield partial(release_ballast, self._files)
+            yield from self._take_steps(self._repack_heap(), lambda: False)
 
     def after_flush(self, trim_log: Slice, is_busy: Callable[[], bool]) -> Iterator[Slice]:
         """Yield the next steps of a pass, stopping early once the memtable needs a flush."""
@@ -260,7 +299,7 @@ class Compactor:
         for _ in range(STEPS_PER_CHECKPOINT):
             # A page is free only in the newest commit, so no reader may be at an older one.
             self._table.refresh()
-            if self._table.is_pinned() or (step := next(steps, None)) is None:
+            if (step := next(steps, None)) is None:
                 return
             yield step
             if is_busy():
@@ -308,6 +347,8 @@ class Compactor:
         self._garbage_residue_bytes = usage.garbage_bytes
         if has_gained:  # garbage that arose behind the cursor counts towards the next pass
             self._garbage_residue_bytes = min(usage.garbage_bytes, self._tolerated_garbage_bytes())
+        if self._budget.end_walk():
+            self._garbage_residue_bytes = 0
         self._repack_cursor = b""
         yield self._save_progress
 
@@ -320,8 +361,13 @@ class Compactor:
     def _repack_slice(self, size: int, share: float) -> int:
         cursor = self._repack_cursor
         assert cursor is not None
+        room_bytes = self.working_bytes()
+        self._budget.bytes_max = room_bytes // 2
+        size = min(size, max(room_bytes // 8, REPACK_BYTES_MIN))
         try:
-            self._repack_cursor = self._table.repack(cursor, AFTER_ALL_KEYS, size, share)
+            self._repack_cursor = self._table.repack(
+                cursor, AFTER_ALL_KEYS, size, share, self._budget
+            )
         except DiskFull:
             self._warning = "no space to repack the table; free some space on this disk"
             self._repack_cursor = None
@@ -342,6 +388,8 @@ class Compactor:
         return 0
 
     def _rewrite_file(self, used_bytes: int, request: int) -> Iterator[Slice]:
+        if self._table.is_pinned():  # the copy must not take the space that a backup may need
+            used_bytes = 2 * used_bytes + self._options.segment_bytes
         if self._spare_bytes() < used_bytes:
             if self.has_old_keys:
                 self._warning = f"re-encrypting needs {used_bytes:,} free bytes above the reserve"

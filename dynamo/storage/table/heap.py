@@ -204,10 +204,20 @@ class Heap:
         stored = progress.residue_bytes.to_bytes(8, "big") + progress.cursor
         writing.put(_PROGRESS, stored, db=self._counters)
 
+    def has_segment(self, reading: "lmdb.Transaction[bytes]", segment: bytes) -> bool:
+        return self._read_counts(reading, segment) is not None
+
     def select_sparse(
-        self, reading: "lmdb.Transaction[bytes]", rows: Iterable[tuple[bytes, bytes]], share: float
+        self,
+        reading: "lmdb.Transaction[bytes]",
+        rows: Iterable[tuple[bytes, bytes]],
+        share: float,
+        admit: Callable[[bytes, int], bool],
     ) -> Iterator[tuple[bytes, bytes | None]]:
-        """Yield each row's key, with its value if less than `share` of its segment is live."""
+        """Yield each row's key, with its value if less than `share` of its segment is live.
+
+        `admit` is asked once for each such segment, with its live bytes.
+        """
         is_sparse: dict[bytes, bool] = {}
         for key, value in rows:
             if (target := _parse_pointer(key, value)) is None:
@@ -216,7 +226,11 @@ class Heap:
             segment = target[0]
             if segment not in is_sparse:
                 counts = self._read_counts(reading, segment)
-                is_sparse[segment] = counts is not None and counts.live < counts.size * share
+                is_sparse[segment] = (
+                    counts is not None
+                    and counts.live < counts.size * share
+                    and admit(segment, counts.live)
+                )
             yield key, self.read(reading, value) if is_sparse[segment] else None
 
     def _append(self, writing: "lmdb.Transaction[bytes]", number: int, data: bytes) -> None:

@@ -1,13 +1,15 @@
 """The checkpoint table on LMDB: ordered keys, non-blocking readers, commits without the GIL.
 
 Starting a transaction costs as much as a read, so one read transaction stays open. It is renewed
-after each commit and pins no page for longer than a checkpoint slice.
+after each commit and pins no page for longer than a checkpoint slice. Every other transaction ends
+with its call: LMDB reuses no page that was freed after its oldest reader began.
 """
 
 import errno
 import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, suppress
+from functools import partial
 from itertools import islice
 from typing import Any, NoReturn
 
@@ -17,11 +19,14 @@ from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage import system
 from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
 from dynamo.storage.table import absence, long_keys, meta_rows
+from dynamo.storage.table.before_images import remove_before_images
 from dynamo.storage.table.heap import HEAD_BYTES, HEAP, Heap, RepackProgress, is_pointer, read_head
 from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
 from dynamo.storage.table.pages import HEADER_PAGES, PAGE_HEADER_BYTES, PageFile, Roots, parse_tree
-from dynamo.storage.table.port import Items, TableUsage
+from dynamo.storage.table.port import AFTER_ALL_KEYS, Items, TableUsage, ViewOwner
 from dynamo.storage.table.reader_gate import ENTER_WAIT_S, ReaderGate
+from dynamo.storage.table.repack_budget import RepackBudget
+from dynamo.storage.table.views import OldRow, TableView
 
 MAP_BYTES = 1 << 40
 """Address space, not disk: the file grows as pages are used."""
@@ -66,7 +71,7 @@ class LmdbTable:
         self._map_bytes = min(
             map_bytes, system.address_space_limit() // 3, system.file_size_limit()
         )
-        self._pins: set[PinnedLmdbTable] = set()
+        self._views: tuple[TableView, ...] = ()
         self._gate = ReaderGate()
         self._commits = 0
         self.gets = 0
@@ -76,6 +81,7 @@ class LmdbTable:
         """Present from `start_packing` on."""
         self._split_prefixes: tuple[str, ...] = ()
         make_directory(path)
+        remove_before_images(path)
         self._open()
 
     def _open(self) -> None:
@@ -182,6 +188,41 @@ class LmdbTable:
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
         """Commit one synced transaction, inserting short keys in bulk."""
+        for view in self._views:
+            if view.is_open:
+                is_shadowed = view.owner.is_shadowed
+                self._preserve(view, [item for item in items if not is_shadowed(item[0])])
+        self._commit(items, meta)
+
+    def _preserve(self, view: TableView, items: Items) -> None:
+        try:
+            with self._environment.begin() as reading:
+                view.preserve(self._read_old_rows(reading, items))
+        except lmdb.Error as error:
+            self._raise(error)
+
+    def _read_old_rows(self, reading: "lmdb.Transaction[bytes]", items: Items) -> Iterator[OldRow]:
+        next_key = b""
+        try:
+            for key, value in items:
+                old = None if key < next_key else self._look_up(reading, key)
+                if old is not None:
+                    yield OldRow(key, old)
+                elif value is not None:
+                    if key >= next_key:
+                        later = long_keys.scan_keys(reading, self._databases, key, AFTER_ALL_KEYS)
+                        next_key = next(later, AFTER_ALL_KEYS[: len(key) + 1])
+                    yield OldRow(key, None, next_key)
+        except lmdb.Error as error:
+            self._raise(error)
+
+    def _look_up(self, reading: "lmdb.Transaction[bytes]", key: bytes) -> bytes | None:
+        value = long_keys.get(reading, self._databases, key)
+        if value is not None and self.heap is not None and is_pointer(key, value):
+            return self.heap.read(reading, value)
+        return value
+
+    def _commit(self, items: Items, meta: dict[str, bytes]) -> None:
         try:
             with self._environment.begin(write=True) as writing:
                 if self.heap is None:
@@ -216,7 +257,9 @@ class LmdbTable:
     def split_meta(self, prefixes: tuple[str, ...]) -> None:
         self._split_prefixes = prefixes
 
-    def repack(self, after: bytes, until: bytes, size: int, share: float) -> bytes | None:
+    def repack(
+        self, after: bytes, until: bytes, size: int, share: float, budget: RepackBudget
+    ) -> bytes | None:
         """Rewrite about `size` bytes of the values in segments of which less than `share` is live.
 
         Return the key to continue after, or None at the end. Raises like `write`.
@@ -227,8 +270,9 @@ class LmdbTable:
         try:
             with self._environment.begin() as reading:
                 rows = long_keys.scan(reading, self._databases, after, until)
+                budget.release(partial(self.heap.has_segment, reading), checks_all=not after)
                 examined = islice(rows, 1 + size // REPACK_ROW_BYTES)
-                for key, value in self.heap.select_sparse(reading, examined, share):
+                for key, value in self.heap.select_sparse(reading, examined, share, budget.admit):
                     last = key
                     if value is not None:
                         items.append((key, value))
@@ -238,7 +282,7 @@ class LmdbTable:
         except lmdb.Error as error:
             self._raise(error)
         if items:
-            self.write(items, {})
+            self._commit(items, {})  # no value changes, so views save nothing
         return last
 
     def read_repack_progress(self) -> RepackProgress:
@@ -281,16 +325,20 @@ class LmdbTable:
             )
         return self._roots
 
-    def pinned(self) -> "PinnedLmdbTable":
-        try:
-            reading = self._environment.begin()
-        except lmdb.Error as error:
-            self._raise(error)
-        return PinnedLmdbTable(reading, self._databases, self.heap, self._raise, self._pins)
+    def pinned(self, owner: ViewOwner) -> TableView:
+        view = TableView(self.path, self._read_page, owner)
+        self._views = (*[each for each in self._views if each.is_open], view)
+        return view
 
     def is_pinned(self) -> bool:
         """Return whether a view from `pinned` is still open."""
-        return bool(self._pins)
+        return any(view.is_open for view in self._views)
+
+    def _read_page(self, start: bytes, until: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        """Like `scan`, but including `start`."""
+        value = self.get(start)
+        first = [] if value is None else [(start, bytes(value))]
+        return first + self.scan(start, until, limit - len(first))
 
     def read_slice(self, after: bytes, until: bytes, size: int) -> Items:
         """Return the next items, stopping once they reach `size` bytes. Safe in any thread."""
@@ -357,12 +405,11 @@ class LmdbTable:
 
     def replace_file(self, directory: str) -> None:
         """Atomically switch to the closed table in `directory`, which the caller then deletes."""
-        assert not self._pins, "a pinned view reads the old file"
         with self._gate.shut():
             self._switch_to(directory)
 
     def _switch_to(self, directory: str) -> None:
-        self.close()
+        self._close_file()
         with suppress(OSError):  # keeps the slow deallocation of the old file out of this call
             os.link(f"{self.path}/data.mdb", f"{directory}/replaced.mdb")
         try:
@@ -377,7 +424,12 @@ class LmdbTable:
         self._begin_reading()
 
     def close(self) -> None:
-        """End the read transaction and close the environment."""
+        """Close the views and the environment."""
+        for view in self._views:
+            view.close()
+        self._close_file()
+
+    def _close_file(self) -> None:
         with suppress(lmdb.Error):  # already closed
             self._reading.abort()
         with self._gate.shut():
@@ -523,32 +575,3 @@ def _consecutive_runs(pages: list[int]) -> list[tuple[int, int]]:
         first = runs.pop()[0] if runs and runs[-1][1] == page else page
         runs.append((first, page + 1))
     return runs
-
-
-class PinnedLmdbTable:
-    """A point-in-time view held by one read transaction."""
-
-    def __init__(
-        self,
-        reading: "lmdb.Transaction[bytes]",
-        databases: long_keys.Databases,
-        heap: Heap | None,
-        failed: Callable[[lmdb.Error], NoReturn],
-        pins: "set[PinnedLmdbTable]",
-    ) -> None:
-        self._reading, self._databases, self._failed = reading, databases, failed
-        self._heap, self._pins = heap, pins
-        pins.add(self)
-
-    def scan(self, after: bytes, until: bytes) -> Iterator[tuple[bytes, bytes]]:
-        try:
-            rows = long_keys.scan(self._reading, self._databases, after, until)
-            yield from _resolve(self._heap, self._reading, rows)
-        except lmdb.Error as error:
-            self._failed(error)
-
-    def close(self) -> None:
-        """End the transaction; the table may already be closed."""
-        self._pins.discard(self)
-        with suppress(lmdb.Error):
-            self._reading.abort()

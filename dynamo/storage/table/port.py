@@ -1,7 +1,7 @@
 """The checkpoint table interface, and an in-memory implementation for the simulator."""
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from itertools import islice, takewhile
 from operator import itemgetter
@@ -35,11 +35,30 @@ class TableUsage(NamedTuple):
         return max(0, min(self.allocated_bytes, self.file_bytes) - self.used_bytes)
 
 
+class ViewOwner(NamedTuple):
+    """What a view of the table needs of its engine. Any thread may call these."""
+
+    is_shadowed: Callable[[bytes], bool]
+    """Returns whether the reader has a key in memory, and so ignores the table's row."""
+    spare_bytes: Callable[[], int]
+    """Returns the free disk space that writes do not need; negative if they lack some."""
+
+
 class PinnedTable(Protocol):
     """A point-in-time view of a table."""
 
-    def scan(self, after: bytes, until: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """All items with after < key < until, in key order. Raises CorruptData."""
+    @property
+    def disk_bytes(self) -> int:
+        """The extra disk space that the view takes."""
+
+    def scan(self, after: bytes, until: bytes, page_rows: int) -> Iterator[tuple[bytes, bytes]]:
+        """Yield all items with after < key < until in order, reading about `page_rows` at once.
+
+        Raises CorruptData, ViewAbandoned.
+        """
+
+    def check_room(self) -> None:
+        """Abandon the view if writes need its disk space."""
 
     def close(self) -> None:
         """Release the view."""
@@ -87,8 +106,8 @@ class CheckpointTable(Protocol):
     def get_meta(self, name: str) -> bytes | memoryview | None:
         """Return a metadata value; a view is valid until the next call."""
 
-    def pinned(self) -> "PinnedTable":
-        """Return a snapshot that blocks page reuse until it is closed. It may outlive the table."""
+    def pinned(self, owner: ViewOwner) -> PinnedTable:
+        """Return a view. The keys of a `write` that is running now must be shadowed."""
 
     def refresh(self) -> None:
         """Release the pages held by earlier reads."""
@@ -100,15 +119,20 @@ class CheckpointTable(Protocol):
 class PinnedMemoryTable:
     """A copy of a `MemoryTable`."""
 
+    disk_bytes = 0
+
     def __init__(self, values: dict[bytes, bytes]) -> None:
         self._items = sorted(values.items())
 
-    def scan(self, after: bytes, until: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def scan(self, after: bytes, until: bytes, page_rows: int) -> Iterator[tuple[bytes, bytes]]:
         first = bisect_right(self._items, after, key=itemgetter(0))
         return takewhile(lambda item: item[0] < until, islice(self._items, first, None))
 
+    def check_room(self) -> None:
+        """Do nothing: a copy takes no disk space."""
+
     def close(self) -> None:
-        """Do nothing: a copy pins no pages."""
+        """Do nothing, for the same reason."""
 
 
 class MemoryTable:
@@ -162,7 +186,7 @@ class MemoryTable:
     def get_meta(self, name: str) -> bytes | None:
         return self.meta.get(name)
 
-    def pinned(self) -> PinnedMemoryTable:
+    def pinned(self, owner: ViewOwner) -> PinnedMemoryTable:
         return PinnedMemoryTable(self.values)
 
     def refresh(self) -> None:

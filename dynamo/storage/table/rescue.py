@@ -31,11 +31,12 @@ def create_ballast(files: Files) -> int:
     return 0
 
 
-def release_ballast(files: Files) -> None:
+def release_ballast(files: Files) -> int:
     """Blocking. Free the ballast's space; a later checkpoint creates it again if it fits."""
     if BALLAST in files.list():
         files.remove(BALLAST)
         files.sync_directory()
+    return 0
 
 
 def apply_shrinking_writes(

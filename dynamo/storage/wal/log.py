@@ -97,6 +97,8 @@ class Log:
         self.appended_bytes = 0
         self.disk_full = False
         """Whether the last attempt to make a segment found no room."""
+        self.is_blocked = False
+        """Whether a group waits for that room. All earlier groups are then synced."""
 
     def start(self, recovered: RecoveredLog, first_needed: int, *, reuse: bool = True) -> None:
         """Resume after recovery, even on a full disk.
@@ -122,7 +124,7 @@ class Log:
         self._files.sync_directory()
         with suppress(DiskFull):
             if not self._spares:
-                self._spares.append(self._create_spare(self._segment_bytes, written=True))
+                self._spares.append(self._create_spare(self._choose_size(), written=True))
                 self._files.sync_directory()
             self._roll_over(0)
 
@@ -138,7 +140,12 @@ class Log:
         through = self._retire_through
         retires = self._retired_through < through < number
         if self._handle is None or self._offset + size > self._size or retires:
-            self._roll_over(size, retires=retires)
+            try:
+                self._roll_over(size, retires=retires)
+            except DiskFull:
+                self.is_blocked = True
+                raise
+            self.is_blocked = False
             if retires:
                 self._retired_through = through
         assert self._handle is not None, "rolling over opens a segment or raises"
@@ -197,7 +204,7 @@ class Log:
                 self._reuse_or_remove(self._kept.popleft())
             if not self._spares:
                 with suppress(DiskFull):  # recorded in `disk_full`; no group is affected
-                    self._spares.append(self._create_spare(self._segment_bytes, written=True))
+                    self._spares.append(self._create_spare(self._choose_size(), written=True))
                     changed = True
             if changed:
                 self._files.sync_directory()
@@ -297,12 +304,15 @@ class Log:
     def _make_room_for(self, size: int) -> None:
         while self._spares:  # too small, and generations must be used in order
             self._files.remove(segment_name(self._spares.popleft().generation))
-        default_bytes = self._segment_bytes
-        if default_bytes > SMALL_SEGMENT_BYTES and default_bytes > self._files.free_bytes():
-            default_bytes = SMALL_SEGMENT_BYTES
-        segment_bytes = max(default_bytes, aligned(HEADER_BYTES + size))
+        segment_bytes = max(self._choose_size(), aligned(HEADER_BYTES + size))
         self._spares.append(self._create_spare(segment_bytes, written=False))  # a group is waiting
         self._files.sync_directory()
+
+    def _choose_size(self) -> int:
+        """A new segment takes at most half of the free space, because checkpoints need the rest."""
+        size = self._segment_bytes
+        is_too_large = size > SMALL_SEGMENT_BYTES and 2 * size > self._files.free_bytes()
+        return SMALL_SEGMENT_BYTES if is_too_large else size
 
     def _next_generation(self) -> int:
         return max([self.generation, *(spare.generation for spare in self._spares)]) + 1

@@ -33,6 +33,7 @@ from dynamo_node.recovery.plan import load_plan
 from dynamo_node.recovery.quarantine import list_stores
 from dynamo_node.runtime.assembly import running_node
 from dynamo_node.runtime.directory import CannotStart
+from dynamo_node.runtime.engines import choose_reserve_bytes
 from dynamo_node.runtime.node import Node
 
 THREAD_NAME = "dynamo-embedded"
@@ -265,7 +266,7 @@ class NodeThread:
 def _explain_reserve(me: NodeConfig, config_file: Path) -> None:
     """On a small volume, a put's `disk full` misleads, because the disk may be nearly empty."""
     log.warning(
-        f"puts are refused unless {me.limits.disk_reserve_bytes >> 20} MiB are free; make room, or "
+        f"puts are refused unless {choose_reserve_bytes(me) >> 20} MiB are free; make room, or "
         f"lower disk_reserve_bytes in the limits of {me.name} in {config_file}"
     )
 

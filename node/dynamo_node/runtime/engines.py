@@ -21,6 +21,8 @@ FIRST_SEGMENT_BYTES = 512 << 10
 but an empty store takes up to nine times this much disk."""
 TABLE_PER_SEGMENT = 32
 """Segments grow with the table, whose checkpoints cost more the larger it is."""
+RESERVE_BYTES_MIN = 16 << 20
+"""Room for a few checkpoint slices and small log segments. The memtable shrinks to fit it."""
 
 log = structlog.get_logger()
 
@@ -41,10 +43,16 @@ def open_store(
     """
     if engine is not None:
         return engine, engine.open()
+    if node.limits.disk_reserve_bytes < RESERVE_BYTES_MIN and node.durability != "memory":
+        log.warning(
+            "limits.disk_reserve_bytes is too small to flush the memtable; using the minimum",
+            configured=node.limits.disk_reserve_bytes,
+            minimum=RESERVE_BYTES_MIN,
+        )
     options = EngineOptions(
         durability=node.durability,
         memory_bytes_max=node.limits.memory_table_bytes_max,
-        disk_reserve_bytes=node.limits.disk_reserve_bytes,
+        disk_reserve_bytes=choose_reserve_bytes(node),
         watch_writes_max=node.limits.watch_writes_max,
         watch_bytes_max=node.limits.watch_bytes_max,
         watched_tables_bytes_max=node.limits.watched_tables_bytes_max,
@@ -75,6 +83,11 @@ def open_store(
     quarantine.move_aside(root, reason)
     opened, recovery = open_engine(node.data, options, keyring)
     return opened, recovery._replace(damaged=True, fresh=False)
+
+
+def choose_reserve_bytes(node: NodeConfig) -> int:
+    """Return the disk reserve in effect."""
+    return max(node.limits.disk_reserve_bytes, RESERVE_BYTES_MIN)
 
 
 def _fit_log(options: EngineOptions, table: Path) -> EngineOptions:

@@ -96,6 +96,7 @@ class RealStore:
         self.engine.follow_formats(lambda: self.formats)
         assert not recovery.damaged
         assert not (self.path / "table" / "compacting").exists()
+        assert not [*self.path.glob("table/before-images-*")]
         self.check()
 
     def check(self) -> None:

@@ -112,17 +112,16 @@ def test_garbage_that_is_not_worth_repacking_is_not_examined_at_each_opening(
     sessions.store.engine.close()
 
 
-def test_compaction_that_waits_for_a_snapshot_reports_its_lag(tmp_path: Path) -> None:
+def test_compaction_does_not_lag_during_a_snapshot(tmp_path: Path) -> None:
     store = Sessions(tmp_path, permanent=1000).store
     view = store.engine.pinned()
     store.checkpoint()
     store.write(dict.fromkeys(sorted(store.model)[::2]))
     store.checkpoint()
     store.idle(30)
-    assert store.engine.disk_status()["compaction_lag_ms"] == 30_000
-    view.close()
-    store.idle()
+    assert store.engine.disk_status()["garbage_bytes"] == 0
     assert store.engine.disk_status()["compaction_lag_ms"] == 0
+    view.close()
     store.engine.close()
 
 

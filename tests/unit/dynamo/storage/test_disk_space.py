@@ -156,15 +156,12 @@ def test_full_memtable_on_a_full_disk_has_a_margin_for_deletes(tmp_path: Path) -
     store.engine.close()
 
 
-def test_snapshot_delays_compaction(store: RealStore) -> None:
+def test_compaction_runs_beside_a_snapshot(store: RealStore) -> None:
     view, expected = store.engine.pinned(), dict(store.model)
     store.drop(b"drop")
     store.engine.compact()
     store.idle()
     assert dict(view.scan(*ALL)) == expected
-    assert store.engine.disk_status()["compacting"]
-    view.close()
-    store.idle(1)
     assert not store.engine.disk_status()["compacting"]
     assert store.file().st_size < 1.2 * MIB
 

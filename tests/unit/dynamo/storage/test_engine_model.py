@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from real_store import ALL, RealStore
+from real_store import ALL, OPTIONS, PACKED, PLAIN, RealStore
 
 from dynamo.ports import Pinned
 from dynamo.storage.table import compaction
@@ -20,7 +20,8 @@ WEIGHTS = {
     "expire": 2,
     "checkpoint": 12,
     "compact": 1,
-    "snapshot": 1,
+    "snapshot": 3,
+    "read_snapshots": 4,
     "kill": 1,
     "restart": 1,
 }
@@ -29,9 +30,9 @@ WEIGHTS = {
 class History:
     def __init__(self, path: Path, seed: int) -> None:
         self.random = Random(seed)
-        self.store = RealStore(path)
+        self.store = RealStore(path, OPTIONS, PACKED if seed % 2 else PLAIN)
         self.running: Iterator[None] | None = None
-        self.pinned: tuple[Pinned, dict[bytes, bytes]] | None = None
+        self.pinned: list[tuple[Pinned, dict[bytes, bytes]]] = []
 
     def put(self) -> None:
         table = self.random.choice(TABLES)
@@ -61,10 +62,20 @@ class History:
         self.store.engine.compact()
 
     def snapshot(self) -> None:
-        if self.pinned is None:
-            self.pinned = self.store.engine.pinned(), dict(self.store.model)
-        else:
-            self._end_snapshot()
+        if len(self.pinned) == 3:
+            self.pinned.pop(self.random.randrange(3))[0].close()
+        self.pinned.append((self.store.engine.pinned(), dict(self.store.model)))
+
+    def read_snapshots(self) -> None:
+        for view, expected in self.pinned:
+            rows = sorted(expected.items())
+            assert view.scan(*ALL) == rows
+            for limit in 1, 3, 40:
+                after, until = sorted(
+                    self.random.sample([*TABLES, *expected, *self.store.model], 2)
+                )
+                inside = [row for row in rows if after < row[0] < until]
+                assert view.scan(after, until, limit) == inside[:limit]
 
     def kill(self) -> None:
         self._end_snapshot()
@@ -80,11 +91,8 @@ class History:
         self.store.reopen()
 
     def _end_snapshot(self) -> None:
-        if self.pinned is not None:
-            view, expected = self.pinned
-            assert dict(view.scan(*ALL)) == expected
-            view.close()
-            self.pinned = None
+        self.read_snapshots()
+        self.pinned = []
 
     def _some_keys(self) -> list[bytes]:
         share = self.random.random()

@@ -1,0 +1,96 @@
+"""A store that has filled a small disk frees the space of deleted values."""
+
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+
+import pytest
+from real_store import OPTIONS, PACKED, RealStore
+
+from dynamo.config import NodeConfig, NodeLimits
+from dynamo.ports import DISK_FULL
+from dynamo.storage import DiskFull, OsFiles, system
+from dynamo_node.runtime.engines import open_store
+
+pytestmark = pytest.mark.slow
+MIB = 1 << 20
+
+
+def limit_disk(monkeypatch: pytest.MonkeyPatch, path: Path, free_bytes: int) -> None:
+    def measure() -> int:
+        return sum(file.stat().st_blocks * 512 for file in path.rglob("*"))
+
+    size = measure() + free_bytes
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda _: max(0, size - measure()))
+
+
+@pytest.mark.parametrize(
+    ("configured", "used"), [(0, 16 * MIB), (MIB, 16 * MIB), (1 << 25, 1 << 25)]
+)
+def test_a_node_raises_a_reserve_that_is_too_small(
+    tmp_path: Path, configured: int, used: int
+) -> None:
+    limits = NodeLimits(disk_reserve_bytes=configured)
+    node = NodeConfig(name="n1", address="127.0.0.1", data=str(tmp_path), limits=limits)
+    engine, _ = open_store(node, has_small_log=True)
+    assert engine.disk_status()["reserve_bytes"] == used
+    engine.close()
+
+
+def test_a_log_segment_leaves_room_for_checkpoints(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limit_disk(monkeypatch, tmp_path, 70 * MIB)
+    store = RealStore(
+        tmp_path, OPTIONS._replace(segment_bytes=64 * MIB, disk_reserve_bytes=16 * MIB)
+    )
+    store.write({b"key": b"value"})
+    store.checkpoint()
+    assert store.engine.refusal() is None
+    store.engine.close()
+
+
+@pytest.mark.parametrize("has_failed_flush", [False, True])
+def test_repacking_needs_no_room_for_a_copy_of_the_live_values(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_failed_flush: bool
+) -> None:
+    """Each small checkpoint makes a segment that spans all keys."""
+    monkeypatch.setattr(system, "file_size_limit", lambda: 16 * MIB)
+    store, rng = RealStore(tmp_path / "store", OPTIONS, PACKED), Random(0)
+    while store.engine.refusal() != DISK_FULL:
+        store.write({rng.randbytes(8): rng.randbytes(8000) for _ in range(30)})
+        store.checkpoint()
+    deleted = rng.sample(sorted(store.model), len(store.model) * 2 // 3)
+    if has_failed_flush:
+        store.write({rng.randbytes(8): rng.randbytes(8000) for _ in range(300)})
+        with pytest.raises(DiskFull):
+            store.checkpoint()
+    store.write(dict.fromkeys(deleted))
+    for _ in range(40):
+        with suppress(DiskFull):
+            store.idle(1)
+    assert store.engine.refusal() is None
+    assert store.engine.figures().memory_bytes == 0
+    store.kill()
+    store.reopen()
+    store.engine.close()
+
+
+def test_synced_deletes_make_room_for_a_log_that_has_none(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = RealStore(tmp_path / "store")
+    store.write({b"old %d" % n: bytes(100_000) for n in range(50)} | {b"kept": b"value"})
+    store.checkpoint()
+    store.drop(b"old")
+    limit_disk(monkeypatch, store.path, 0)
+    store.engine.delete(b"kept", None)
+    store.engine.put(b"large", bytes(3 * MIB), None)
+    group = store.engine.take_group()
+    for blocked in group.run, store.checkpoint:
+        with pytest.raises(DiskFull):
+            blocked()
+    assert store.engine.disk_status()["free_bytes"] > 5 * MIB
+    store.kill()
+    store.reopen()  # The unsynced delete has not reached the table.
+    store.engine.close()
