@@ -29,10 +29,11 @@ def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
         if not node.is_reachable:
             yield _describe_unreachable(cluster, name)
         elif missing := node.status.partitions_missing:
+            reads = "strong tables" if node.status.partitions_merged == missing else "reads"
             yield Finding(
                 "warning",
                 f"{name} is rebuilding {missing} of its {node.status.partitions} partitions, "
-                "which do not count for reads meanwhile",
+                f"which do not count for {reads} meanwhile",
                 "Keep the other owners running until it finishes. If it stays rebuilding, "
                 "see the findings about quorums and disks.",
                 name,
@@ -119,7 +120,16 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
             "may have been only on their lost disks",
             deadlock.remedy,
         )
-    yield from check_tables(cluster, [Obstacle(down, remedy), deadlock, abstaining])
+    reverted = [name for name, status in cluster.statuses() if status.waits_for_consent]
+    consent = Obstacle(reverted, _describe_forcing(cluster, reverted), STRONG, is_partial=True)
+    if reverted:
+        yield Finding(
+            "critical",
+            f"The disks of {', '.join(group_by_node(reverted))} were reverted to snapshots: "
+            "strong tables wait until you accept the loss of their later writes",
+            consent.remedy,
+        )
+    yield from check_tables(cluster, [Obstacle(down, remedy), deadlock, consent, abstaining])
     if down and cluster.blocks_changes(down):
         voters = cluster.list_voters()
         up = f"{len(set(voters).difference(down))} of {len(voters)} members with a vote are up"

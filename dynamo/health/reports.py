@@ -238,6 +238,8 @@ class NodeStatus(Struct, frozen=True):
     """The cluster's oldest incarnations, which outlast the replacement of all its disks."""
     hottest: tuple[HotKey, ...] = ()
     regions: dict[str, RegionView] = {}
+    partitions_merged: int = 0
+    waits_for_consent: bool = False
     rebuild_waits_for: tuple[str, ...] = ()
     """The members that must finish their own rebuilds before this one can."""
 

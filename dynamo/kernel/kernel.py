@@ -226,8 +226,9 @@ class Kernel:
         return self.components.rebuild.missing()
 
     def is_rebuilding(self) -> bool:
-        """Return whether partitions are missing, or may be again once the vote is restored."""
-        return self.missing_partitions() > 0 or self._reconfiguration.is_regaining_vote
+        """Return whether partitions are unreadable, or may be again once the vote is restored."""
+        unreadable = self.missing_partitions() - self.components.rebuild.count_merged()
+        return unreadable > 0 or self._reconfiguration.is_regaining_vote
 
     def missing(self) -> tuple[PartitionId, ...]:
         """Return the partitions still being rebuilt."""

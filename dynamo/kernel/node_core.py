@@ -70,6 +70,7 @@ from dynamo.repair.handoff.transfers import COPIED, Transfers, decode_copied
 from dynamo.repair.recovery.boot import Boot
 from dynamo.repair.recovery.progress_marks import ProgressMarks
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
+from dynamo.repair.recovery.reverted_disks import RevertedDisks
 from dynamo.repair.recovery.witness_wait import WitnessWait
 from dynamo.ring.hosts import is_local_cluster
 from dynamo.ring.joint import Rings
@@ -194,6 +195,14 @@ class NodeCore:
         self.marks = ProgressMarks(store, upgrades.versions.links, timing.exchange_interval_ms)
         self.witness_wait = WitnessWait(timing.handshake_timeout_ms)
         self.reconfiguration.awaited_witnesses = self.witness_wait.awaited
+        self._reverted = RevertedDisks(
+            identity.node,
+            identity.incarnation,
+            store,
+            upgrades.versions.links,
+            has_recovered=self._has_recovered,
+        )
+        self.reconfiguration.reverted = self._reverted.members
         self.epoch = self.topology.epoch
         self._applied = self.topology
         """The topology that the kernel works with."""
@@ -381,6 +390,10 @@ class NodeCore:
             # Until now, peers may have counted votes that the previous incarnation lost.
             missing = owned
         self._waits_for_vote = self.reconfiguration.waits_for_vote
+        self._reverted.follow_epoch(
+            keeps_ring=self._keeps_place(previous.ring, ring),
+            keeps_quorums=self.topology.schema.keeps_quorums_of(previous.schema),
+        )
         # Logged before the epoch, so a restart that finds the epoch also finds this.
         self._store.put_meta(MISSING, encode_partitions(tuple(sorted(missing))))
         tables = self.topology.schema.effective_tables()
@@ -413,6 +426,9 @@ class NodeCore:
         """Return the co-owners, except the workers that share this node's disk."""
         peers = kernel.components.repair.in_sync.co_owners()
         return [peer for peer in peers if node_of(peer) != node_of(self._identity.node)]
+
+    def _has_recovered(self) -> bool:
+        return not (self._waits_for_vote or self.kernel.missing_partitions())
 
     def _note_membership(self) -> None:
         """Must be called before anything is written as a member."""
@@ -486,6 +502,7 @@ class NodeCore:
             self.clock,
             self.marks,
             self.witness_wait,
+            self._reverted,
         )
         kernel = Kernel(self.config, self._identity, self._store, self._metrics, epoch, before)
         self.marks.follow_ring(topology.members, self._list_witnesses(kernel))

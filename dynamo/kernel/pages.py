@@ -18,7 +18,9 @@ from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.transfers import Transfers
+from dynamo.repair.recovery.image_merge import ImageMerge
 from dynamo.repair.recovery.rebuild import Rebuild
+from dynamo.repair.recovery.reverted_disks import RevertedDisks
 from dynamo.repair.recovery.stale_records import StaleRecords, detach_vectors
 from dynamo.replica.replica import Replica
 from dynamo.strong.acceptor_store import AcceptorStore
@@ -37,6 +39,7 @@ class PageRouter:
         rebuild: Rebuild,
         transfers: Transfers | None,
         dropped: DroppedTableCleanup,
+        reverted: RevertedDisks,
     ) -> None:
         self._state, self._vectors = state, vectors
         self._replica = replica
@@ -55,6 +58,8 @@ class PageRouter:
                 is_transfer=copying is transfers,
                 is_given_up=rebuild.is_given_up,
                 only_tables=only,
+                is_image=reverted.merges_with,
+                intact=reverted.intact,
             )
             self._registers[copying], copying.on_copied = copies, partial(self._complete, copying)
 
@@ -71,6 +76,10 @@ class PageRouter:
         self._registers[copying].complete(partition, read)
         self._stale[copying].complete(partition)
 
+    def complete_records(self, partition: PartitionId) -> None:
+        """End the rebuild of a partition's plain tables, ahead of its strong ones."""
+        self._stale[self._rebuild].complete(partition)
+
     def route(self, source: NodeId, message: ReplicaPage, now: Instant) -> Sequence[Decision]:
         """Pass a page to the component that requested it, merging its records if it is a copy."""
         if self._anti_entropy.waits_for(source, message.id):
@@ -81,6 +90,9 @@ class PageRouter:
         if copying.waits_for(source, message.id):
             self._vectors.learn(message.floors)
             stale, (partition, after) = self._stale[copying], copying.requested(message.id)
+            if isinstance(copying, ImageMerge) and not after:
+                is_merging = copying.is_merging(partition)
+                stale.begin_image_scan(partition, is_merging=is_merging, is_whole=message.whole)
             try:
                 message, vectors = detach_vectors(message)
                 for table, (seen, _) in vectors.items():

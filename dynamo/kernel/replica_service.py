@@ -48,6 +48,7 @@ from dynamo.protocol import PROTOCOL_13, PROTOCOL_MIN
 from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.hints import HintStore
+from dynamo.repair.recovery.reverted_disks import RevertedDisks
 from dynamo.repair.recovery.stale_records import attach_vectors
 from dynamo.replica.replica import Replica
 from dynamo.strong.gc.floors import FLOORS_ROW, VERIFIED_FLOORS_ROW, Floors
@@ -64,11 +65,13 @@ class ReplicaService(Component):
         snapshots: SnapshotService,
         floors: Floors,
         vectors: StableVectors,
+        reverted: RevertedDisks,
         strip_page: Callable[[Sequence[tuple[ItemKey, bytes]]], Rows],
     ) -> None:
         self._strip_page = strip_page
         self._state, self._replica, self._floors = state, replica, floors
         self._hints, self._snapshots, self._vectors = hints, snapshots, vectors
+        self._reverted = reverted
         self._narrow: set[int] = set()
         """Tables with a smaller N, which this node may not own in a partition that it holds."""
         self.tables_changed()
@@ -132,9 +135,17 @@ class ReplicaService(Component):
         page = page._replace(items=tuple(self._strip_page(page.items)))
         if floors:
             page = page._replace(items=((FLOORS_ROW, floors), *page.items))
-        if protocol >= PROTOCOL_13 and (verified := self._floors.encode_verified()):
+        is_sound_image = self._reverted.merges_with(source) and not self._state.store.damaged_keys
+        proves_absence = page.whole or (
+            is_sound_image and message.partition in self._reverted.intact
+        )
+        if (
+            protocol >= PROTOCOL_13
+            and proves_absence
+            and (verified := self._floors.encode_verified())
+        ):
             page = page._replace(items=((VERIFIED_FLOORS_ROW, verified), *page.items))
-        omits_nothing = page.whole and page.kind == REPLICA_PAGE
+        omits_nothing = (page.whole or is_sound_image) and page.kind == REPLICA_PAGE
         if protocol >= PROTOCOL_13 and omits_nothing and not isinstance(message, RegisterScan):
             listed = self._state.tables if tables is None else tables
             page = attach_vectors(page, self._vectors, message.partition, listed)

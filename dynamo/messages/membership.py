@@ -247,3 +247,14 @@ class ProgressMark(NamedTuple):
 
 
 PROGRESS_MARK = declare(ProgressMark, 440)
+
+
+class DiskReverted(NamedTuple):
+    """The sender's disk is an image (dynamo.repair.recovery.reverted_disks). Protocol 14."""
+
+    kind: int
+    is_rebuilding: bool
+    """False once it has recovered."""
+
+
+DISK_REVERTED = declare(DiskReverted, 500)

@@ -1,6 +1,6 @@
 """The state that anti-entropy and garbage collection share."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import NamedTuple, Protocol, TypeAlias
 
 from dynamo.config import TableConfig
@@ -64,18 +64,19 @@ def build_repair_state(
     missing: frozenset[PartitionId] = frozenset(),
     former: StableVectors | None = None,
     target: Ring | None = None,
+    image: Collection[PartitionId] = (),
 ) -> RepairState:
     """Build the state for one epoch. A corrupt record resets its partition's matches and vectors.
 
     `missing` partitions were lost with a disk. `former` has the previous epoch's vectors.
-    `target` is the ring of a change in progress.
+    `target` is the ring of a change in progress. `image` is that of `StableVectors`.
     """
     trees = MerkleStore(store, ring, writer.node, tables, target)
     in_sync = SyncStatus(writer.node, ring, trees.names())
     replication_factors = sorted(set(trees.copies.values()))
     names = [(PartitionId(p), n) for p in range(ring.partitions) for n in replication_factors]
     stable_vectors = StableVectors(
-        trees, writer.actor, trees.copies, trees.names(), names, missing, former
+        trees, writer.actor, trees.copies, trees.names(), names, missing, former, image
     )
     stable_vectors.changing = {table.id for table in tables if table.extra}
     # The writer's next dot would otherwise cover its lost ones, and so replace their values.

@@ -92,14 +92,16 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     """List what forcing may lose or, with `yes`, force. Serving nodes cannot be declared lost.
 
     One that has rebuilt a lost disk serves, but counts as lost until it has a vote again. A node's
-    name stands for those of its workers that do not serve.
+    name stands for those of its workers that do not serve. A reverted one counts as lost while it
+    serves only plain tables.
     """
     nodes, lost = await _fetch_nodes(db), [*dict.fromkeys(lost)]
     change = _current_change(nodes)
     running = {
         name
         for name, node in nodes.items()
-        if node["state"] in ("serving", "full", "restoring") and not node.get("waits_for_vote")
+        if node["state"] in ("serving", "full", "restoring")
+        and not (node.get("waits_for_vote") or node.get("partitions_missing"))
     }
     stopped = group_by_node(name for name in nodes if name not in running)
     lost = [*dict.fromkeys(each for name in lost for each in stopped.get(NodeId(name), [name]))]

@@ -19,7 +19,7 @@ A topology grows with the number of members, so in a cluster with workers a node
 one peer at a time for it, and a further worker prefers the other workers of its own node.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Literal, NamedTuple, TypeAlias, assert_never
 
 import msgpack
@@ -143,6 +143,8 @@ class EpochPaxos:
         """`may_follow(before, after)` checks that a topology is a valid successor."""
         self._me, self._state, self._may_follow = me, state, may_follow
         self.round_trips = RoundTrips()
+        self.list_stand_ins: Callable[[], Collection[NodeId]] = tuple
+        """Returns the reverted members that count in a unanimous round for this node's vote."""
         self._proposal: _Proposal | None = None
         self._proposer: Proposer | None = None
         self._counter = state.acceptor.promised.counter
@@ -268,7 +270,8 @@ class EpochPaxos:
         ballot = Ballot(self._counter, *self._me)
         epoch = self.topology.epoch + 1
         groups = self.topology.group_voters()
-        self._proposer = Proposer(epoch, ballot, proposal.value, voters, groups)
+        reverted = () if self._is_voter else self.list_stand_ins()
+        self._proposer = Proposer(epoch, ballot, proposal.value, voters, groups, reverted)
         timeout_ms = ATTEMPT_MS * (1 + self._rank()) * 2 ** min(proposal.attempt, DOUBLINGS)
         timeout_ms += ATTEMPT_ROUND_TRIPS * self.round_trips.longest_ms
         self._proposal = proposal._replace(

@@ -140,6 +140,9 @@ class ReconfigurationManager(Component):
         """The nodes that did not answer the check of the command last admitted."""
         self.awaited_witnesses: Collection[NodeId] = ()
         """Peers that may yet report this disk as rolled back. NodeCore updates it in place."""
+        self.reverted: Collection[NodeId] = ()
+        """The members that are rebuilding on images. NodeCore updates it in place."""
+        self._epochs.list_stand_ins = self._list_stand_ins
         self._hints_ended_ms: float | None = None
         self._in_sync = False
         self.adopted: PersistState | None = None
@@ -329,6 +332,13 @@ class ReconfigurationManager(Component):
         self.is_epoch_confirmed = self._epochs.is_epoch_confirmed
         self._barrier = self._compute_barrier()
         return effects
+
+    def _list_stand_ins(self) -> Collection[NodeId]:
+        """Any member, even a joining one or a further worker, may be the last to know an epoch."""
+        epoch, me = self.topology.epoch, self._me.node
+        others = [node for node in self.topology.members if node != me]
+        is_agreed = all(self._announced_epochs.get(node) == epoch for node in others)
+        return self.reverted if is_agreed else ()
 
     def _reclassify_peers(self) -> None:
         """Bar removed members, and credit new members with the epoch they announced earlier."""

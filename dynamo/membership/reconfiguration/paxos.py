@@ -4,7 +4,9 @@ Invariant: once a majority has accepted a value under one ballot, no other value
 higher ballot.
 
 Voters are incarnations. A node that lost its disk has forgotten its promises; it restarts as a new
-incarnation, which has no vote.
+incarnation, which has no vote. If the disk was only reverted to an image, the new incarnation may
+stand in for the old one in a unanimous round. That round sees every acceptance that any disk has
+kept, and intersects every quorum that can still form (decision 070).
 
 With regions, a majority is a majority of the regions, each by a majority of its voters. The oldest
 region breaks ties. Losing a large region then blocks no more than losing a small one.
@@ -123,7 +125,17 @@ class Acceptor(NamedTuple):
 class Proposer:
     """One attempt to have a value decided, under one ballot."""
 
-    __slots__ = ("_accepted", "_groups", "_promises", "_voters", "ballot", "epoch", "value")
+    __slots__ = (
+        "_accepted",
+        "_groups",
+        "_promises",
+        "_reverted",
+        "_stand_ins",
+        "_voters",
+        "ballot",
+        "epoch",
+        "value",
+    )
 
     def __init__(
         self,
@@ -132,8 +144,11 @@ class Proposer:
         value: bytes,
         voters: Iterable[Voter],
         groups: Sequence[Collection[Voter]] = (),
+        reverted: Collection[NodeId] = (),
     ) -> None:
-        """`groups` divides the voters by region."""
+        """`groups` divides the voters by region. `reverted` members may stand in."""
+        self._reverted = reverted
+        self._stand_ins: set[Voter] = set()
         self.epoch, self.ballot, self.value = epoch, ballot, value
         self._voters = tuple(voters)
         self._groups = groups or [self._voters]
@@ -162,7 +177,7 @@ class Proposer:
         That holds if the voters that had accepted nothing intersect every majority.
         """
         free = {voter for voter, (ballot, _) in self._promises.items() if ballot == NO_BALLOT}
-        return not self._has_majority(set(self._voters) - free)
+        return not is_majority(self._groups, set(self._voters) - (free - self._stand_ins))
 
     def accepted(self, message: Accepted) -> Decided | None:
         """Count an acceptance. Return the decision if it completes a majority."""
@@ -173,8 +188,15 @@ class Proposer:
             return None
         return Decided(self.epoch, self.value)
 
-    def _eligible(self, voters: Iterable[Voter]) -> list[Voter]:
-        return [voter for voter in voters if voter in self._voters]
+    def _eligible(self, voters: Collection[Voter]) -> list[Voter]:
+        if eligible := [voter for voter in voters if voter in self._voters]:
+            return eligible
+        nodes = [voter.node for voter in voters if voter.node in self._reverted]
+        replaced = [voter for voter in self._voters if voter.node in nodes]
+        self._stand_ins.update(replaced)
+        return replaced
 
     def _has_majority(self, voters: Iterable[Voter]) -> bool:
-        return is_majority(self._groups, set(voters))
+        counted = set(voters)
+        is_unanimous = bool(self._stand_ins) and counted.issuperset(self._voters)
+        return is_unanimous or is_majority(self._groups, counted - self._stand_ins)

@@ -89,12 +89,14 @@ class StableVectors:
         names: Iterable[TreeName],
         void: frozenset[PartitionId] = frozenset(),
         former: "StableVectors | None" = None,
+        image: Collection[PartitionId] = (),
     ) -> None:
         """Load the state of all `names`.
 
         Vectors are reset for `void` partitions, lost with a disk, and for trees that are not
         `mine`, which may return without their records. `former` is the previous epoch's instance in
-        this process; it knows which stored vectors are durable.
+        this process; it knows which stored vectors are durable. The vectors of a reverted disk's
+        `image` partitions are kept, because they were logged after the records that it has.
         """
         self._store, self._actor, self._copies = store, actor, copies
         self._partitions = {name: _TreeState() for name in names}
@@ -109,7 +111,9 @@ class StableVectors:
         self.known: set[bytes] = set()
         """Two-byte prefixes of the partitions that have a durable vector."""
         for name in self._partitions:
-            self._load(name, former, trusted=name in mine and name[0] not in void)
+            is_image = name[0] in image
+            is_trusted = name in mine and (is_image or name[0] not in void)
+            self._load(name, former, trusted=is_trusted, is_image=is_image)
         self.unmatched: dict[TreeName, set[NodeId]] = {
             name: set()
             for name, state in self._partitions.items()
@@ -228,6 +232,10 @@ class StableVectors:
         """Reset a partition's vectors after a local record was lost."""
         self.losses += 1
         self._losses_by_partition[partition] = self.losses
+        self.reset(partition)
+
+    def reset(self, partition: PartitionId) -> None:
+        """Discard a partition's vectors, which are then established again."""
         for name, state in self._partitions.items():
             if name[0] == partition and state.seen:
                 self.unmatched.pop(name, None)
@@ -319,7 +327,9 @@ class StableVectors:
         except CorruptData:
             return b""
 
-    def _load(self, name: TreeName, former: "StableVectors | None", *, trusted: bool) -> None:
+    def _load(
+        self, name: TreeName, former: "StableVectors | None", *, trusted: bool, is_image: bool
+    ) -> None:
         """Load one tree's state. If it is not durable yet, log it again to get the callback."""
         value = self._read_meta(name)
         if not value:
@@ -329,12 +339,14 @@ class StableVectors:
         state = self._partitions[name]
         state.want(writer for writer in stored if writer not in seen)
         state.floor = floor
-        if not trusted or actor != self._actor:
+        if not trusted or (actor != self._actor and not is_image):
             if seen:
                 state.want(seen)
                 self._persist(name, state)
             return
         state.seen = state.durable = seen
+        if seen and actor != self._actor:
+            self._persist(name, state)
         if former is not None:
             previous = former._partitions.get(name)
             state.durable = EMPTY_VECTOR if previous is None else previous.durable

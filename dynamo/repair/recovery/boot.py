@@ -18,6 +18,7 @@ import msgpack
 from dynamo.errors import CorruptData
 from dynamo.model.types import PartitionId
 from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_partitions
+from dynamo.repair.recovery.reverted_disks import REVERTED, encode_reverted
 from dynamo.repair.recovery.rollback_detection import BOOT_HISTORY_MAX, start_number
 
 IDENTITY = "identity"
@@ -57,6 +58,8 @@ class Boot(NamedTuple):
     wall_ms: int = 0
     history: tuple[int, ...] = ()
     """Numbers of this incarnation's earlier starts, oldest first. It may have gaps."""
+    image: frozenset[PartitionId] | None = None
+    """After a rollback without damage: the partitions that the disk had in full."""
 
     @property
     def number(self) -> int:
@@ -68,7 +71,9 @@ class Boot(NamedTuple):
         identity = msgpack.packb((self.incarnation, self.boot_count, self.unclean_boot))
         missing = encode_partitions(tuple(sorted(self.missing)))
         starts = (*self.history, self.number)[-BOOT_HISTORY_MAX:]
+        image = self.image
         return {
+            **({} if image is None else {REVERTED: encode_reverted(self.incarnation, image)}),
             IDENTITY: identity,
             MISSING: missing,
             ROLLED_BACK: b"",
@@ -83,9 +88,12 @@ def boot(disk: DiskState, owned: tuple[PartitionId, ...], bootstrap: bool, wall_
     incarnation, boot_count, unclean = decode_identity(disk.identity)
     if disk.fresh and bootstrap:
         return Boot(_new_incarnation(wall_ms), 1, 0, frozenset(), wall_ms)
-    if disk.fresh or disk.damaged or disk.rolled_back or not incarnation:
-        return Boot(_new_incarnation(wall_ms), boot_count + 1, 0, frozenset(owned), wall_ms)
     missing = decode_partitions(disk.missing or b"")
+    if disk.fresh or disk.damaged or disk.rolled_back or not incarnation:
+        image = frozenset(owned) - missing if disk.rolled_back and not disk.damaged else None
+        return Boot(
+            _new_incarnation(wall_ms), boot_count + 1, 0, frozenset(owned), wall_ms, (), image
+        )
     unclean = unclean if disk.clean else boot_count + 1
     history = _decode_history(disk.history, incarnation)
     return Boot(incarnation, boot_count + 1, unclean, missing, wall_ms, history)

@@ -16,7 +16,7 @@ A local table is copied within its region. If too few sources are left there, th
 *refilled* from N-W+1 owners of another region as well (decision 279).
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from dynamo.component import Component, Decision, Rebuilt
@@ -145,6 +145,10 @@ class Rebuild(Component):
         """Return the number of partitions still to copy."""
         return len(self._copied)
 
+    def count_merged(self) -> int:
+        """Return how many of them already serve their plain tables; see `ImageMerge`."""
+        return 0
+
     def missing_partitions(self) -> tuple[PartitionId, ...]:
         return tuple(self._copied)
 
@@ -210,7 +214,7 @@ class Rebuild(Component):
             self._incomplete.get(partition, set()).discard(node)
         elif self._ring.regions:
             self._note_incomplete(partition, node)
-        whole = page.whole or self.is_given_up(node)
+        whole = page.whole or self._accepts_incomplete(partition, node)
         if whole:
             self._unusable.get(partition, set()).discard(node)
         else:
@@ -225,11 +229,17 @@ class Rebuild(Component):
             if not self._list_stranded(partition):
                 return []
         elif partition in self._omitting:
-            self._partial.setdefault(partition, set()).add(node)
+            self._record_partial(partition, node)
             self._not_before_ms[partition, node] = now_ms + RESCAN_MS
         else:
             self._copied[partition].add(node)
         return self._finish_if_complete(partition)
+
+    def _accepts_incomplete(self, partition: PartitionId, node: NodeId) -> bool:
+        return self.is_given_up(node)
+
+    def _record_partial(self, partition: PartitionId, node: NodeId) -> None:
+        self._partial.setdefault(partition, set()).add(node)
 
     def _finish_if_complete(self, partition: PartitionId) -> list[Decision]:
         if not self._is_complete(partition):
@@ -275,10 +285,10 @@ class Rebuild(Component):
     def _on_complete(self, partition: PartitionId) -> list[Decision]:
         return [Rebuilt(partition)]
 
-    def _is_complete(self, partition: PartitionId) -> bool:
+    def _is_complete(self, partition: PartitionId, also_read: Iterable[NodeId] = ()) -> bool:
         """Return whether enough sources were copied for every table."""
         copied = self._copied[partition]
-        read = copied.union(self._partial.get(partition, ()), self._absent)
+        read = copied.union(self._partial.get(partition, ()), self._absent, also_read)
         return all(
             sum(node in copied for node in sources) >= needed or read.issuperset(sources)
             for sources, needed in self._required_sources(partition)

@@ -5,6 +5,7 @@ Each page carries the source's seen vectors, read at the same moment as its reco
 Invariant: a local value is deleted only if the source has seen its dot and no longer has it. A
 value that no source has seen may be the only copy, and stays. That source's disk may have lost the
 value, so only the first source deletes, and leaves no tombstone: the next one can bring it back.
+When images are merged, any source may be the newest. Each then deletes, and none brings back.
 
 A completed copy has every value that this source's vectors covered at its first page, unless the
 value was deleted. The node adopts them, so it can in turn identify another disk's stale values.
@@ -27,7 +28,7 @@ from dynamo.model.types import Actor, ItemKey, PartitionId, TableId
 from dynamo.ports import COPIED, RecordStore
 from dynamo.records.codec import decode_record, encode_record
 from dynamo.records.record import operation_stamp
-from dynamo.repair.gc.stable_vectors import StableVectors, list_missing, omit_values
+from dynamo.repair.gc.stable_vectors import StableVectors, list_missing, merge_vectors, omit_values
 
 VECTORS_ROW = register_key(item_key(PartitionId(0), TableId(0), b"", b"vectors"))
 """The key of a page's first row, if it has vectors. No item has an empty partition key."""
@@ -76,10 +77,23 @@ class StaleRecords:
         """The vectors from the first page of each running scan, if no later page lacked them."""
         self._applied: dict[PartitionId, Vectors] = {}
         """For each table, those of the first source that was read to its end."""
+        self._merging: set[PartitionId] = set()
+        """The partitions that are merged from images. `_applied` then combines all sources."""
 
     def continue_from(self, previous: "StaleRecords") -> None:
         """Take over the unfinished copies of the previous kernel."""
         self._reading, self._applied = previous._reading, previous._applied
+        self._merging = previous._merging
+
+    def begin_image_scan(self, partition: PartitionId, *, is_merging: bool, is_whole: bool) -> None:
+        """On a reverted disk, call this before the first page of each scan is applied.
+
+        The image's own vectors keep out what older images have. Intact sources supersede them.
+        """
+        if is_merging:
+            self._merging.add(partition)
+        elif is_whole:
+            self._stable.reset(partition)
 
     def record_page(
         self, partition: PartitionId, after: ItemKey, page: ReplicaPage, vectors: Vectors
@@ -89,7 +103,12 @@ class StaleRecords:
         self._reading[partition] = {table: first[table] for table in first if table in vectors}
         if page.last:
             earlier = self._applied.get(partition, {})
-            self._applied[partition] = self._reading.pop(partition) | earlier
+            read = self._reading.pop(partition)
+            applied = self._applied[partition] = read | earlier
+            if partition in self._merging:
+                for table, (seen, floor) in read.items():
+                    known, known_floor = applied[table]
+                    applied[table] = dict(merge_vectors(known, seen)), max(known_floor, floor)
 
     def complete(self, partition: PartitionId) -> None:
         """Adopt the vectors of a copied partition, unless a local record was lost meanwhile."""
@@ -105,7 +124,7 @@ class StaleRecords:
         self, partition: PartitionId, after: ItemKey, page: ReplicaPage, vectors: Vectors
     ) -> None:
         """Remove the collected values in the range of a page from the local records."""
-        applied = self._applied.get(partition, {})
+        applied = {} if partition in self._merging else self._applied.get(partition, {})
         vectors = {table: vectors[table] for table in vectors.keys() - applied.keys()}
         if not vectors or not (page.last or page.items):
             return
@@ -127,7 +146,8 @@ class StaleRecords:
     ) -> Iterable[tuple[ItemKey, bytes]]:
         """Return the rows to merge. A source that is rebuilding may be rolled back too, so its
         values are left out if an earlier source has either supplied or collected them."""
-        if page.whole or not (applied := self._applied.get(partition)):
+        is_trusted = page.whole and partition not in self._merging
+        if is_trusted or not (applied := self._applied.get(partition)):
             return page.items
         return [
             (key, kept)

@@ -198,6 +198,7 @@ class Compactor:
         """
         yield from self._drop_rewrite()
         yield from self._rescue({key: frozen[key] for key in frozen if key not in unsynced})
+        yield partial(release_ballast, self._files)
         yield _defer_flush
 
     def _drop_rewrite(self) -> Iterator[Slice]:

@@ -8,10 +8,11 @@ sources overlap every majority, so a value that all of them lack was collected o
 A source that omits corrupt records lacks nothing: the local register may be the last intact copy.
 
 If most disks were rolled back, a source that was given up may have a collected value too. It is
-dropped only if the other sources lack it, and the verified floor of one covers it.
+dropped only if the other sources lack it, and the verified floor of one covers it. Among images,
+the verified floor of any owner that lacks the value suffices, including this node's.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from dynamo.errors import CorruptData
 from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage
@@ -44,8 +45,14 @@ class RegisterCopies:
         is_transfer: bool,
         is_given_up: Callable[[NodeId], bool],
         only_tables: tuple[TableId, ...] = (),
+        is_image: Callable[[NodeId], bool] = lambda _: False,
+        intact: Collection[PartitionId] = (),
     ) -> None:
-        """`only_tables` are those that the pages cover; empty for all."""
+        """`only_tables` are those that the pages cover; empty for all. `is_image` and `intact`
+        are `merges_with` and `intact` of `RevertedDisks`."""
+        self._is_image, self._intact = is_image, intact
+        self._exhausted: dict[PartitionId, set[NodeId]] = {}
+        """The sources all of whose registers were merged."""
         self._state, self._store, self._acceptors = state, store, acceptors
         self._is_transfer, self._only_tables = is_transfer, only_tables
         self._is_given_up = is_given_up
@@ -57,6 +64,7 @@ class RegisterCopies:
     def continue_from(self, previous: "RegisterCopies") -> None:
         """Take over the unfinished copies of the previous kernel."""
         self._lacking, self._verified = previous._lacking, previous._verified
+        self._exhausted = previous._exhausted
 
     def merge_page(
         self,
@@ -77,24 +85,34 @@ class RegisterCopies:
         if not after:
             self._verified.setdefault(partition, {})[source] = decode_floors(verified)
         lacking = self._lacking.setdefault(partition, {})
-        if not (after and page.whole):
+        is_image = not page.whole and self._is_given_up(source) and self._is_image(source)
+        has_evidence = page.whole or (is_image and bool(verified))
+        if not (after and has_evidence):
             lacking[source] = set()
+            self._exhausted.setdefault(partition, set()).discard(source)
         if not page.whole and not self._is_given_up(source):
             return 0
-        if floors and page.whole and page.kind == REPLICA_PAGE and (page.last or page.items):
+        if floors and has_evidence and page.kind == REPLICA_PAGE and (page.last or page.items):
             last = None if page.last else page.items[-1][0]
             lacking.setdefault(source, set()).update(
                 key
                 for key in self._list_below_floor(partition, after, last)
                 if key not in rows or Acceptor.decoded(rows[key]).accepted == NO_BALLOT
+                if page.whole
+                or self._is_verified(partition, source, key, self._acceptors.held(key))
             )
         owned = [key for key in rows if self._is_shared(source, partition, key)]
+        if is_image:
+            owned = [key for key in owned if not self._is_collected(partition, key, rows[key])]
+        if page.last and has_evidence and page.kind == REPLICA_PAGE:
+            self._exhausted.setdefault(partition, set()).add(source)
         return sum(self._acceptors.copy(key, rows[key]) for key in owned if not is_dropped(key))
 
     def complete(self, partition: PartitionId, sources: Sequence[NodeId]) -> None:
         """Remove the registers that all `sources`, which were read to their end, lack."""
         lacking, me = self._lacking.pop(partition, {}), self._state.me
         verified = self._verified.pop(partition, {})
+        self._exhausted.pop(partition, None)
         stale: dict[ItemKey, Acceptor] = {}
         for key in sorted(set[ItemKey]().union(*lacking.values())):
             owners, held = self._owners(partition, key), self._acceptors.held(key)
@@ -109,6 +127,24 @@ class RegisterCopies:
             if is_copied and is_lacking and self._is_below_floor(key, held):
                 stale[key] = held
         self._acceptors.remove(stale)
+
+    def _is_verified(
+        self, partition: PartitionId, source: NodeId, key: ItemKey, state: Acceptor
+    ) -> bool:
+        """Return whether a source that lacks this value cannot merely have missed it."""
+        floor = self._verified[partition][source].get(table_of_key(key), NO_FLOOR)
+        return source in self._owners(partition, key) and floor.covers_value(state)
+
+    def _is_collected(self, partition: PartitionId, key: ItemKey, data: bytes) -> bool:
+        """Return whether this node or an earlier source has collected an image's value."""
+        if self._acceptors.held(key).accepted != NO_BALLOT or self._store.damaged_keys:
+            return False
+        state, own = Acceptor.decoded(data), decode_floors(self._acceptors.floors.verified)
+        is_intact = partition in self._intact and not self._is_transfer
+        if is_intact and own.get(table_of_key(key), NO_FLOOR).covers_value(state):
+            return True
+        sources = self._exhausted.get(partition, ())
+        return any(self._is_verified(partition, source, key, state) for source in sources)
 
     def _is_shared(self, source: NodeId, partition: PartitionId, key: ItemKey) -> bool:
         """A page includes tables whose N excludes this node. No delete would reach such a copy."""

@@ -343,9 +343,10 @@ def test_one_witness_suffices_if_most_owners_are_reverted(
             table.machines[node].start()
         await table.expect(lambda: len(list_incarnations(table).items() - before.items()), 2)
         await table.simulation.passing(2000)
-        with pytest.raises(Unavailable):
-            await table.client.get(GONE[0])
-        await table.client.db.change_members("force", "n2", "n3")
+        if kind is Strong:
+            with pytest.raises(Unavailable):
+                await table.client.get(GONE[0])
+            await table.client.db.change_members("force", "n2", "n3")
         await table.start()
         assert [each for key in GONE + KEPT for each in await table.client.get(key)] == KEPT
         await expect_copies(table, KEPT)

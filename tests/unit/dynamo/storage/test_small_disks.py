@@ -10,6 +10,8 @@ from real_store import OPTIONS, PACKED, RealStore
 from dynamo.config import NodeConfig, NodeLimits
 from dynamo.ports import DISK_FULL
 from dynamo.storage import DiskFull, OsFiles, system
+from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.table.port import Items
 from dynamo_node.runtime.engines import open_store
 
 pytestmark = pytest.mark.slow
@@ -31,7 +33,7 @@ def test_a_node_raises_a_reserve_that_is_too_small(
     tmp_path: Path, configured: int, used: int
 ) -> None:
     limits = NodeLimits(disk_reserve_bytes=configured)
-    node = NodeConfig(name="n1", address="127.0.0.1", data=str(tmp_path), limits=limits)
+    node = NodeConfig(name="n1", address="127.0.0.1", port=7400, data=str(tmp_path), limits=limits)
     engine, _ = open_store(node, has_small_log=True)
     assert engine.disk_status()["reserve_bytes"] == used
     engine.close()
@@ -61,7 +63,15 @@ def test_repacking_needs_no_room_for_a_copy_of_the_live_values(
         store.write({rng.randbytes(8): rng.randbytes(8000) for _ in range(30)})
         store.checkpoint()
     deleted = rng.sample(sorted(store.model), len(store.model) * 2 // 3)
+    write = LmdbTable.write
+
+    def write_if_it_fits(table: LmdbTable, items: Items, meta: dict[str, bytes]) -> None:
+        if table.usage().used_bytes > 12 * MIB and any(value for _, value in items):
+            raise DiskFull("no room for a put")
+        write(table, items, meta)
+
     if has_failed_flush:
+        monkeypatch.setattr(LmdbTable, "write", write_if_it_fits)
         store.write({rng.randbytes(8): rng.randbytes(8000) for _ in range(300)})
         with pytest.raises(DiskFull):
             store.checkpoint()

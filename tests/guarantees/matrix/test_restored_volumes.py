@@ -1,0 +1,135 @@
+"""P6: a cluster whose volumes are all restored, from snapshots of different times, serves again."""
+
+from random import Random
+
+import pytest
+from simulated_table import SimulatedTable, run_on_table
+from table_kinds import EVENTUAL_KINDS, Sibling, Strong, TableKind
+from test_reverted_disks import SHORT_DAYS, expect_copies, revert, take_images
+
+from dynamo.model.workers import node_of
+from dynamo.replica import replica
+from dynamo_client import Unavailable
+from dynamo_client.cli.member_change import force
+
+pytestmark = pytest.mark.slow
+
+KEPT = [f"kept {number}" for number in range(12)]
+shapes = pytest.mark.parametrize(
+    "shape", [{"nodes": 3}, {"nodes": 5}, {"nodes": 3, "workers": 2}], ids=["3", "5", "workers"]
+)
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replica, "PAGE_ITEMS_MAX", 2)
+
+
+async def restore_all(table: SimulatedTable, seed: int = 0) -> tuple[list[str], list[str]]:
+    """Image the nodes in turn, with deletes and their collection in between, and revert them all.
+
+    Return the keys whose delete is in some owner's image, and the others that were deleted.
+    """
+    rng, images, gone, undecided = Random(seed), {}, [], []
+    nodes = sorted({node_of(name) for name in table.machines})
+    rng.shuffle(nodes)
+    for key in KEPT:
+        await table.client.put(key, key)
+    for node in nodes[:-1]:
+        keys = [f"gone {node} {number}" for number in range(8)]
+        for key in keys:
+            await table.client.put(key, key)
+        await expect_copies(table, KEPT + keys)
+        images |= take_images(table, node)
+        for key in keys:
+            (gone if {*table.list_holders(key)} - images.keys() else undecided).append(key)
+            await table.client.delete(key)
+        await expect_copies(table, KEPT)
+        await table.simulation.passing(2000)
+    revert(table, images | take_images(table, nodes[-1]))
+    for name in rng.sample(sorted(table.machines), len(table.machines)):
+        table.machines[name].start()
+        await table.simulation.passing(rng.choice((1, 3000)) if seed % 2 else 1)
+    await table.simulation.passing(5000)
+    await table.wait_for_links()
+    return gone, undecided
+
+
+async def expect_items(table: SimulatedTable, gone: list[str], undecided: list[str]) -> None:
+    assert [each for key in gone + KEPT for each in await table.client.get(key)] == KEPT
+    for key in undecided:
+        await table.client.delete(key)
+    await expect_copies(table, KEPT)
+
+
+async def consent(table: SimulatedTable, keys: list[str], name: str) -> None:
+    """Run the command that a strong table's error names."""
+    with pytest.raises(Unavailable, match="dynamo member force") as caught:
+        _ = [await table.client.db.strong(name).get(key) for key in keys]
+    nodes = str(caught.value).split("`")[1].split()[3:]
+    assert (await force(table.client.db, nodes, yes=True)).status == 0
+
+
+@shapes
+@pytest.mark.parametrize(
+    "seed", [*range(2), *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 12))]
+)
+def test_plain_tables_serve_without_a_command(shape: dict[str, int], seed: int) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        await expect_items(table, *await restore_all(table, seed))
+        await table.start()
+        await table.client.db.create_table("later")
+
+    kind: type[TableKind] = EVENTUAL_KINDS[seed % len(EVENTUAL_KINDS)]
+    run_on_table(kind, scenario, seed=seed, sloppy=seed % 4 == 2, **SHORT_DAYS, **shape)
+
+
+@shapes
+def test_only_strong_tables_wait_for_consent(shape: dict[str, int]) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        db = table.client.db
+        await db.create_table("ledger", conflict_rule="strong")
+        for key in KEPT:
+            await db.strong("ledger").put(key, key)
+        gone, undecided = await restore_all(table)
+        await expect_items(table, gone, undecided)
+        await table.kill(*table.machines)
+        for machine in table.machines.values():
+            machine.start()
+        await table.simulation.passing(5000)
+        await consent(table, KEPT, "ledger")
+        while not table.cluster.is_quiet():
+            await expect_items(table, gone, [])
+        assert [(await db.strong("ledger").get(key)).value for key in KEPT] == KEPT
+
+    run_on_table(Sibling, scenario, **SHORT_DAYS, **shape)
+
+
+@shapes
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(1, 6))]
+)
+def test_collected_strong_items_stay_deleted(shape: dict[str, int], seed: int) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        deleted = await restore_all(table, seed)
+        await consent(table, KEPT, "items")
+        await table.start()
+        await expect_items(table, *deleted)
+
+    run_on_table(Strong, scenario, seed=seed, **SHORT_DAYS, **shape)
+
+
+def test_an_empty_disk_is_not_merged_without_consent() -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        images = take_images(table, "n2")
+        await table.client.put("key", "value")
+        await table.simulation.passing(2000)
+        revert(table, images | {"n3": None})
+        for name in "n2", "n3":
+            table.machines[name].start()
+        await table.simulation.passing(10_000)
+        with pytest.raises(Unavailable):
+            await table.client.get("key")
+        assert table.machines["n2"].process.core.reconfiguration.waits_for_vote
+
+    run_on_table(Sibling, scenario, **SHORT_DAYS)
