@@ -44,7 +44,7 @@ JOBS: dict[str, Job] = {
         "Compaction",
         3600,
         "no peer",
-        "It pauses during a snapshot or backup. If none runs, use faster disks or add nodes.",
+        "Use faster disks or add nodes.",
     ),
 }
 EXPIRY_JOBS = ("expiry", "register", "transactional_expiry")
