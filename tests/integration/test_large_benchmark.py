@@ -34,3 +34,21 @@ def test_churn_counts_what_the_stores_hold(tmp_path: Path, options: list[str]) -
     figures = {row["name"]: row["figure"] for row in map(json.loads, done.stdout.splitlines()[1:])}
     stored = figures["at the end: short-lived items in a store"]
     assert 0 < stored <= figures["short-lived keys written"]
+
+
+@pytest.mark.exclusive
+@pytest.mark.skipif(sys.platform != "linux", reason="the command needs Linux")
+def test_the_drill_fails_no_request_and_loses_no_item(tmp_path: Path) -> None:
+    command = [str(Path(sys.executable).with_name("dynamo-bench")), "large", "--drill", "--json"]
+    command += ["--keys=2000", "--value-bytes=10000", "--dead-minutes=0.2", f"--dir={tmp_path}"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    figures = {row["name"]: row["figure"] for row in map(json.loads, done.stdout.splitlines()[1:])}
+    for step in ("join of n5", "full backup", "incremental backup", "rebuild", "restore"):
+        assert figures[f"{step}: peak disk use of one node"] > 0
+    for cluster in ("original", "restored"):
+        assert figures[f"{cluster} cluster: compared visits"] > 0
+        assert figures[f"{cluster} cluster: lost items"] == 0
+    assert figures["failed requests"] == 0
+    assert 0 < figures["rebuild: values that the new node owns"] < 2000
+    assert not list(tmp_path.iterdir())

@@ -4,10 +4,12 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from math import inf
 from typing import Any, NamedTuple
 
 from dynamo_bench.chaos.lifecycle.load import TRANSIENT
 from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually
+from dynamo_bench.chaos.plan import Log
 from dynamo_bench.harness.stores import StoredKey
 from dynamo_bench.performance.retail.dataset import HEADER, Invoice
 from dynamo_bench.performance.retail.replay import Line, cart_lines, compare_cart, merge_siblings
@@ -40,8 +42,9 @@ def list_keys(visits: Iterable[Visit]) -> set[StoredKey]:
 class VisitClient:
     """Every request is idempotent, and is repeated after a failure. The methods raise Violation."""
 
-    def __init__(self, db: Database, patience_s: float) -> None:
-        self._db, self._patience_s = db, patience_s
+    def __init__(self, db: Database, patience_s: float, log: Log = lambda _: None) -> None:
+        """`log` gets each failure."""
+        self._db, self._patience_s, self._log = db, patience_s, log
         self._live_until_s: dict[str, float] = {}
         self.counts = Counter(intact_reads=0, late_reads=0, retries=0)
 
@@ -74,7 +77,7 @@ class VisitClient:
         customers = await self._read_session(visit)
         if cart.exact and customers == [visit.customer]:
             self.counts["intact_reads"] += 1
-        elif time.monotonic() > self._live_until_s[key]:
+        elif time.monotonic() > self._live_until_s.get(key, inf):
             self.counts["late_reads"] += 1
         else:
             raise Violation(
@@ -111,6 +114,7 @@ class VisitClient:
                 await request()
             except TRANSIENT as error:
                 self.counts["retries"] += 1
+                self._log(f"a request failed: {type(error).__name__}: {error}")
                 return f"a request still fails: {error}"
             return None
 

@@ -1,0 +1,1 @@
+"""The operations drill: `dynamo-bench large --drill`."""
