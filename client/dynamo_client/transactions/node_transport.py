@@ -111,6 +111,8 @@ class NodeTransport:
             self._written.add(peer.node)
         elif isinstance(request, requests.Get | requests.Describe) and timeout_ms > 2000:
             timeout_ms //= 2  # leaves time for another node if this one is silent
+        elif isinstance(request, requests.Sweep):
+            timeout_ms = requests.SWEEP_TIMEOUT_MS  # `deadline_ms` only ends the retries
         until_ms, fields = now_ms + timeout_ms + MARGIN_MS, (timeout_ms, body)
         waits = isinstance(request, requests.TableChange | requests.Sweep | requests.Flush)
         kinds = TRANSACTION_REQUEST, TRANSACTION_RESPONSE

@@ -55,7 +55,7 @@ from dynamo.transactions.values import (
 from dynamo_client.transactions.remote_commit import RemoteCommit
 
 TABLE_CHANGE_MS = 120_000.0
-"""The time for creating, altering, dropping or sweeping a table."""
+"""The time for creating, altering or dropping a table, and for starting a sweep."""
 BACKFILL_POLL_S = 0.2
 _NO_ETAG = b"none"
 """No item has this etag."""

@@ -16,6 +16,8 @@ from dynamo.transactions.storage.envelope import pack
 
 MISSING_ETAG = b"missing"
 """The etag of a missing item."""
+SWEEP_TIMEOUT_MS = 7 * 86_400_000
+"""A sweep reads a whole table. Each of its steps has a short deadline, so a stalled one ends."""
 
 
 class _Request(Struct, frozen=True, tag=True, omit_defaults=True):

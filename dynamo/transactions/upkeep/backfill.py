@@ -102,7 +102,9 @@ class SharedBackfill:
         self._pacer = Pacer(engine.store, BACKFILL, replicas.measure_share)
         self._generation = self._done = self._rank_max = 0
         self._fenced_ms = self.advanced_ms = engine.store.now_ms()
-        """`advanced_ms` is when this node last learned of a finished partition."""
+        """`advanced_ms` is when this node last swept a page, or learned of a finished partition."""
+        self._cursors: dict[tuple[int, Segment], bytes] = {}
+        """Where this generation's interrupted sweeps resume, by items' table and partition."""
         self._failure_recorded_ms: float | None = None
 
     @property
@@ -116,7 +118,7 @@ class SharedBackfill:
         if table.definition.filled >= table.generation:
             return False
         if table.generation != self._generation:
-            self._generation, self._done = table.generation, 0
+            self._generation, self._done, self._cursors = table.generation, 0, {}
             self._pacer = Pacer(store, BACKFILL, replicas.measure_share)
             self._fenced_ms = self.advanced_ms = store.now_ms() + FENCE_MS
         if store.now_ms() < self._fenced_ms:
@@ -147,14 +149,21 @@ class SharedBackfill:
     async def _sweep(self, table: OpenTable, segment: Segment) -> None:
         """Sweep a partition, and tell those who wait about a failure that is unlikely to pass."""
         store, recorded_ms = self._store, self._failure_recorded_ms
+        place = table.items, segment
+
+        def record_page(cursor: bytes) -> None:
+            self._cursors[place], self.advanced_ms = cursor, store.now_ms()
+
         try:
-            await sweep_items(self._engine, table.ref, segment, self._pacer)
+            start = self._cursors.get(place)
+            await sweep_items(self._engine, table.ref, segment, self._pacer, start, record_page)
         except Unavailable as error:
             is_lasting = is_disk_full(error) or store.now_ms() >= self.advanced_ms + STALL_MS
             if is_lasting and (recorded_ms is None or store.now_ms() >= recorded_ms + REPORT_MS):
                 fields = table.id, table.generation, segment.total, store.wall_ms()
                 await self._record_failure(table, pack(_Stoppage(*fields, error.failure)))
             raise
+        self._cursors.pop(place, None)
         if recorded_ms is not None:
             await self._record_failure(table, None)
 

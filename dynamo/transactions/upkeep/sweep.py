@@ -1,7 +1,7 @@
 """Passes over a table that finish what clients left undone. Any number may run at once."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
@@ -81,21 +81,29 @@ async def record_filled(engine: Engine, table: OpenTable) -> None:
 
 
 async def sweep_items(
-    engine: Engine, ref: TableRef, segment: Segment = _WHOLE, pacer: Pacer | None = None
+    engine: Engine,
+    ref: TableRef,
+    segment: Segment = _WHOLE,
+    pacer: Pacer | None = None,
+    cursor: bytes | None = None,
+    on_page: Callable[[bytes], None] = lambda cursor: None,
 ) -> None:
     """Resolve intents, upgrade envelopes, publish outboxes, remove marks and expire items.
 
     What a full disk refuses is raised only at the end, so that expiry still frees space.
+    `on_page` gets each cursor from which an interrupted sweep can resume.
     """
     pacer, refusals = pacer or Pacer(engine.store, FULL_SPEED), _Refusals()
     items = (await engine.catalog.open(ref, _deadline_ms(engine))).items
-    async for page in _read_pages(engine, items, segment, pacer):
+    async for page in _read_pages(engine, items, segment, pacer, cursor):
         table = await engine.catalog.open(ref, _deadline_ms(engine))
         if table.items != items:
             raise unknown_table(ref.name)
         untidy = await offload.compute(_list_untidy, engine, table, page)
         pacer.record_garbage(sum(each.image is None for _, each in untidy), len(page.entries))
         await pacer.run(partial(_tidy, engine, *each, refusals) for each in untidy)
+        if page.cursor is not None and refusals.last is None:
+            on_page(page.cursor)
     if refusals.last is not None:
         raise refusals.last
 
@@ -132,9 +140,9 @@ async def expire_item(engine: Engine, item: ItemLocation, deadline_ms: float) ->
 
 
 async def _read_pages(
-    engine: Engine, table: int, segment: Segment, pacer: Pacer
+    engine: Engine, table: int, segment: Segment, pacer: Pacer, cursor: bytes | None = None
 ) -> AsyncIterator[Page]:
-    store, cursor = engine.store, None
+    store = engine.store
     while True:
         started_ms, limit = store.now_ms(), max(pacer.width, PAGE_ITEMS // 4)
         page = await store.read_page(table, segment, cursor, limit, _deadline_ms(engine))

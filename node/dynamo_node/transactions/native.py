@@ -15,6 +15,7 @@ from dynamo.messages.transactions import (
 )
 from dynamo.process import offload
 from dynamo.transactions.engine.wiring import Engine
+from dynamo.transactions.service.requests import SWEEP_TIMEOUT_MS, Sweep
 from dynamo.transactions.service.server import TransactionService
 from dynamo.transactions.service.wire import pack_error, unpack_request
 from dynamo.transactions.storage.envelope import pack
@@ -57,8 +58,9 @@ class NativeTransactions:
     ) -> None:
         CURRENT_CALLER.set(self._node.find_caller(source, message.id))
         try:
-            timeout_ms = min(message.deadline_ms, TIMEOUT_MS_MAX)
-            reply = await self._service.serve(caller, unpack_request(message.body), timeout_ms)
+            request = unpack_request(message.body)
+            limit_ms = SWEEP_TIMEOUT_MS if isinstance(request, Sweep) else TIMEOUT_MS_MAX
+            reply = await self._service.serve(caller, request, min(message.deadline_ms, limit_ms))
             kind, body = "", pack(reply)
         except DynamoError as error:
             kind, body = pack_error(error)

@@ -28,8 +28,8 @@ IDLE_POLL_S = 1.0
 HANDOVER_S = 10.0
 """How long a removed worker may take to learn that. Afterwards its directory is kept."""
 FOUNDING_S = 60.0
-"""How long a node on a new disk withholds readiness until it has its workers. Tables cannot be
-created meanwhile. Lowering it makes the first commands on a large new cluster wait instead."""
+"""How long a node on a new disk withholds readiness until it has its workers. Lowering it lets
+clients of a large new cluster write data that must then move to those workers."""
 MODULE = "dynamo_node.workers"
 
 log = structlog.get_logger()

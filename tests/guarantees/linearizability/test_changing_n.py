@@ -240,6 +240,18 @@ def test_system_tables_are_created_as_wide_as_the_cluster_allows():
     assert "needs N=3 or more" in command(cluster, "alter", CATALOG, n=1)
 
 
+def test_a_join_that_has_interrupted_the_growth_of_the_catalog_delays_no_table():
+    cluster = with_transactional_table(1)
+    grow(cluster, N2)
+    cluster.add(N3)
+    assert cluster.join(N1, N3).verdict == "won"
+    assert sizes(cluster, CATALOG) == {1}
+    assert command(cluster, "create", "tx.early", conflict_rule="strong") == "won"
+    cluster.pass_ms(3000)
+    settle(cluster)
+    assert sizes(cluster, *SHARED) == {3}
+
+
 def test_system_tables_grow_with_the_cluster_and_yield_to_the_next_join():
     cluster = with_transactional_table(1)
     grow(cluster, N2)

@@ -87,7 +87,11 @@ def test_invalid_commands_are_refused() -> None:
     assert cluster.epochs() == {N1: 1, N2: 1, N3: 1, N4: 1}
     cluster.hold(N4)
     cluster.join(N1, N4)
-    assert run_command(cluster, N1, "create", "orders") == "busy", "that is not the caller's fault"
+    assert run_command(cluster, N1, "create", "orders") == "won"
+    assert run_command(cluster, N1, "alter", "orders", ttl="1h") == "won"
+    assert run_command(cluster, N1, "alter", "orders", w=3) == "busy", "not the caller's fault"
+    assert run_command(cluster, N1, "create", "wide", n=4) == "busy"
+    assert "above the 3 nodes" in run_command(cluster, N1, "create", "wide", n=5)
 
 
 def test_clients_are_notified_of_a_new_epoch() -> None:

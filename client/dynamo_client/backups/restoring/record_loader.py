@@ -27,10 +27,13 @@ from dynamo_client.backups.restoring.restore_control import RETRY_PAUSE_MS, requ
 from dynamo_client.backups.snapshots.manifest import VERSION_FLOOR
 from dynamo_client.backups.sources import Source
 from dynamo_client.database import Database
-from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS, Progress, run_concurrently
+from dynamo_client.transfer.progress import Progress, run_concurrently
 
 BATCH_ITEMS = 512
 """Records per batch. Raising it speeds up a restore but pauses the nodes for longer."""
+
+TREE_TIMEOUT_S = 600.0
+"""How long a node may take to build the Merkle trees of one more partition."""
 
 Digests = dict[tuple[int, int], int]
 """Merkle roots by (partition, placement)."""
@@ -99,12 +102,14 @@ class RecordLoader:
 
 async def fetch_digests(db: Database, node: NodeId) -> Digests:
     """Fetch a node's Merkle roots once it has built its trees. Raises Unavailable."""
-    deadline_s = asyncio.get_running_loop().time() + TRANSFER_TIMEOUT_MS / 1000
+    now_s, growing, deadline_s = asyncio.get_running_loop().time, 0, 0.0
     while True:
         response: DigestsResponse = await request(db, node, DIGESTS_REQUEST, DIGESTS_RESPONSE)
         if not response.growing:
             return {(partition, n): digest for partition, n, digest in response.digests}
-        if asyncio.get_running_loop().time() >= deadline_s:
+        if response.growing != growing:
+            growing, deadline_s = response.growing, now_s() + TREE_TIMEOUT_S
+        elif now_s() >= deadline_s:
             raise Failure(
                 Code.DEADLINE_EXCEEDED, f"{node} is still building its Merkle trees; restore again"
             ).error()

@@ -13,7 +13,7 @@ from dynamo.membership.reconfiguration.commands import CommandContext, plan_comm
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.topology import FORCED_STEP, Topology, finish_change, is_valid_successor
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_13, PROTOCOL_14
 from dynamo.strong.ballot_round import VoterSet
 from dynamo.testing.cluster.cluster import build_first_ring
 
@@ -186,3 +186,27 @@ def test_every_quorum_after_an_eviction_meets_every_earlier_one(eu: int, us: int
         assert not voters.is_quorum(others)
         assert len(others) < new.r + new.extra
     assert voters.is_quorum(owners)
+
+
+@pytest.mark.parametrize(
+    ("change", "regions", "error"),
+    [
+        (("leave", "us1"), "us:3", InvalidRequest),
+        (("remove region", "us"), "us:1", InvalidRequest),
+        (("remove region", "us"), None, Unavailable),
+        (("add region", "ap", *AP1), "ap:1", Unavailable),
+        (("join", *AP1, "us"), "us:4", Unavailable),
+    ],
+)
+def test_a_table_created_during_a_change_must_fit_both_rings(change, regions, error) -> None:
+    joint = plan(found("eu,us", cart="eu:3"), *change)
+    options = {"regions": regions} if regions else {}
+    with pytest.raises(error):
+        plan(joint, "create table", "new", options, protocol=PROTOCOL_14)
+    with pytest.raises(Unavailable):
+        plan(joint, "create table", "new", {"regions": "eu:2"}, protocol=PROTOCOL_13)
+    after = plan(joint, "create table", "new", {"regions": "eu:2"}, protocol=PROTOCOL_14)
+    assert after.copy_start == joint.copy_start
+    cancelled = plan(after, "cancel")
+    again = plan(cancelled, *change)
+    assert again.copy_start.epoch == again.epoch

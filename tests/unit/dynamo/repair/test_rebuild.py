@@ -252,3 +252,27 @@ def test_a_scan_keeps_its_place_while_the_store_is_full() -> None:
     world.has_room = True
     world.advance(FULL_RETRY_MS)
     assert [scan.after for _, scan in world.requests] == [b"", b"a"]
+
+
+def test_a_source_that_takes_half_a_minute_per_page_is_read_once() -> None:
+    world = World(3, 1, ONE)
+    world.advance()
+    for number in range(1, 250):
+        waited_s = 0
+        while waited_s < 30:
+            assert world.now_ms < (number + 2) * 31_000
+            sent = len(world.requests)
+            world.advance(1000)
+            waited_s = waited_s + 1 if len(world.requests) == sent else 0
+        world.page(NAMES[1], b"%03d" % number, last=False)
+    assert [scan.after for _, scan in world.requests[4:]] == [b"%03d" % n for n in range(1, 249)]
+
+
+def test_a_late_page_is_requested_again_and_a_hung_source_is_passed_over() -> None:
+    world = World(3, 1, ONE)
+    world.advance()
+    world.page(NAMES[1], b"a", last=False)
+    for _ in range(82):
+        world.advance(1000)
+    asked = [(node, scan.after) for node, scan in world.requests[1:]]
+    assert asked == [*[(NAMES[1], b"a")] * 4, (NAMES[2], b"")]

@@ -5,16 +5,18 @@ from functools import partial
 
 import pytest
 from memory_registers import MemoryCluster, read_whole_log, virtually
-from memory_replicas import run_nodes
+from memory_replicas import MemoryNodes, run_nodes
 from transaction_simulation.service import serve
 from virtual_loop import passing
 
 from dynamo.errors import Overloaded
 from dynamo.strong.reserve import NO_ROOM
 from dynamo.transactions.engine.catalog import TableRef
+from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.storage.port import Slot, Stored
 from dynamo.transactions.upkeep import directory, due_items, node_upkeep
 from dynamo.transactions.upkeep.agenda import Agenda
+from dynamo.transactions.upkeep.backfill import SharedBackfill, check_progress, read_progress
 from dynamo.transactions.upkeep.sweep import sweep_items
 from dynamo_client import Action, Field, Index, Unavailable
 
@@ -364,3 +366,32 @@ async def test_failures_are_retried_and_show_as_lag():
         await passing(15)
         assert count_items(cluster) == 2
         assert node.upkeep.measure_lag() == (0, 0, 0, 0, 0)
+
+
+@virtually
+async def test_a_backfill_of_hours_resumes_within_a_partition_after_each_brief_outage(monkeypatch):
+    monkeypatch.setattr(node_upkeep, "SWEEP_MS", 10**9)
+    cluster, client, table = await create(1500)
+    nodes = MemoryNodes(cluster, 5, 1)
+    for node in nodes.all:
+        await node.stop()
+    nodes.share, node = 1.0, nodes.all[0]
+    store, items = node.store, cluster.ids["tx.t"]
+    await add_index(client)
+    backfill = SharedBackfill(Engine(store), node, TableRef("t"))
+    monkeypatch.setattr("dynamo.transactions.upkeep.sweep.PAGE_ITEMS", 16)
+    store.stalls_s = lambda kind, id: 4.0 * (kind == "put_row")
+    store.refuses = lambda kind, id: (kind, id) == ("page", items) and store.random.random() < 0.05
+    began_ms, outages = store.now_ms(), 0
+    while backfill.partitions_left:
+        try:
+            await backfill.advance()
+        except Unavailable:
+            outages += 1
+            info = await client.describe_table("t")
+            check_progress("t", await read_progress(client._engine, info, store.now_ms() + 1000))
+        await passing(1)
+        assert store.entries_read <= 1500
+    assert outages > 5
+    assert store.now_ms() - began_ms > 2 * 3_600_000
+    assert len([each async for each in table.query_index("by-kind", "a")]) == 1500
