@@ -123,6 +123,13 @@ class PinnedMemoryTable:
 
     def __init__(self, values: dict[bytes, bytes]) -> None:
         self._items = sorted(values.items())
+        self.is_open = True
+
+    def write(self, items: Items) -> None:
+        """Take over rows of a memtable that the reader is about to drop."""
+        if items:
+            rows = dict(self._items) | dict(items)
+            self._items = sorted((key, value) for key, value in rows.items() if value is not None)
 
     def scan(self, after: bytes, until: bytes, page_rows: int) -> Iterator[tuple[bytes, bytes]]:
         first = bisect_right(self._items, after, key=itemgetter(0))
@@ -132,7 +139,7 @@ class PinnedMemoryTable:
         """Do nothing: a copy takes no disk space."""
 
     def close(self) -> None:
-        """Do nothing, for the same reason."""
+        self.is_open = False
 
 
 class MemoryTable:
@@ -142,6 +149,7 @@ class MemoryTable:
         self.values: dict[bytes, bytes] = {}
         self.meta: dict[str, bytes] = {}
         self._index = KeyIndex()
+        self._views: list[tuple[PinnedMemoryTable, ViewOwner]] = []
 
     def get(self, key: bytes, needed_bytes: int = 0) -> bytes | None:
         return self.values.get(key)
@@ -176,6 +184,9 @@ class MemoryTable:
                     self._index.add(key)
                 self.values[key] = value
         self.meta.update(meta)
+        self._views = [each for each in self._views if each[0].is_open]
+        for view, owner in self._views:
+            view.write([item for item in items if owner.is_shadowed(item[0])])
 
     def start_packing(self) -> None:
         """Do nothing: a dict has no pages."""
@@ -187,7 +198,9 @@ class MemoryTable:
         return self.meta.get(name)
 
     def pinned(self, owner: ViewOwner) -> PinnedMemoryTable:
-        return PinnedMemoryTable(self.values)
+        view = PinnedMemoryTable(self.values)
+        self._views.append((view, owner))
+        return view
 
     def refresh(self) -> None:
         """Do nothing: reads pin no pages."""
