@@ -60,6 +60,7 @@ def create_backup(
     plaintext: bool = False,
     delete_versions: bool = False,
     from_regions: str | Sequence[str] | None = None,
+    processes: int | None = None,
 ) -> Backup:
     """Back up the changes since the last backup to a directory or `s3://BUCKET/PREFIX`.
 
@@ -75,6 +76,8 @@ def create_backup(
     `delete_versions`: True to also free the space of deleted backups in a versioned bucket.
     `from_regions`: take the tables that are stored in one of these regions, or `all`; by
       default the client's region. The manifest's `regions` lists what is left out.
+    `processes`: how many processes share the partitions. By default it is up to four, depending
+      on the cores and the amount of data.
     """
     return db.wait(
         lambda: backups.create_backup(
@@ -87,6 +90,7 @@ def create_backup(
             plaintext=plaintext,
             delete_versions=delete_versions,
             from_regions=from_regions,
+            processes=processes,
         )
     )
 

@@ -18,7 +18,7 @@ from dynamo.model.keys import (
 )
 from dynamo.model.types import ItemKey, TableId
 from dynamo.repair.anti_entropy.trees import ROWS_MAX, SPARSE_LEAVES
-from dynamo.repair.backup import snapshot as snapshot_service
+from dynamo.repair.backup import pages as snapshot_pages
 from dynamo.repair.passes.pages import count_leaves
 from dynamo.replica.range_reader import RANGE_ITEMS_MAX
 from dynamo.replica.replica import PAGE_ITEMS_MAX
@@ -157,7 +157,17 @@ def _read_register_pass(state: CoordinatorState, wrapper: passes.RegisterPass) -
 
 def _read_snapshot(state: CoordinatorState, message: snapshot.ReadSnapshot) -> ReadSet:
     """The pinned view shares all but its newest pages with the table."""
-    return ReadSet(scan=(message.after, message.until, snapshot_service.PAGE_ITEMS_MAX, False))
+    return ReadSet(scan=(message.after, message.until, snapshot_pages.PAGE_ITEMS_MAX, False))
+
+
+def _hash_snapshot(state: CoordinatorState, message: snapshot.HashSnapshot) -> ReadSet:
+    after, until = ItemKey(message.prefix + message.after), ItemKey(message.prefix + message.until)
+    rows = snapshot_pages.HASHED_PAGES * snapshot_pages.PAGE_ITEMS_MAX
+    return ReadSet(scan=(after, until, rows, False))
+
+
+def _fetch_snapshot(state: CoordinatorState, message: snapshot.FetchSnapshot) -> ReadSet:
+    return ReadSet(message.keys[: snapshot_pages.PAGE_ITEMS_MAX])
 
 
 _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] = {
@@ -201,4 +211,6 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     passes.PulledItems: _read_rows,
     passes.RegisterPass: _read_register_pass,
     snapshot.ReadSnapshot: _read_snapshot,
+    snapshot.HashSnapshot: _hash_snapshot,
+    snapshot.FetchSnapshot: _fetch_snapshot,
 }

@@ -2,11 +2,15 @@
 
 BeginSnapshot ─────────────────────────▶ SnapshotBegun
 SelectTables, ReadSnapshot ────────────▶ SnapshotPage
+JoinSnapshot, FetchSnapshot ───────────▶ SnapshotPage
+SurveySnapshot ────────────────────────▶ SnapshotSurvey
+HashSnapshot ──────────────────────────▶ SnapshotHashes
 BeginRestore, PutRestored, EndRestore ─▶ Restored
 OccupancyRequest ──────────────────────▶ OccupancyResponse
 DigestsRequest ────────────────────────▶ DigestsResponse
 """
 
+from struct import Struct
 from typing import Any, NamedTuple
 
 from dynamo.messages.permissions import ANY_USER, CLUSTER_ADMIN, READ_CLUSTER, unaudited
@@ -16,6 +20,7 @@ from dynamo.messages.validation import (
     are_records,
     are_rows,
 )
+from dynamo.model.keys import HINT_PREFIX, ITEM_KEY_BYTES_MIN, REGISTERS
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX
 from dynamo.model.types import Actor, ItemKey, NodeId, TableId
 
@@ -25,6 +30,35 @@ HOLD_MS = 5000.0
 MARKER_SUFFIX = b"\x00\x00"
 """After a partition and table id, it sorts before every item. A page of selected tables has such a
 key, with an empty record, in place of each run of other records."""
+TOKEN_BYTES = 16
+PARTITION_ROOT = Struct(">HQ")
+
+TreeRoots = tuple[bytes, tuple[TableId, ...], bytes]
+"""The key prefix and the tables of some Merkle trees, and a PARTITION_ROOT for each."""
+
+
+def _check_survey(raw: tuple[Any, ...]) -> bool:
+    return (
+        are_rows(raw[2], (bytes, tuple, bytes))
+        and all(
+            are_all(ids, int) and not len(roots) % PARTITION_ROOT.size for _, ids, roots in raw[2]
+        )
+        and are_all(raw[3], bytes)
+    )
+
+
+def _check_hash(raw: tuple[Any, ...]) -> bool:
+    prefix = raw[2]
+    is_hints = prefix.startswith(HINT_PREFIX) and [*prefix[6:7]] == [len(prefix) - 7]
+    return (
+        (is_hints or prefix in (b"", REGISTERS[0]))
+        and raw[4] <= REGISTERS[0]
+        and are_all(raw[5], int)
+    )
+
+
+def _are_keys(keys: tuple[Any, ...]) -> bool:
+    return {*map(type, keys)} <= {bytes} and (not keys or min(map(len, keys)) >= ITEM_KEY_BYTES_MIN)
 
 
 def _check_begin_restore(raw: tuple[Any, ...]) -> bool:
@@ -98,6 +132,108 @@ class SnapshotPage(NamedTuple):
 
 
 SNAPSHOT_PAGE = declare(SnapshotPage, 133, check=lambda raw: are_records(raw[2]))
+
+
+class JoinSnapshot(NamedTuple):
+    """Read a view from further connections (protocol 14). An empty page follows.
+
+    The connection that pinned the view sets the token, and the others present it.
+    """
+
+    kind: int
+    id: int
+    token: bytes
+
+
+JOIN_SNAPSHOT = declare(
+    JoinSnapshot,
+    510,
+    check=lambda raw: len(raw[2]) == TOKEN_BYTES,
+    from_clients=True,
+    permission=unaudited(READ_CLUSTER),
+)
+
+
+class SurveySnapshot(NamedTuple):
+    """Request the Merkle roots of the pinned data, and what they leave out (protocol 14)."""
+
+    kind: int
+    id: int
+    after: ItemKey
+
+
+SURVEY_SNAPSHOT = declare(
+    SurveySnapshot, 511, from_clients=True, permission=unaudited(READ_CLUSTER)
+)
+
+
+class SnapshotSurvey(NamedTuple):
+    """Only the first page has `trees`. `resume` is the next `after`, or empty at the end.
+
+    `unhashed` has the key prefixes, up to the table id, of the rows outside those trees.
+    """
+
+    kind: int
+    id: int
+    trees: tuple[TreeRoots, ...]
+    unhashed: tuple[bytes, ...]
+    resume: ItemKey
+    damaged: int
+
+
+SNAPSHOT_SURVEY = declare(SnapshotSurvey, 512, check=_check_survey)
+
+
+class HashSnapshot(NamedTuple):
+    """Request the Merkle hashes of some tables' items with after < key < until (protocol 14).
+
+    `prefix` selects registers or hints. It is part of neither the bounds nor the returned keys.
+    """
+
+    kind: int
+    id: int
+    prefix: bytes
+    after: ItemKey
+    until: ItemKey
+    tables: tuple[TableId, ...]
+
+
+HASH_SNAPSHOT = declare(
+    HashSnapshot, 513, check=_check_hash, from_clients=True, permission=unaudited(READ_CLUSTER)
+)
+
+
+class SnapshotHashes(NamedTuple):
+    """Keys in order, with 8 bytes of `hashes` each. `resume` is the next `after`, or empty."""
+
+    kind: int
+    id: int
+    keys: tuple[ItemKey, ...]
+    hashes: bytes
+    resume: ItemKey
+    damaged: int
+
+
+SNAPSHOT_HASHES = declare(
+    SnapshotHashes, 514, check=lambda raw: _are_keys(raw[2]) and len(raw[3]) == 8 * len(raw[2])
+)
+
+
+class FetchSnapshot(NamedTuple):
+    """Request a page with the first of these keys (protocol 14). An absent record is empty."""
+
+    kind: int
+    id: int
+    keys: tuple[ItemKey, ...]
+
+
+FETCH_SNAPSHOT = declare(
+    FetchSnapshot,
+    515,
+    check=lambda raw: _are_keys(raw[2]),
+    from_clients=True,
+    permission=unaudited(READ_CLUSTER),
+)
 
 
 class BeginRestore(NamedTuple):

@@ -16,7 +16,7 @@ from dynamo.model.types import TableId
 from dynamo_client import Database, backups
 from dynamo_client.backups.continuous.restorable import describe_overdue, find_restorable
 from dynamo_client.backups.continuous.trials import TrialSchedule
-from dynamo_client.backups.repository import writer
+from dynamo_client.backups.repository import ranges, writer
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters
 from dynamo_client.backups.repository.locations import open_location
@@ -178,16 +178,18 @@ def test_a_trial_restore_finds_a_flipped_bit_and_the_archiver_recovers(
 def test_a_trial_restore_finds_a_wrong_record_that_the_checksums_cover(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write = writer._BackupWriter.write
+    write = ranges._ChangeWriter.write
 
-    def write_wrongly(self: Any, rows: list[tuple[bytes, bytes]]) -> None:
-        write(self, [(key, record[:-1] + bytes([record[-1] ^ 1])) for key, record in rows])
+    def write_wrongly(self: Any, rows: list[tuple[bytes, bytes, int]]) -> None:
+        write(
+            self, [(key, data[:-1] + bytes([data[-1] ^ 1]), hashed) for key, data, hashed in rows]
+        )
 
     async def scenario(_: Simulation, db: Database) -> None:
         await db.table("cart").put("k", "value")
         await backups.create_backup(db, tmp_path)
 
-    monkeypatch.setattr(writer._BackupWriter, "write", write_wrongly)
+    monkeypatch.setattr(ranges._ChangeWriter, "write", write_wrongly)
     simulate(scenario)
     plain, trial = run("verify", tmp_path), run("verify", tmp_path, "--trial")
     assert (plain.exit_code, trial.exit_code, "of cart" in trial.stderr) == (0, 1, True)

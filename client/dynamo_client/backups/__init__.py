@@ -68,6 +68,7 @@ async def create_backup(
     plaintext: bool = False,
     delete_versions: bool = False,
     from_regions: str | Sequence[str] | None = None,
+    processes: int | None = None,
 ) -> Backup:
     """Back up the changes since the last backup to a directory or `s3://BUCKET/PREFIX`.
 
@@ -83,10 +84,14 @@ async def create_backup(
     `delete_versions`: True to also free the space of deleted backups in a versioned bucket.
     `from_regions`: take the tables that are stored in one of these regions, or `all`; by
       default the client's region. The manifest's `regions` lists what is left out.
+    `processes`: how many processes share the partitions. By default it is up to four, depending
+      on the cores and the amount of data.
     """
     retention, place = Retention(keep, keep_for, delete_versions), open_location(str(location))
     keyring = await choose_keyring(db, key_file, plaintext)
-    backup = await take_backup(db, place, keyring, full_every, _count_items(), from_regions)
+    backup = await take_backup(
+        db, place, keyring, full_every, _count_items(), from_regions, processes=processes
+    )
     await asyncio.to_thread(prune_after_backup, place, retention, backup)
     return backup
 

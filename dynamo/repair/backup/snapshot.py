@@ -5,13 +5,15 @@ and then drops would be in neither view. An owner therefore refuses hints and fo
 until the first page is read, by which time all nodes have pinned. For the same time it accepts
 no value for a transactional table (decision 122).
 
-A pinned view costs memory and disk, so there is at most one. It is released when the client
-disconnects, after IDLE_MS, or on a ring change. Writes continue meanwhile.
+A pinned view costs memory and disk, so there is at most one. It is released when its client
+disconnects, or sends nothing for IDLE_MS. Writes and ring changes continue meanwhile.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+from hmac import compare_digest
 from typing import Any
 
 from dynamo.component import Component, Handler
@@ -20,39 +22,60 @@ from dynamo.errors import Code, CorruptData, Failure
 from dynamo.merkle.tree import ROOT
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import failed
+from dynamo.messages.registry import Message
 from dynamo.messages.snapshot import (
     DIGESTS_RESPONSE,
     HOLD_MS,
     SNAPSHOT_BEGUN,
     SNAPSHOT_PAGE,
+    SNAPSHOT_SURVEY,
     BeginSnapshot,
     DigestsRequest,
     DigestsResponse,
+    FetchSnapshot,
+    HashSnapshot,
+    JoinSnapshot,
     ReadSnapshot,
     SelectTables,
     SnapshotBegun,
     SnapshotPage,
+    SnapshotSurvey,
+    SurveySnapshot,
 )
+from dynamo.model.keys import is_register_key
 from dynamo.model.system_tables import is_transactional
-from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId
-from dynamo.ports import Pinned
-from dynamo.repair.anti_entropy.trees import MerkleStore
+from dynamo.model.types import Actor, Instant, NodeId, PartitionId
+from dynamo.ports import Pinned, ViewAbandoned
+from dynamo.repair.anti_entropy.trees import MerkleStore, MerkleTrees
+from dynamo.repair.backup.pages import PAGE_ITEMS_MAX, fetch_records, hash_records, read_records
+from dynamo.repair.backup.pinned_trees import PinnedTrees
 from dynamo.repair.backup.selection import SelectedTables
 
-PAGE_ITEMS_MAX = 256
-"""Records per page. Raising it saves requests; lowering it shortens event loop pauses."""
-PAGE_BYTES_MAX = 1 << 20
-"""Bytes per page. The first record is sent whatever its size."""
-ROWS_AT_ONCE = 32
-"""Records per store scan; small because records may be large."""
 PAGE_MS = 4.0
 """Approximate cost of a page. At share s, pages are PAGE_MS * (1/s - 1) apart."""
-READS_MAX = 256
-"""Pending page requests. A client needs one for items and one per hinted owner."""
+READS_MAX = 1024
+"""Pending page requests. Each process of a client needs two, and one per hinted owner."""
 IDLE_MS = 60_000.0
-"""Idle time after which a snapshot is released."""
+"""Idle time after which a snapshot is released. A client that is busy reads empty pages."""
 BEGINNING = "a snapshot begins"
 """Refusal cause for handoffs while the nodes are pinning their stores."""
+
+_PageRequest = ReadSnapshot | FetchSnapshot | HashSnapshot | SurveySnapshot
+
+
+@dataclass
+class _View:
+    """A pinned view and its readers. It outlives the kernel that opened it."""
+
+    pinned: Pinned
+    trees: PinnedTrees
+    owner: Source
+    lacking: set[PartitionId]
+    """The partitions that are incomplete in it."""
+    last_request_ms: float
+    token: bytes = b""
+    joined: set[Source] = field(default_factory=set)
+    pending: deque[tuple[Source, _PageRequest]] = field(default_factory=deque)
 
 
 class SnapshotService(Component):
@@ -61,24 +84,21 @@ class SnapshotService(Component):
     def __init__(
         self,
         store: MerkleStore,
+        registers: MerkleTrees,
         epoch: Callable[[], int],
         actor: Actor,
         ready: AbstractSet[PartitionId],
         hinted: Callable[[], Iterable[NodeId]],
         wrap_view: Callable[[Pinned], Pinned],
+        previous: "SnapshotService | None",
     ) -> None:
         """`ready` is the live set of readable partitions; `hinted` lists the owners with hints.
         `wrap_view` adjusts the registers of a new view."""
-        self._wrap_view = wrap_view
+        self._wrap_view, self._registers = wrap_view, registers
         self._store, self._epoch, self._actor = store, epoch, actor
         self._ready, self._hinted = ready, hinted
-        self._pinned: Pinned | None = None
-        self._reader: Source = -1
-        self._lacking: set[PartitionId] = set()
-        """The partitions that are incomplete in the pinned view."""
-        self._pending: deque[ReadSnapshot] = deque()
-        self._last_request_ms = self._next_ms = 0.0
-        self._pause_ms = 0.0
+        self._view: _View | None = previous._view if previous else None
+        self._next_ms = self._pause_ms = 0.0
         self.is_beginning = False
         """Whether other nodes may not have pinned their stores yet."""
 
@@ -89,124 +109,142 @@ class SnapshotService(Component):
         return {
             BeginSnapshot: self._begin,
             SelectTables: self._select,
+            JoinSnapshot: self._join,
             ReadSnapshot: self._read,
+            FetchSnapshot: self._read,
+            HashSnapshot: self._read,
+            SurveySnapshot: self._read,
             DigestsRequest: self._digests,
         }
 
     def holds(self, table: TableConfig, now_ms: float) -> str:
         """Return why a strong table must accept no value now, or an empty string."""
-        is_held = self.is_beginning and now_ms < self._last_request_ms + HOLD_MS
+        view = self._view
+        is_held = view and self.is_beginning and now_ms < view.last_request_ms + HOLD_MS
         return BEGINNING if is_held and is_transactional(table.name) else ""
 
     def client_disconnected(self, client: int) -> None:
-        if client == self._reader:
-            self._release()
+        if self._view is not None:
+            self._view.joined.discard(client)
+            if client == self._view.owner:
+                self._release()
 
     def fail_in_flight(self, now_ms: float) -> list[Effect]:
-        """Abort on a ring change, because the views could miss data that moves between nodes."""
-        refused: list[Effect] = [
-            self._refuse(self._reader, request.id) for request in self._pending
-        ]
-        self._release()
-        return refused
+        """Until all nodes have pinned, the views could miss data that a ring change moves."""
+        if self.is_beginning:
+            self._release()
+        return []
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Release an idle snapshot, or send the next page if it is due."""
-        if self._pinned is not None and now_ms - self._last_request_ms >= IDLE_MS:
+        if self._view is not None and now_ms >= self._view.last_request_ms + IDLE_MS:
             self._release()
-        if not self._pending or now_ms < self._next_ms:
+        if self._view is None or not self._view.pending or now_ms < self._next_ms:
             return []
         self._next_ms = now_ms + self._pause_ms
-        return [self._read_page(self._pending.popleft())]
+        source, request = self._view.pending.popleft()
+        try:
+            return [Send(source, self._build_page(self._view, request))]
+        except (CorruptData, ViewAbandoned) as error:
+            code = Code.CORRUPT_DATA if isinstance(error, CorruptData) else Code.NOT_SERVING
+            return [Send(source, failed(request.id, Failure(code, str(error))))]
 
     def deadline(self) -> float | None:
-        if self._pinned is None:
+        if self._view is None:
             return None
-        return self._next_ms if self._pending else self._last_request_ms + IDLE_MS
+        return self._next_ms if self._view.pending else self._view.last_request_ms + IDLE_MS
 
     def validate(self) -> None:
-        assert len(self._pending) <= READS_MAX, "too many page requests"
-        assert self._pinned is not None or not self._pending, "page request without a snapshot"
+        assert not self._view or len(self._view.pending) <= READS_MAX, "too many page requests"
 
     def status(self, now_ms: float) -> dict[str, Any]:
-        lacking = {"snapshot_lacking": sorted(self._lacking)} if self._lacking else {}
-        return {"snapshots_read": int(self._pinned is not None), **lacking}
+        view = self._view
+        lacking = {"snapshot_lacking": sorted(view.lacking)} if view and view.lacking else {}
+        return {"snapshots_read": int(view is not None), **lacking}
 
     def _begin(self, source: Source, request: BeginSnapshot, now: Instant) -> list[Effect]:
-        if self._pinned is not None and source != self._reader:
+        if self._view is not None and source != self._view.owner:
             busy = Failure(Code.OVERLOADED, "another client is reading a snapshot; retry later")
             return [Send(source, failed(request.id, busy))]
         self._release()
-        self._pinned, self._reader = self._wrap_view(self._store.pinned()), source
+        self._view = _View(
+            self._wrap_view(self._store.pinned()),
+            PinnedTrees(self._store, self._registers, self._ready),
+            owner=source,
+            lacking={partition for partition, _ in self._store.names()} - self._ready,
+            last_request_ms=now.monotonic_ms,
+        )
         self.is_beginning = True
-        self._last_request_ms = now.monotonic_ms
-        self._lacking = {partition for partition, _ in self._store.names()} - self._ready
         response = SnapshotBegun(
             SNAPSHOT_BEGUN,
             request.id,
             self._epoch(),
             self._actor,
-            len(self._lacking),
+            len(self._view.lacking),
             tuple(self._hinted()),
         )
         return [Send(source, response)]
 
     def _select(self, source: Source, request: SelectTables, now: Instant) -> list[Effect]:
-        if (
-            self._pinned is None
-            or source != self._reader
-            or isinstance(self._pinned, SelectedTables)
-        ):
-            return [self._refuse(source, request.id)]
-        self._pinned = SelectedTables(self._pinned, request.tables)
-        return [Send(source, SnapshotPage(SNAPSHOT_PAGE, request.id, (), True, 0))]
+        view = self._view
+        if view is None or source != view.owner or isinstance(view.pinned, SelectedTables):
+            return _refuse(source, request.id)
+        view.pinned = SelectedTables(view.pinned, request.tables)
+        view.trees.select(request.tables)
+        return _confirm(source, request.id)
 
-    def _read(self, source: Source, request: ReadSnapshot, now: Instant) -> list[Effect]:
-        if self._pinned is None or source != self._reader or len(self._pending) == READS_MAX:
-            return [self._refuse(source, request.id)]
-        self._last_request_ms, self.is_beginning = now.monotonic_ms, False
-        if not request.until:
+    def _join(self, source: Source, request: JoinSnapshot, now: Instant) -> list[Effect]:
+        view = self._view
+        if view is not None and source == view.owner:
+            view.token = request.token
+        elif view is not None and compare_digest(view.token, request.token):
+            view.joined.add(source)
+        else:
+            return _refuse(source, request.id)
+        return _confirm(source, request.id)
+
+    def _read(self, source: Source, request: _PageRequest, now: Instant) -> list[Effect]:
+        view = self._view
+        if view is None or (source != view.owner and source not in view.joined):
+            return _refuse(source, request.id)
+        if isinstance(request, ReadSnapshot) and not request.until:
             self._release()
-            return [Send(source, SnapshotPage(SNAPSHOT_PAGE, request.id, (), True, 0))]
-        self._pending.append(request)
+            return _confirm(source, request.id)
+        if len(view.pending) == READS_MAX:
+            return _refuse(source, request.id)
+        view.last_request_ms, self.is_beginning = now.monotonic_ms, False
+        view.pending.append((source, request))
         return self.advance(set(), now.monotonic_ms)
 
-    def _refuse(self, source: Source, id: int) -> Send:
-        failure = Failure(
-            Code.NOT_SERVING, "the snapshot was aborted by a ring change or timeout; start it again"
-        )
-        return Send(source, failed(id, failure))
-
-    def _read_page(self, request: ReadSnapshot) -> Send:
-        pinned, after = self._pinned, request.after
-        assert pinned is not None, "page request without a snapshot"
-        items: list[tuple[ItemKey, bytes]] = []
-        size, last = 0, False
-        try:
-            while len(items) < PAGE_ITEMS_MAX and size < PAGE_BYTES_MAX and not last:
-                rows = pinned.scan(after, request.until, ROWS_AT_ONCE)
-                last = len(rows) < ROWS_AT_ONCE
-                for key, record in rows:
-                    size += len(key) + len(record)
-                    if items and size > PAGE_BYTES_MAX:
-                        last = False
-                        break
-                    items.append((key, record))
-                    after = key
-        except CorruptData as error:
-            return Send(self._reader, failed(request.id, Failure(Code.CORRUPT_DATA, str(error))))
-        page = SnapshotPage(SNAPSHOT_PAGE, request.id, tuple(items), last, pinned.damaged)
-        return Send(self._reader, page)
+    def _build_page(self, view: _View, request: _PageRequest) -> Message:
+        if isinstance(request, ReadSnapshot):
+            return read_records(view.pinned, request)
+        if isinstance(request, FetchSnapshot):
+            return fetch_records(view.pinned, request)
+        if isinstance(request, HashSnapshot):
+            trees = self._registers if is_register_key(request.prefix) else self._store
+            return hash_records(view.pinned, request, trees.hash_item)
+        roots = () if request.after else view.trees.pack_roots()
+        runs, resume = view.trees.list_unhashed(view.pinned, request.after, PAGE_ITEMS_MAX)
+        return SnapshotSurvey(SNAPSHOT_SURVEY, request.id, roots, runs, resume, view.pinned.damaged)
 
     def _release(self) -> None:
-        if self._pinned is not None:
-            self._pinned.close()
-        self._pinned, self._reader, self.is_beginning = None, -1, False
-        self._pending.clear()
-        self._lacking.clear()
+        if self._view is not None:
+            self._view.pinned.close()
+        self._view, self.is_beginning = None, False
 
     def _digests(self, source: Source, request: DigestsRequest, now: Instant) -> list[Effect]:
         trees = [(name, self._store.tree(name)) for name in sorted(self._store.names())]
         digests = tuple((*name, tree.hash(ROOT)) for name, tree in trees if tree is not None)
         growing = self._store.unbuilt_count()
         return [Send(source, DigestsResponse(DIGESTS_RESPONSE, request.id, digests, growing))]
+
+
+def _confirm(source: Source, id: int) -> list[Effect]:
+    return [Send(source, SnapshotPage(SNAPSHOT_PAGE, id, (), True, 0))]
+
+
+def _refuse(source: Source, id: int) -> list[Effect]:
+    cause = "a restart, a closed connection, a ring change or a timeout"
+    failure = Failure(Code.NOT_SERVING, f"the snapshot was aborted by {cause}; start it again")
+    return [Send(source, failed(id, failure))]

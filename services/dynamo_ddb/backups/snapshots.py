@@ -11,8 +11,8 @@ from dynamo_ddb.jobs.store import Job
 
 BUSY_PAUSE_S = 1.0
 """The longest pause before asking again while another client has a snapshot."""
-BUSY_WAIT_S = 3600.0
-"""After this long, the wait counts as a failed attempt."""
+BUSY_WAIT_S = 86_400.0
+"""After this long, the wait counts as a failed attempt. A large backup takes hours."""
 
 
 class Snapshots:

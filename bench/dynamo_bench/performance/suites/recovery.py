@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import typer
 import uvloop
@@ -33,6 +33,7 @@ from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds, Value
 from dynamo_bench.harness.output import Check
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
+from dynamo_bench.performance.suites.incremental_backups import measure_incremental
 from dynamo_client import RAW, Database, backups, connect
 
 LOAD_KEYS, IN_FLIGHT, BATCH_ITEMS = 20_000, 64, 100
@@ -48,11 +49,19 @@ BULK, CLOCK = "bulk", "clock"
 
 
 def recovery(
+    context: typer.Context,
     keys: Annotated[int, typer.Option(min=1, help="Items to load and restore.")] = 50_000,
     rounds: Rounds = 3,
     seconds: Seconds = 6.0,
     value_bytes: ValueBytes = 1024,
     directory: Directory = None,
+    incremental: Annotated[
+        bool,
+        typer.Option(
+            "--incremental",
+            help="Instead, compare incremental backups with a full one, for each table kind.",
+        ),
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Measure continuous backup: its lag and precision, puts with it, and the speed of restores.
@@ -60,6 +69,11 @@ def recovery(
     The restored items come from the log, not from a backup. Exits with 1 if a figure misses its
     limit, so run it on an idle machine.
     """
+    if incremental:
+        for name in ("rounds", "seconds"):
+            if (source := context.get_parameter_source(name)) and source.name != "DEFAULT":
+                raise typer.BadParameter(f"--{name} does not apply to --incremental; omit it")
+        _finish(*uvloop.run(measure_incremental(directory, keys, value_bytes)), as_json)
     with TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as path:
         figures = uvloop.run(_Run(Path(path), value_bytes).measure(keys, rounds, seconds))
     checks = [
@@ -70,6 +84,10 @@ def recovery(
         _at_least("cluster restore to bulk load", figures["cluster_restore_ratio"], 0.5),
         _at_least("table restore to bulk load", figures["table_restore_ratio"], 0.5),
     ]
+    _finish(figures, checks, as_json)
+
+
+def _finish(figures: dict[str, float], checks: list[Check], as_json: bool) -> NoReturn:
     holds = all(check.holds for check in checks)
     if as_json:
         output.show_result(as_json, {**figures, "holds": holds})

@@ -37,6 +37,7 @@ from dynamo_client.backups.continuous.reporting import TableReporter
 from dynamo_client.backups.continuous.restorable import Restorable, find_restorable
 from dynamo_client.backups.continuous.span_writer import Marked, SpanWriter
 from dynamo_client.backups.continuous.trials import TrialSchedule
+from dynamo_client.backups.incremental.index import UnusableParent
 from dynamo_client.backups.keys import (
     check_plaintext_allowed,
     choose_keyring,
@@ -49,7 +50,7 @@ from dynamo_client.backups.repository.layout import SUMMARY, Backup, decode_back
 from dynamo_client.backups.repository.locations import MANIFEST, open_location
 from dynamo_client.backups.repository.retention import Retention, prune_after_backup
 from dynamo_client.backups.repository.spans import DamagedLog, Stream, Summary, read_summary
-from dynamo_client.backups.repository.writer import FULL_EVERY, take_backup
+from dynamo_client.backups.repository.writer import FULL_EVERY, check_processes, take_backup
 from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.database import Database
@@ -98,12 +99,14 @@ class Archiver:
         on_backup: Callable[[Backup, list[str]], None] = lambda backup, pruned: None,
         trial_every: str | None = None,
         on_trial: Callable[[str], None] = lambda failure: None,
+        processes: int | None = None,
     ) -> None:
         try:
             self._every_s = duration_ms(every) / 1000
         except ValueError as error:
             raise InvalidRequest(f"every: {error}") from None
         self._caller = self._db = db
+        self._processes, self._has_unusable_chain = processes, False
         self._location, self._archive = open_location(str(location)), name_archive(str(location))
         self.retention, self._full_every, self._on_backup = retention, full_every, on_backup
         self._key_file, self._plaintext, self._from_regions = key_file, plaintext, from_regions
@@ -139,6 +142,7 @@ class Archiver:
         async with AsyncExitStack() as stack:
             self._db = db = await self._connect(stack)
             await require_protocol(db)
+            await check_processes(db, self._processes)
             keyring = await choose_keyring(db, self._key_file, self._plaintext)
             self._logs = NodeLogs(db, self._archive, self._describe_progress)
             marker = PointMarker(db, self._logs, self._archive, self._from_regions, bool(keyring))
@@ -413,15 +417,20 @@ class Archiver:
             return attach
 
         progress = Progress(lambda _: None, "items")
-        options = keyring, self._full_every, progress, self._from_regions
+        full_every = 1 if self._has_unusable_chain else self._full_every
+        options = keyring, full_every, progress, self._from_regions
         try:
-            backup = await take_backup(self._db, self._location, *options, begin)
+            backup = await take_backup(
+                self._db, self._location, *options, begin, processes=self._processes
+            )
             chain = await asyncio.to_thread(self._list_chain, backup)
-        except DynamoError:
+        except DynamoError as error:
+            self._has_unusable_chain |= isinstance(error, UnusableParent)
             for writer in created:
                 await self._abandon(writer)
             raise
         (writer,) = created
+        self._has_unusable_chain = False
         async with self._storing:
             for earlier in self._writers[:-1]:
                 with suppress(DynamoError):  # The new span has the points since its backup began.

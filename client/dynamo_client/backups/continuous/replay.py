@@ -48,7 +48,7 @@ from dynamo_client.backups.repository.spans import (
 )
 from dynamo_client.backups.repository.streams import Row
 from dynamo_client.backups.snapshots.manifest import VERSION_FLOOR, Manifest, build_point_checksum
-from dynamo_client.backups.snapshots.snapshot_writer import merge_copies, name_items
+from dynamo_client.backups.snapshots.merger import merge_copies, name_items
 from dynamo_client.backups.sources import (
     Source,
     choose_backup,

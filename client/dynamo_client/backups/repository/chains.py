@@ -5,7 +5,7 @@ An empty value means that the key was removed since the parent backup.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 
 from dynamo.encryption.errors import NoKeyFile
 from dynamo.encryption.keyring import Keyring
@@ -38,6 +38,10 @@ class ChainReader:
         """Like `read`, in lists that are never empty."""
         return _overlay(layer.read(partitions) for layer in reversed(self._layers))
 
+    def is_loaded(self, partitions: range) -> bool:
+        """Return whether reading these partitions now would not block."""
+        return all(layer.is_loaded(partitions) for layer in self._layers)
+
 
 class _Layer:
     """One backup's own parts of a stream."""
@@ -61,6 +65,13 @@ class _Layer:
                 yield rows[start:stop]
             if stop < len(rows):
                 return
+
+    def is_loaded(self, partitions: range) -> bool:
+        if not self._extents:
+            return not self._parts
+        start = bisect_left(self._extents, partitions.start, key=attrgetter("last"))
+        stop = bisect_left(self._extents, partitions.stop, key=attrgetter("first"))
+        return all(at == self._loaded_at for at in range(start, stop))
 
     def _find_last(self, at: int) -> int:
         """Return a part's last partition. Manifests up to release 0.5.0 do not list it."""

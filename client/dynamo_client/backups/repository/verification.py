@@ -1,13 +1,20 @@
 """Read a backup's files back, and record any damage in the location for later commands."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData
 from dynamo.inputs.errors import warn
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.files import LocationError
-from dynamo_client.backups.repository.layout import INDEX, RECORDS, USERS, Backup, name_mark
+from dynamo_client.backups.repository.layout import INDEX, RECORDS, ROOTS, USERS, Backup, name_mark
 from dynamo_client.backups.repository.locations import MANIFEST
 from dynamo_client.backups.repository.streams import DamagedPart, read_part
+
+SAMPLE_BYTES, SAMPLES = 8 << 20, 23
+"""A chain is divided into samples of at least about this size: at most one for each incremental
+backup of a chain of the default length."""
 
 
 def verify_backup(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> None:
@@ -16,15 +23,11 @@ def verify_backup(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> 
     Success clears earlier findings, so a file can be repaired from a copy.
     """
     chain = catalog.chain(backup)
-    try:
-        for stream in (RECORDS, INDEX):
+    with recording_damage(catalog, backup):
+        for stream in (RECORDS, INDEX, ROOTS):
             catalog.verify(backup, stream, keyring)
         for each in chain:
             catalog.verify(each, USERS, keyring)
-    except CorruptData as error:
-        file = error.file if isinstance(error, DamagedPart) else f"{backup.id}/{MANIFEST}"
-        _record_damage(catalog, file, error)
-        raise
     for each in chain:
         checked = [*each.list_parts(), f"{backup.id}/{MANIFEST}"]
         for mark in catalog.files[each.id].keys() & map(name_mark, checked):
@@ -32,6 +35,30 @@ def verify_backup(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> 
                 catalog.location.delete(mark)
             except LocationError as error:
                 warn(catalog.location.name, f"{each.id} stays listed as damaged: {error}")
+
+
+def check_sample(catalog: Catalog, backup: Backup) -> None:
+    """Check the checksums of some files of a chain: other ones each time that it has grown.
+
+    Blocks. Raises DamagedPart, LocationError.
+    """
+    chain = catalog.chain(backup)
+    parts = [part for each in reversed(chain) for part in each.list_parts().items()]
+    samples = min(SAMPLES, 1 + sum(each.stored_bytes for each in chain) // SAMPLE_BYTES)
+    with recording_damage(catalog, backup):
+        for file, part in parts[len(chain) % samples :: samples]:
+            read_part(catalog.location, file, part)
+
+
+@contextmanager
+def recording_damage(catalog: Catalog, backup: Backup) -> Iterator[None]:
+    """Record the CorruptData that reading a backup raises, and raise it."""
+    try:
+        yield
+    except CorruptData as error:
+        file = error.file if isinstance(error, DamagedPart) else f"{backup.id}/{MANIFEST}"
+        _record_damage(catalog, file, error)
+        raise
 
 
 def check_files(catalog: Catalog, backup: Backup, *, records_damage: bool = True) -> bool:

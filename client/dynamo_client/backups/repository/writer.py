@@ -1,31 +1,48 @@
 """Take a backup: compare a snapshot with the previous backup's index and store the difference.
 
-Invariants: overlaying a backup on its ancestors gives exactly the records of its snapshot, and
-those ancestors have just been read back intact.
+Invariant: overlaying a backup on its ancestors gives exactly the item versions of its snapshot.
 """
 
 import asyncio
 import random
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from hashlib import blake2b, sha256
+from functools import partial
+from hashlib import sha256
 
 import msgspec
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, DynamoError, InvalidRequest
 from dynamo.inputs.errors import warn
+from dynamo.messages.snapshot import TOKEN_BYTES
 from dynamo.model.types import ItemKey
+from dynamo.protocol import PROTOCOL_14
+from dynamo_client.backups.incremental.holdings import (
+    Difference,
+    survey_holdings,
+)
+from dynamo_client.backups.incremental.index import UnusableParent
+from dynamo_client.backups.incremental.saved_roots import RootComparison
+from dynamo_client.backups.processes.pool import (
+    Report,
+    choose_processes,
+    run_jobs,
+    split_partitions,
+)
 from dynamo_client.backups.regions.plan import RegionFilter
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters, Identity, identify
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import (
+    FORMAT,
     INDEX,
+    PARALLEL_FORMAT,
     RECORDS,
+    ROOTS,
     SUMMARY,
     USERS,
     Backup,
@@ -36,16 +53,25 @@ from dynamo_client.backups.repository.layout import (
     parse_number,
 )
 from dynamo_client.backups.repository.locations import MANIFEST, Location
+from dynamo_client.backups.repository.ranges import (
+    RangeBackup,
+    RangeJob,
+    SharedJob,
+    StoredRange,
+    Totals,
+    store_shared_range,
+)
 from dynamo_client.backups.repository.spans import (
     DamagedLog,
     check_summary_not_lost,
     find_missing_chunk,
     read_summary,
 )
-from dynamo_client.backups.repository.streams import REMOVED, Row, StreamWriter
-from dynamo_client.backups.repository.verification import verify_backup
+from dynamo_client.backups.repository.streams import Extent, Part, StreamWriter
+from dynamo_client.backups.repository.verification import check_sample, recording_damage
 from dynamo_client.backups.snapshots.manifest import Manifest
-from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
+from dynamo_client.backups.snapshots.restarts import repeat_after_restarts
+from dynamo_client.backups.snapshots.snapshot_writer import Snapshot, open_snapshot
 from dynamo_client.backups.users import export_users
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import Progress
@@ -54,8 +80,8 @@ FULL_EVERY = 24
 """The default length of a chain."""
 CHAIN_LENGTHS = range(1, 101)
 """A reader holds one part of each backup of a chain in memory."""
-BATCH_BYTES = 1 << 20
-"""Records handed to the writing thread at once."""
+COMPARISON_COST = 0.2
+"""Of comparing a partition, relative to reading it."""
 CLAIM_ATTEMPTS = 12
 CLAIM_PAUSE_S = 0.25
 """The longest pause after a first conflict over an id. It grows by as much with each."""
@@ -69,23 +95,57 @@ async def take_backup(
     progress: Progress,
     from_regions: RegionFilter = None,
     begin_span: Callable[[], Callable[[str, Manifest], None]] | None = None,
+    *,
+    processes: int | None = None,
 ) -> Backup:
     """Add a backup, which is full if its chain would exceed `full_every`. Raises DynamoError.
 
     For a continuous backup, `begin_span` is called before the nodes are pinned, and its result
-    with the id afterwards.
+    with the id afterwards. Its archiver repeats a failed attempt, with a new span.
     """
     if full_every not in CHAIN_LENGTHS:
         raise InvalidRequest(f"full_every must be 1 to {CHAIN_LENGTHS[-1]}, not {full_every!r}")
+    await check_processes(db, processes)
+    attempt = partial(
+        _try_backup, db, location, keyring, progress, from_regions, begin_span, processes
+    )
+    if begin_span is not None:
+        return await attempt(full_every)
+    try:
+        return await repeat_after_restarts(db, partial(attempt, full_every))
+    except UnusableParent as error:
+        warn(location.name, f"starting a new chain, because the last one failed: {error}")
+        return await repeat_after_restarts(db, partial(attempt, 1))
+
+
+async def check_processes(db: Database, processes: int | None) -> None:
+    """Raise InvalidRequest unless that many processes can back up this cluster."""
+    if choose_processes(db, processes, 0) > 1 and 0 < await db.active_protocol() < PROTOCOL_14:
+        raise InvalidRequest(
+            f"a backup in {processes} processes needs protocol 14; upgrade every node, then run "
+            "`dynamo upgrade finalize`"
+        )
+
+
+async def _try_backup(
+    db: Database,
+    location: Location,
+    keyring: Keyring | None,
+    progress: Progress,
+    from_regions: RegionFilter,
+    begin_span: Callable[[], Callable[[str, Manifest], None]] | None,
+    processes: int | None,
+    full_every: int,
+) -> Backup:
     catalog = await asyncio.to_thread(Catalog, location)
-    identity = identify(await db.status())
+    identity, progress.count = identify(await db.status()), 0
     parent = await asyncio.to_thread(_choose_parent, catalog, identity, keyring, full_every)
     writer, attach_span = None, begin_span() if begin_span else None
     try:
         # The id is claimed while the nodes serve no other snapshot, so a cluster's ids are in the
         # order of its snapshots.
-        async with read_snapshot(db, from_regions, keeps_ballots=bool(begin_span)) as snapshot:
-            manifest, records = snapshot
+        async with open_snapshot(db, from_regions, keeps_ballots=bool(begin_span)) as snapshot:
+            manifest = snapshot.manifest
             users = await export_users(db, manifest.writers, location.name, keyring is not None)
             identity = identity._replace(actors=frozenset(manifest.writers.values()))
             taken = datetime.fromisoformat(manifest.taken)
@@ -93,23 +153,20 @@ async def take_backup(
             writer = _BackupWriter(catalog, id, parent, keyring)
             if attach_span is not None:
                 attach_span(id, manifest)
-            await asyncio.to_thread(writer.begin, users)
-            batch: list[Row] = []
-            size = 0
-            async for key, record in records:
-                batch.append((key, record))
-                size += len(key) + len(record)
-                if size >= BATCH_BYTES:
-                    await asyncio.to_thread(writer.write, batch)
-                    progress.add(len(batch))
-                    batch, size = [], 0
-        await asyncio.to_thread(writer.write, batch)
-        progress.add(len(batch))
+            await asyncio.to_thread(writer.store_users, users)
+            await writer.store_items(db, snapshot, processes, progress.add)
         return await asyncio.to_thread(writer.commit, manifest)
-    except DynamoError:
+    except DynamoError as error:
         if writer is not None:
             await asyncio.to_thread(writer.discard)
+        if parent is not None and isinstance(error, UnusableParent):
+            await asyncio.to_thread(_record_index_damage, catalog, parent, keyring)
         raise
+
+
+def _record_index_damage(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> None:
+    with suppress(DynamoError), recording_damage(catalog, backup):
+        catalog.verify(backup, INDEX, keyring)
 
 
 def _choose_parent(
@@ -123,7 +180,9 @@ def _choose_parent(
         return None
     try:
         _check_logs(catalog, newest)
-        verify_backup(catalog, newest, keyring)
+        check_sample(catalog, newest)
+        with recording_damage(catalog, newest):
+            catalog.verify(newest, ROOTS, keyring)
     except (CorruptData, LocationError) as error:
         warn(catalog.location.name, f"starting a new chain, because {newest.id} failed: {error}")
         return None
@@ -191,49 +250,81 @@ def _try_claim(
 
 
 class _BackupWriter:
-    """The blocking part of one backup."""
+    """Divides one backup into ranges, and writes its manifest. The plain methods block."""
 
     def __init__(
         self, catalog: Catalog, id: str, parent: Backup | None, keyring: Keyring | None
     ) -> None:
         self._catalog, self._location = catalog, catalog.location
         self._id, self._parent, self._keyring = id, parent, keyring
-        self._streams = {stream: self._open_stream(stream) for stream in (RECORDS, INDEX)}
-        self._index: Iterator[Row] = catalog.read(parent, INDEX, keyring) if parent else iter(())
-        self._next: Row | None = None
-        self._items = self._bytes = self._changes = 0
+        self._parts: dict[str, list[Part]] = {RECORDS: [], INDEX: []}
+        self._extents: dict[str, list[Extent]] = {RECORDS: [], INDEX: []}
+        self._totals, self._format = Totals(), FORMAT
 
-    def begin(self, users: bytes | None) -> None:
-        self._next = next(self._index, None)
+    def store_users(self, users: bytes | None) -> None:
         if users is not None:
-            self._streams[USERS] = self._open_stream(USERS)
-            self._streams[USERS].write(ItemKey(USERS.encode()), users)
+            stream = self._open_stream(USERS)
+            stream.write(ItemKey(USERS.encode()), users)
+            stream.flush()
 
-    def write(self, records: list[Row]) -> None:
-        for key, record in records:
-            self._remove_before(key)
-            digest, known = blake2b(record, digest_size=16).digest(), None
-            if self._next is not None and self._next[0] == key:
-                known, self._next = self._next[1], next(self._index, None)
-            if digest != known:
-                self._write_change(key, record, digest)
-            self._items += 1
-            self._bytes += len(key) + len(record)
+    async def store_items(
+        self, db: Database, snapshot: Snapshot, wanted_processes: int | None, report: Report
+    ) -> None:
+        await snapshot.read_floors()
+        if all(each.protocol.active < PROTOCOL_14 for each in snapshot.statuses.values()):
+            await self._store_ranges(db, snapshot, None, 1, report)
+            return
+        holdings, parent = await survey_holdings(snapshot.nodes, snapshot.merger), self._parent
+        saved = self._catalog.read(parent, ROOTS, self._keyring) if parent else ()
+        roots = await asyncio.to_thread(RootComparison, snapshot, holdings, saved)
+        # A parent that an earlier release has written inherits roots that do not describe it.
+        differences = roots.list_differences() if parent and ROOTS in parent.parts else None
+        if parent and differences is not None:
+            self._totals = Totals(items=parent.snapshot.items, bytes=parent.snapshot.bytes)
+        processes = choose_processes(db, wanted_processes, _estimate_bytes(snapshot, differences))
+        await self._store_ranges(db, snapshot, differences, processes, report)
+        await asyncio.to_thread(roots.write_changes, self._open_stream(ROOTS))
+
+    async def _store_ranges(
+        self,
+        db: Database,
+        snapshot: Snapshot,
+        differences: dict[int, Difference] | None,
+        processes: int,
+        report: Report,
+    ) -> None:
+        ancestors = self._catalog.chain(self._parent) if self._parent else []
+        common = self._location, self._id, ancestors, self._keyring, snapshot.merger
+        jobs = [
+            RangeJob(*common, partitions, differences)
+            for partitions in split_partitions(snapshot.manifest.partitions, processes)
+            if differences is None or not differences.keys().isdisjoint(partitions)
+        ]
+        if processes == 1:
+            stored = [await RangeBackup(snapshot.nodes, job, report).run() for job in jobs]
+        else:
+            stored = await _share_jobs(db, snapshot, jobs, processes, report)
+            self._format = PARALLEL_FORMAT
+        for each in stored:
+            for name in each.parts:
+                self._parts[name] += each.parts[name]
+                self._extents[name] += each.extents[name]
+            self._totals.changes += each.totals.changes
+            self._totals.items += each.totals.items
+            self._totals.bytes += each.totals.bytes
 
     def commit(self, manifest: Manifest) -> Backup:
-        self._remove_before(None)
-        for stream in self._streams.values():
-            stream.flush()
-        parts = {name: stream.parts for name, stream in self._streams.items()}
-        identity = sha256(repr((manifest.cluster, self._id, parts)).encode()).hexdigest()
+        identity = sha256(repr((manifest.cluster, self._id, self._parts)).encode()).hexdigest()
+        totals = self._totals
         backup = Backup(
             id=self._id,
             parent=self._parent.id if self._parent else None,
             key=describe_key(self._keyring),
-            snapshot=replace(manifest, items=self._items, bytes=self._bytes, sha256=identity),
-            changes=self._changes,
-            parts=parts,
-            extents={name: stream.extents for name, stream in self._streams.items()},
+            snapshot=replace(manifest, items=totals.items, bytes=totals.bytes, sha256=identity),
+            changes=totals.changes,
+            parts=self._parts,
+            format=self._format,
+            extents=self._extents,
         )
         self._location.write(f"{self._id}/{MANIFEST}", backup.encode())
         catalog = self._catalog.reload()
@@ -253,15 +344,34 @@ class _BackupWriter:
             if not catalog.is_finished(self._id) or self._id in catalog.damaged:
                 catalog.delete(self._id)
 
-    def _open_stream(self, stream: str) -> StreamWriter:
-        return StreamWriter(self._location, f"{self._id}/{stream}", self._keyring)
+    def _open_stream(self, name: str) -> StreamWriter:
+        stream = StreamWriter(self._location, f"{self._id}/{name}", self._keyring)
+        self._parts[name] = stream.parts
+        return stream
 
-    def _remove_before(self, key: ItemKey | None) -> None:
-        while self._next is not None and (key is None or self._next[0] < key):
-            self._write_change(self._next[0], REMOVED, REMOVED)
-            self._next = next(self._index, None)
 
-    def _write_change(self, key: ItemKey, record: bytes, digest: bytes) -> None:
-        self._streams[RECORDS].write(key, record)
-        self._streams[INDEX].write(key, digest)
-        self._changes += 1
+def _estimate_bytes(snapshot: Snapshot, differences: dict[int, Difference] | None) -> int:
+    """Return the size of a full backup that would be as much work, assuming three replicas."""
+    sizes = [each.disk.used_bytes for each in snapshot.statuses.values()]
+    size = sum(sizes) // min(3, len(sizes))
+    if differences is None:
+        return size
+    return int(size * COMPARISON_COST * len(differences) / snapshot.manifest.partitions)
+
+
+async def _share_jobs(
+    db: Database, snapshot: Snapshot, jobs: list[RangeJob], processes: int, report: Report
+) -> list[StoredRange]:
+    """Run the jobs in workers. Raises Unavailable if they could not read enough nodes."""
+    nodes, token = snapshot.nodes, secrets.token_bytes(TOKEN_BYTES)
+
+    def add_failures(stored: StoredRange) -> None:
+        nodes.failed |= stored.failed
+        for node, reason in stored.unreadable.items():
+            nodes.add_unreadable(node, reason)
+
+    await nodes.join({area.node for area in snapshot.merger.areas}, token)
+    shared = (SharedJob(job, token, nodes.unreadable, nodes.failed) for job in jobs)
+    return await run_jobs(
+        db, store_shared_range, shared, processes, report=report, on_result=add_failures
+    )

@@ -9,9 +9,8 @@ from typing import NamedTuple
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
-from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.placements import Placement, count_owners, list_counts
-from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import count_nodes
 from dynamo_client._cluster.view import View
 
@@ -32,7 +31,7 @@ class Coverage:
         self.lacking: dict[str, str] = {}
         """The nodes whose data could not be read completely, with the reasons."""
         self._unreadable: set[NodeId] = set()
-        self._rebuilding: dict[NodeId, frozenset[int]] = {}
+        self.rebuilding: dict[NodeId, frozenset[int]] = {}
         self._uncovered: dict[tuple[Placement, int], int] = {}
         tables = () if view.ring.regions else view.tables.values()
         self._required = [Requirement(table, table.n, table.w_least) for table in tables]
@@ -55,16 +54,9 @@ class Coverage:
 
     def add_rebuilding(self, node: NodeId, partitions: Collection[int], reason: str) -> None:
         """Count on all but these partitions of a node. Raises Unavailable."""
-        self._rebuilding[node] = frozenset(partitions)
+        self.rebuilding[node] = frozenset(partitions)
         self.lacking.setdefault(node, reason)
         self._check()
-
-    def is_dispensable(self, node: NodeId, key: ItemKey) -> bool:
-        """Return whether a node is rebuilding an item whose acknowledged writes others have too."""
-        if partition_of_key(key) not in self._rebuilding.get(node, ()):
-            return False
-        table = self._view.tables.get(table_of_key(key))
-        return table is not None and count_nodes(self.lacking.keys()) < table.w_least
 
     def find_exposed_tables(self) -> list[str]:
         """Return the tables with writes that may be only on lacking nodes, as fallback nodes."""
@@ -101,7 +93,7 @@ class Coverage:
         """A new owner that is still copying has the writes that it acknowledged itself."""
         rings = self._view.rings
         missing = sum(
-            node in self._unreadable or partition in self._rebuilding.get(node, ())
+            node in self._unreadable or partition in self.rebuilding.get(node, ())
             for node in rings.ring.preference_list(partition, owners)
         )
         new_owners = rings.target.preference_list(partition, owners) if rings.target else ()

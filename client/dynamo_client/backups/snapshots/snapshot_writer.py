@@ -10,23 +10,25 @@ With regions, `regions.plan` chooses the tables and nodes, and the manifest list
 """
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import reduce
-from heapq import merge as merge_sorted
-from itertools import groupby
-from operator import itemgetter
 from typing import NamedTuple, TypeVar
 from weakref import WeakSet
 
-from dynamo.config import ConflictRule
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import (
     AccessDenied,
     Code,
-    CorruptData,
     DynamoError,
     Failure,
     InvalidRequest,
@@ -37,32 +39,22 @@ from dynamo.inputs.errors import warn
 from dynamo.messages.snapshot import (
     BEGIN_SNAPSHOT,
     HOLD_MS,
-    MARKER_SUFFIX,
     READ_SNAPSHOT,
     SELECT_TABLES,
     SNAPSHOT_BEGUN,
     SNAPSHOT_PAGE,
     TRANSACTION_CATALOG,
     SnapshotBegun,
-    SnapshotPage,
 )
 from dynamo.model.keys import (
-    ITEM_KEY_BYTES_MIN,
     REGISTERS,
     item_of_register,
-    parse_item_key,
-    register_key,
-    table_of_key,
 )
 from dynamo.model.types import ItemKey, NodeId, TableId
-from dynamo.records.codec import decode_record, encode_record, has_valid_digest
-from dynamo.records.record import RetryWindow, merge
-from dynamo.repair.handoff.hints import PREFIX, hint_key
-from dynamo.strong.acceptor import build_restored_state
+from dynamo.repair.handoff.hints import hint_key
 from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors, merge_floors
-from dynamo.strong.stored import has_register
-from dynamo.transactions.storage import layout
 from dynamo_client._cluster.statuses import Statuses, fetch_statuses
+from dynamo_client._cluster.view import View
 from dynamo_client.backups.regions.plan import ALL, Planner, RegionFilter
 from dynamo_client.backups.regions.scope import Scope, describe_gaps
 from dynamo_client.backups.regions.survey import (
@@ -71,18 +63,27 @@ from dynamo_client.backups.regions.survey import (
     wait_for_arrivals,
 )
 from dynamo_client.backups.snapshots.coverage import Coverage
-from dynamo_client.backups.snapshots.manifest import VERSION_FLOOR, Manifest, new_snapshot
+from dynamo_client.backups.snapshots.manifest import (
+    VERSION_FLOOR,
+    Manifest,
+    new_snapshot,
+)
+from dynamo_client.backups.snapshots.merger import Merger
+from dynamo_client.backups.snapshots.restarts import ViewsLost, repeat_after_restarts
+from dynamo_client.backups.snapshots.runs import Area
 from dynamo_client.backups.snapshots.table_settings import save_tables
+from dynamo_client.backups.snapshots.views import PAGE_TIMEOUT_MS, ViewReader
 from dynamo_client.backups.users import export_users
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import Progress
 
-PAGE_TIMEOUT_MS = 10_000.0
-"""How long a node may take for one page."""
+KEEPALIVE_S = 15.0
+"""How often each node is told that its view is still needed: a quarter of the nodes' patience."""
 EPOCH_PAUSES_S = (0.1, 0.5, 2.0)
 """Before each further attempt to pin all nodes at one epoch; any table change starts a new one."""
 
 _FIRST, _BEFORE_ALL_ITEMS = ItemKey(b""), ItemKey(b"\x00")
+_FLOORS = item_of_register(FLOORS_ROW)
 _Result = TypeVar("_Result")
 _reading: WeakSet[Database] = WeakSet()
 """The clients with a snapshot in progress. Nodes would let a second one replace its views."""
@@ -95,13 +96,27 @@ class _Pins(NamedTuple):
     scope: Scope | None
 
 
-class SnapshotSources:
-    """Reads the nodes' pinned views and tracks which are incomplete."""
+class SnapshotSources(ViewReader):
+    """Pins the nodes' views, keeps them, and tracks which are incomplete."""
 
     def __init__(self, db: Database, only: Collection[str] | None = None) -> None:
-        self._db, self.only = db, only
+        super().__init__(db)
+        self.only = only
         self.coverage = Coverage(db.view())
-        self._begun: set[NodeId] = set()
+        self._begun: dict[NodeId, object] = {}
+        """The link that holds each view. It may open only during the request."""
+        self._keepalive: asyncio.Task[None] | None = None
+
+    def add_unreadable(self, node: NodeId, reason: str) -> None:
+        """Raises Unavailable if a write could then be missed."""
+        super().add_unreadable(node, reason)
+        self.coverage.add_unreadable(node, reason)
+
+    def list_disconnected(self) -> list[NodeId]:
+        """Return the nodes whose views have ended with their links."""
+        return sorted(
+            node for node, link in self._begun.items() if self._find_link(node) is not link
+        )
 
     async def pin(self, nodes: Sequence[NodeId]) -> dict[NodeId, SnapshotBegun]:
         """Pin the nodes in the way that the cluster's tables need."""
@@ -121,28 +136,20 @@ class SnapshotSources:
         The first round stops those writes on every node, the second pins what was written before,
         and the first page lets them continue (decision 122).
         """
-        router = self._db._require_router()
-
-        def find_link(node: NodeId) -> object:
-            peer = router.links.relayed.get(node) or router.peer(node)
-            return peer and peer.link
-
-        async def hold(node: NodeId) -> None:
-            # The hold ends with the link that carried it, which may open only during the request.
-            if await self.begin(node, HOLD_MS / 3):
-                links[node] = find_link(node)
-
-        started_ms, links = router.calls.now_ms(), dict[NodeId, object]()
-        await _gather_all(map(hold, nodes))
-        pinned = await self.begin_all([node for node in nodes if node in links], HOLD_MS / 3)
-        is_late = router.calls.now_ms() - started_ms > 0.9 * HOLD_MS
-        if is_late or any(not links[node] or find_link(node) is not links[node] for node in pinned):
+        calls = self._db._require_router().calls
+        started_ms = calls.now_ms()
+        # A hold ends with the link that carried it.
+        links = {node: self._begun[node] for node in await self.begin_all(nodes, HOLD_MS / 3)}
+        pinned = await self.begin_all([*links], HOLD_MS / 3)
+        is_late = calls.now_ms() - started_ms > 0.9 * HOLD_MS
+        if is_late or any(not links[n] or self._find_link(n) is not links[n] for n in pinned):
             problem = "transactions resumed before every node had begun the snapshot; try again"
             raise Failure(Code.NOT_SERVING, problem).error()
         return pinned
 
     async def resume_writes(self, pinned: Mapping[NodeId, SnapshotBegun]) -> None:
         """End the holds with a first page, and find out which partitions the nodes lack."""
+        self._keepalive = asyncio.create_task(self._keep_alive())
         await _gather_all(self.page(node, _FIRST, _BEFORE_ALL_ITEMS) for node in pinned)
         rebuilding = [node for node, begun in pinned.items() if begun.lacking]
         statuses = await fetch_statuses(self._db) if rebuilding else {}
@@ -171,7 +178,7 @@ class SnapshotSources:
             except Unavailable as shortage:  # A busy node is no reason to look for failed ones.
                 raise (error if isinstance(error, Overloaded) else shortage) from None
             return None
-        self._begun.add(node)
+        self._begun[node] = self._find_link(node)
         return begun
 
     async def select(self, tables: Mapping[NodeId, tuple[TableId, ...]]) -> list[NodeId]:
@@ -197,74 +204,59 @@ class SnapshotSources:
         await _gather_all(map(select, sorted(self._begun)))
         return sorted(selected)
 
-    async def page(self, node: NodeId, after: ItemKey, until: ItemKey) -> SnapshotPage | None:
-        """Read a page of a node's pinned data. Return None if that fails."""
-        try:
-            page: SnapshotPage = await self._db.ask(
-                node, READ_SNAPSHOT, SNAPSHOT_PAGE, after, until, timeout_ms=PAGE_TIMEOUT_MS
-            )
-        except AccessDenied:
-            raise
-        except DynamoError as error:
-            self.coverage.add_unreadable(node, str(error))
-            return None
-        if page.damaged:
-            self.coverage.add_unreadable(node, f"{page.damaged} records are damaged there")
-        return page
-
     async def end_all(self) -> None:
         """Release the pinned views. If a request is lost, the node releases its view on its own."""
+        if self._keepalive is not None:
+            self._keepalive.cancel()
         await asyncio.gather(*map(self._end, sorted(self._begun)))
 
     async def _end(self, node: NodeId) -> None:
-        self._begun.discard(node)
+        self._begun.pop(node, None)
+        await self._notify(node, _FIRST)
+
+    async def _keep_alive(self) -> None:
+        """A failure here does not count, because the node may have nothing left to read."""
+        while True:
+            await asyncio.sleep(KEEPALIVE_S)
+            nodes = sorted(self._begun.keys() - self.failed)
+            await asyncio.gather(
+                *(self._notify(n, _BEFORE_ALL_ITEMS, PAGE_TIMEOUT_MS) for n in nodes)
+            )
+
+    async def _notify(self, node: NodeId, until: ItemKey, timeout_ms: float | None = None) -> None:
         with suppress(DynamoError):
-            await self._db.ask(node, READ_SNAPSHOT, SNAPSHOT_PAGE, _FIRST, _FIRST)
+            await self._db.ask(
+                node, READ_SNAPSHOT, SNAPSHOT_PAGE, _FIRST, until, timeout_ms=timeout_ms
+            )
+
+    def _find_link(self, node: NodeId) -> object:
+        router = self._db._require_router()
+        peer = router.links.relayed.get(node) or router.peer(node)
+        return peer and peer.link
 
 
-class SortedRun:
-    """One node's records under one key prefix, buffered in key order."""
+class Snapshot(NamedTuple):
+    """The pinned nodes, and the cluster as it was then."""
 
-    def __init__(
-        self, nodes: SnapshotSources, node: NodeId, prefix: bytes = b"", end: bytes = PREFIX
-    ) -> None:
-        """`prefix` selects hints or strong registers, and is stripped from the keys."""
-        self._nodes, self._node, self._prefix = nodes, node, prefix
-        self._after, self._until = ItemKey(prefix), ItemKey(prefix + end)
-        self._rows: deque[tuple[ItemKey, bytes]] = deque()
-        self.has_more = True
+    manifest: Manifest
+    nodes: SnapshotSources
+    merger: Merger
+    view: View
+    statuses: Statuses
 
-    @property
-    def last(self) -> ItemKey | None:
-        """The last buffered key, or None."""
-        return self._rows[-1][0] if self._rows else None
+    async def read_records(self) -> AsyncIterator[tuple[ItemKey, bytes]]:
+        """Yield the merged records in key order, and add the version floors to the manifest."""
+        async for key, copies in self.merger.read_range(self.nodes, _FIRST, REGISTERS[0]):
+            if key == _FLOORS:
+                _save_floors(self.manifest, copies)
+            elif (record := self.merger.build_record(key, copies)) is not None:
+                yield key, record
 
-    async def read(self) -> None:
-        """Buffer the next page that has more than the markers of skipped tables."""
-        while self.has_more and not self._rows:
-            page = await self._nodes.page(self._node, self._after, self._until)
-            if page is not None and page.items:
-                start = len(self._prefix)
-                self._rows.extend(
-                    (ItemKey(key[start:]), record)
-                    for key, record in page.items
-                    if record
-                    or len(key) - start > ITEM_KEY_BYTES_MIN
-                    or not key.endswith(MARKER_SUFFIX)
-                )
-                self._after = page.items[-1][0]
-            self.has_more = page is not None and not page.last
-
-    def take_through(self, key: ItemKey | None) -> list[tuple[ItemKey, bytes]]:
-        """Remove and return the buffered records up to and including `key` (None: all)."""
-        taken = []
-        while self._rows and (key is None or self._rows[0][0] <= key):
-            taken.append(self._rows.popleft())
-        coverage = self._nodes.coverage
-        if self._prefix or self._node not in coverage.lacking:
-            return taken
-        # A rolled-back disk has deleted values until it is rebuilt.
-        return [row for row in taken if not coverage.is_dispensable(self._node, row[0])]
+    async def read_floors(self) -> None:
+        """Only add the version floors to the manifest."""
+        async for key, copies in self.merger.read_range(self.nodes, _FIRST, _FLOORS + b"\x00"):
+            if key == _FLOORS:
+                _save_floors(self.manifest, copies)
 
 
 async def take_snapshot(
@@ -275,13 +267,18 @@ async def take_snapshot(
     from_regions: RegionFilter = None,
 ) -> Manifest:
     """Write a snapshot to a new directory. Raises DynamoError."""
-    async with read_snapshot(db, from_regions) as (manifest, records):
-        users = await export_users(db, manifest.writers, name, keyring is not None)
-        with new_snapshot(name, manifest, keyring, users) as writer:
-            async for key, record in records:
-                writer.write(key, record)
-                progress.add()
-    return writer.complete_manifest(manifest)
+
+    async def attempt() -> Manifest:
+        progress.count = 0
+        async with read_snapshot(db, from_regions) as (manifest, records):
+            users = await export_users(db, manifest.writers, name, keyring is not None)
+            with new_snapshot(name, manifest, keyring, users) as writer:
+                async for key, record in records:
+                    writer.write(key, record)
+                    progress.add()
+        return writer.complete_manifest(manifest)
+
+    return await repeat_after_restarts(db, attempt)
 
 
 @asynccontextmanager
@@ -292,7 +289,20 @@ async def read_snapshot(
     only: Collection[str] | None = None,
     keeps_ballots: bool = False,
 ) -> AsyncIterator[tuple[Manifest, AsyncIterator[tuple[ItemKey, bytes]]]]:
-    """Pin every node and yield the merged records in key order. Raises DynamoError.
+    """Like `open_snapshot`, but yield the manifest and the merged records in key order."""
+    async with open_snapshot(db, from_regions, only=only, keeps_ballots=keeps_ballots) as snapshot:
+        yield snapshot.manifest, snapshot.read_records()
+
+
+@asynccontextmanager
+async def open_snapshot(
+    db: Database,
+    from_regions: RegionFilter = None,
+    *,
+    only: Collection[str] | None = None,
+    keeps_ballots: bool = False,
+) -> AsyncIterator[Snapshot]:
+    """Pin every node for as long as the block runs. Raises DynamoError.
 
     The manifest has no totals, and its `lacking` and version floors are filled in while
     the records are read. `only` names the tables whose records are read; it needs protocol 11.
@@ -310,8 +320,9 @@ async def read_snapshot(
                 if begun := await _begin_snapshot(
                     db, nodes, statuses, from_regions, pause_s is None, keeps_ballots
                 ):
-                    manifest = begun[0]
-                    yield begun
+                    manifest = begun.manifest
+                    with _blame_closed_links(nodes):
+                        yield begun
                     break
             finally:
                 await nodes.end_all()
@@ -330,6 +341,16 @@ async def read_snapshot(
         )
 
 
+@contextmanager
+def _blame_closed_links(nodes: SnapshotSources) -> Iterator[None]:
+    try:
+        yield
+    except Unavailable as error:
+        if lost := nodes.list_disconnected():
+            raise ViewsLost(error.failure, lost) from None
+        raise
+
+
 def _refuse_unfinished_restore(statuses: Statuses) -> None:
     """A copy of half the data would pass for the newest backup."""
     for name, node in statuses.items():
@@ -345,7 +366,7 @@ async def _begin_snapshot(
     from_regions: RegionFilter,
     is_last_attempt: bool,
     keeps_ballots: bool,
-) -> tuple[Manifest, AsyncIterator[tuple[ItemKey, bytes]]] | None:
+) -> Snapshot | None:
     """Pin the nodes. Return None if they and the client are not at one epoch."""
     view = db.view()
     if view.ring.regions:
@@ -365,31 +386,20 @@ async def _begin_snapshot(
         lacking=nodes.coverage.lacking,
         regions=scope,
     )
-    end = REGISTERS[0] if scope or nodes.only is not None else PREFIX
-    runs = [SortedRun(nodes, node, end=end) for node in sources]
-    runs += [SortedRun(nodes, node, register_key(_FIRST)) for node in sources]
-    runs += [
-        SortedRun(nodes, node, hint_key(owner, _FIRST))
-        for node in sources
-        for owner in pinned[node].hinted
+    areas = [Area(node, prefix) for prefix in (b"", REGISTERS[0]) for node in sources]
+    areas += [
+        Area(node, hint_key(owner, _FIRST)) for node in sources for owner in pinned[node].hinted
     ]
-
-    async def merge_records() -> AsyncIterator[tuple[ItemKey, bytes]]:
-        async for key, copies in _merge_runs(runs):
-            if key == item_of_register(FLOORS_ROW):
-                _save_floors(manifest, copies)
-            elif (table := view.tables.get(table_of_key(key))) is not None:
-                # Restored without a value, a register would have version 0 and hide the floor.
-                if table.is_strong and not any(map(has_register, copies)):
-                    continue
-                if skipped and table.name == layout.CATALOG and name_items(key) in skipped:
-                    continue
-                if table.is_strong and keeps_ballots:
-                    yield key, build_restored_state(copies, keeps_ballot=True)
-                else:
-                    yield key, merge_copies(copies, table.conflict_rule, view.window)
-
-    return manifest, merge_records()
+    merger = Merger(
+        areas=areas,
+        tables=view.tables,
+        window=view.window,
+        skipped=frozenset(skipped),
+        keeps_ballots=keeps_ballots,
+        lacking=frozenset(nodes.coverage.lacking),
+        rebuilding=nodes.coverage.rebuilding,
+    )
+    return Snapshot(manifest, nodes, merger, view, statuses)
 
 
 async def _pin_members(
@@ -436,11 +446,6 @@ async def _pin_regions(
     return _Pins(pinned, sources, scope)
 
 
-def name_items(catalog_key: ItemKey) -> str:
-    """Return the table with the items of the transactional table that a catalog entry defines."""
-    return layout.name_items(parse_item_key(catalog_key)[2][:-1].decode(errors="replace"))
-
-
 async def _gather_all(calls: Iterable[Awaitable[_Result]]) -> list[_Result]:
     """Raise the first error only once all calls have ended, so that none pins a node later."""
     results = []
@@ -451,38 +456,9 @@ async def _gather_all(calls: Iterable[Awaitable[_Result]]) -> list[_Result]:
     return results
 
 
-async def _merge_runs(runs: Sequence[SortedRun]) -> AsyncIterator[tuple[ItemKey, list[bytes]]]:
-    """Yield each key once, in order, with its distinct records."""
-    while True:
-        empty = [run for run in runs if run.has_more and run.last is None]
-        await asyncio.gather(*(run.read() for run in empty))
-        waiting = [run for run in runs if run.last is not None]
-        if not waiting:
-            return
-        # Stop at the earliest page end: later keys may have copies that are not read yet.
-        upto = min((run.last for run in waiting if run.has_more and run.last), default=None)
-        rows = merge_sorted(*(run.take_through(upto) for run in waiting), key=itemgetter(0))
-        for key, copies in groupby(rows, itemgetter(0)):
-            yield key, [*dict.fromkeys(record for _, record in copies)]
-
-
 def _save_floors(manifest: Manifest, copies: Sequence[bytes]) -> None:
     """Record the highest version among each table's collected items. Raises CorruptData."""
     floors = reduce(merge_floors, map(decode_floors, copies))
     for table in manifest.tables:
         if table["id"] in floors:
             table[VERSION_FLOOR] = floors[table["id"]].changes
-
-
-def merge_copies(copies: Sequence[bytes], rule: ConflictRule, window: RetryWindow) -> bytes:
-    """Merge an item's replicas into one record. Raises CorruptData."""
-    if rule == "strong":
-        return build_restored_state(copies)
-    if not all(map(has_valid_digest, copies)):
-        raise CorruptData("a node sent a record with a wrong digest; run `dynamo-node verify`")
-    if len(copies) == 1:
-        return copies[0]
-    merged, *others = map(decode_record, copies)
-    for other in others:
-        merged = merge(merged, other, rule, window)
-    return encode_record(merged)

@@ -31,6 +31,7 @@ from dynamo_client.backups.continuous.restorable import (
 )
 from dynamo_client.backups.continuous.trials import TrialSchedule, run_trial
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
+from dynamo_client.backups.processes.pool import PROCESS_COUNTS
 from dynamo_client.backups.regions.scope import describe_gaps
 from dynamo_client.backups.repository import retention
 from dynamo_client.backups.repository.catalog import Catalog
@@ -87,6 +88,15 @@ FullEvery = Annotated[
         min=1, max=CHAIN_LENGTHS[-1], metavar="N", help="Make every Nth backup a full one."
     ),
 ]
+Processes = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=PROCESS_COUNTS[-1],
+        metavar="N",
+        help="Share the partitions among N processes. Default: up to 4, by cores and size.",
+    ),
+]
 
 
 @backup.command()
@@ -100,13 +110,16 @@ def create(
     plaintext: Plaintext = False,
     delete_versions: DeleteVersions = False,
     from_regions: FromRegions = None,
+    processes: Processes = None,
 ) -> None:
     """Back up the changes since the last backup, then apply --keep and --keep-for."""
     with exit_on_error(context):
         policy = Retention(keep, keep_for, delete_versions)
     run(
         context,
-        _Job(context, location, policy, full_every, key_file, plaintext, from_regions).back_up,
+        _Job(
+            context, location, policy, full_every, key_file, plaintext, from_regions, processes
+        ).back_up,
     )
 
 
@@ -137,6 +150,7 @@ def schedule(
     plaintext: Plaintext = False,
     delete_versions: DeleteVersions = False,
     from_regions: FromRegions = None,
+    processes: Processes = None,
 ) -> None:
     """Run `backup create` at an interval, until stopped.
 
@@ -158,7 +172,7 @@ def schedule(
         load_optional_keyring(key_file)
         catalog = Catalog(open_location(location))
         clusters = Clusters(catalog)
-    job = _Job(context, location, policy, full_every, key_file, plaintext, from_regions)
+    job = _Job(context, location, policy, full_every, key_file, plaintext, from_regions, processes)
     if continuous:
         _archive_until_stopped(job, every, trial_every)
     wait_s, is_first, may_wait = 0.0, True, True
@@ -389,12 +403,21 @@ class _Job:
     key_file: str | None
     plaintext: bool
     from_regions: str | None
+    processes: int | None
 
     async def back_up(self, db: Database) -> CommandResult:
         place = open_location(self.location)
         keyring = await choose_keyring(db, self.key_file, self.plaintext)
         progress = Progress(progress_reporter(self.context), "items")
-        made = await take_backup(db, place, keyring, self.full_every, progress, self.from_regions)
+        made = await take_backup(
+            db,
+            place,
+            keyring,
+            self.full_every,
+            progress,
+            self.from_regions,
+            processes=self.processes,
+        )
         pruned = await asyncio.to_thread(retention.prune_after_backup, place, self.policy, made)
         return _report_backup(made, pruned)
 
@@ -409,6 +432,7 @@ class _Job:
             plaintext=self.plaintext,
             from_regions=self.from_regions,
             full_every=self.full_every,
+            processes=self.processes,
             on_backup=lambda made, pruned: show(self.context, _report_backup(made, pruned)),
             trial_every=trial_every,
             on_trial=partial(_show_trial, self.context),

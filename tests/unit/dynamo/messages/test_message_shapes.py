@@ -229,6 +229,12 @@ SAMPLES: list[Any] = [
     s.ReadSnapshot(s.READ_SNAPSHOT, 29, b"", KEY),  # type: ignore[arg-type]
     s.SelectTables(s.SELECT_TABLES, 29, (1, 2)),  # type: ignore[arg-type]
     s.SnapshotPage(s.SNAPSHOT_PAGE, 29, ((KEY, b"record"),), True, 0),  # type: ignore[arg-type]
+    s.JoinSnapshot(s.JOIN_SNAPSHOT, 29, bytes(16)),
+    s.SurveySnapshot(s.SURVEY_SNAPSHOT, 29, KEY),
+    s.SnapshotSurvey(s.SNAPSHOT_SURVEY, 29, ((b"", (1,), bytes(10)),), (KEY[:6],), KEY, 0),
+    s.HashSnapshot(s.HASH_SNAPSHOT, 29, b"", KEY, KEY, (1,)),
+    s.SnapshotHashes(s.SNAPSHOT_HASHES, 29, (KEY,), bytes(8), KEY, 0),
+    s.FetchSnapshot(s.FETCH_SNAPSHOT, 29, (KEY,)),
     s.BeginRestore(s.BEGIN_RESTORE, 30, b"snapshot", ("n1/a",)),  # type: ignore[arg-type]
     s.PutRestored(s.PUT_RESTORED, 31, 1, ((KEY, b"record"),)),  # type: ignore[arg-type]
     s.EndRestore(s.END_RESTORE, 32),

@@ -16,6 +16,8 @@ from dynamo.messages.snapshot import (
     BEGIN_SNAPSHOT,
     DIGESTS_REQUEST,
     END_RESTORE,
+    FETCH_SNAPSHOT,
+    JOIN_SNAPSHOT,
     PUT_RESTORED,
     READ_SNAPSHOT,
     BeginRestore,
@@ -23,6 +25,8 @@ from dynamo.messages.snapshot import (
     DigestsRequest,
     DigestsResponse,
     EndRestore,
+    FetchSnapshot,
+    JoinSnapshot,
     PutRestored,
     ReadSnapshot,
     Restored,
@@ -30,11 +34,10 @@ from dynamo.messages.snapshot import (
     SnapshotPage,
 )
 from dynamo.model.types import Actor, ItemKey, NodeId
+from dynamo.repair.backup.pages import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 from dynamo.repair.backup.snapshot import (
     BEGINNING,
     IDLE_MS,
-    PAGE_BYTES_MAX,
-    PAGE_ITEMS_MAX,
     READS_MAX,
     SnapshotService,
 )
@@ -111,6 +114,32 @@ def test_one_reader_at_a_time(world: SingleNode) -> None:
     world.feed_message(7, BEGIN)
     assert sent(world.feed_message(7, READ._replace(until=ItemKey(b""))), SnapshotPage)
     assert refusal(world.feed_message(7, READ)) == Code.NOT_SERVING
+
+
+def test_other_connections_read_with_the_token_until_the_owner_leaves(world: SingleNode) -> None:
+    join = JoinSnapshot(JOIN_SNAPSHOT, 3, b"t" * 16)
+    world.feed_message(7, BEGIN)
+    assert refusal(world.feed_message(8, join)) == Code.NOT_SERVING
+    world.feed_message(7, join)
+    assert refusal(world.feed_message(8, join._replace(token=bytes(16)))) == Code.NOT_SERVING
+    world.feed_message(8, join)
+    world.feed_message(9, join)
+    world.feed(ClientGone(9))
+    assert sent(world.feed_message(8, READ), SnapshotPage)
+    world.feed(ClientGone(7))
+    world.feed_message(10, BEGIN)
+    assert refusal(world.feed_message(8, READ)) == Code.NOT_SERVING
+
+
+def test_fetch_tells_adjacent_keys_apart(world: SingleNode) -> None:
+    ends = [b"", b"\x00", b"\x00\x00", b"a" + b"\xff" * 20, b"b", b"b\x00", b"c" * 900]
+    stored = {ItemKey(keys(1)[0] + end): record(1, end) for end in ends}
+    for key, data in stored.items():
+        world.store.put(key, data, None)
+    expected = stored | {keys(1)[0] + b"\x01": b""}
+    world.feed_message(7, BEGIN)
+    fetch = FetchSnapshot(FETCH_SNAPSHOT, 2, tuple(expected))
+    assert dict(sent(world.feed_message(7, fetch), SnapshotPage)[0].items) == expected
 
 
 def test_pages_are_throttled(world: SingleNode) -> None:

@@ -1,0 +1,109 @@
+"""Merge the replicas of each item into the one record that a snapshot keeps."""
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass
+from heapq import merge as merge_sorted
+from itertools import groupby
+from operator import itemgetter
+
+from dynamo.config import ConflictRule, TableConfig
+from dynamo.errors import CorruptData
+from dynamo.model.keys import parse_item_key, partition_of_key, table_of_key
+from dynamo.model.types import ItemKey, NodeId, TableId
+from dynamo.model.workers import count_nodes
+from dynamo.records.codec import decode_record, encode_record, has_valid_digest
+from dynamo.records.fingerprint import fingerprint
+from dynamo.records.record import RetryWindow, merge
+from dynamo.strong.acceptor import Acceptor, build_restored_state, hash_ballot
+from dynamo.strong.stored import has_register
+from dynamo.transactions.storage import layout
+from dynamo_client.backups.snapshots.runs import Area, RangeRun, SortedRun
+from dynamo_client.backups.snapshots.views import ViewReader
+
+Copies = AsyncIterator[tuple[ItemKey, list[bytes]]]
+"""Each key once, in order, with its distinct records."""
+
+
+@dataclass(frozen=True)
+class Merger:
+    """What was true when the nodes were pinned. It can be sent to another process."""
+
+    areas: Sequence[Area]
+    tables: Mapping[TableId, TableConfig]
+    window: RetryWindow
+    skipped: frozenset[str]
+    """The tables of other regions."""
+    keeps_ballots: bool
+    lacking: frozenset[str]
+    rebuilding: Mapping[NodeId, frozenset[int]]
+    """The partitions that are incomplete on each node."""
+
+    def read_range(self, views: ViewReader, after: bytes, until: bytes) -> Copies:
+        """Read every copy of the items with after < key < until."""
+        return self.read_runs(views, [RangeRun(area, after, until) for area in self.areas])
+
+    async def read_runs(self, views: ViewReader, runs: Sequence[SortedRun]) -> Copies:
+        while True:
+            empty = [run for run in runs if run.has_more and run.last is None]
+            await asyncio.gather(*(run.read(views) for run in empty))
+            waiting = [run for run in runs if run.last is not None]
+            if not waiting:
+                return
+            # Stop at the earliest page end: later keys may have copies that are not read yet.
+            upto = min((run.last for run in waiting if run.has_more and run.last), default=None)
+            taken = (self._take(views, run, upto) for run in waiting)
+            for key, copies in groupby(merge_sorted(*taken, key=itemgetter(0)), itemgetter(0)):
+                yield key, [*dict.fromkeys(record for _, record in copies)]
+
+    def build_record(self, key: ItemKey, copies: Sequence[bytes]) -> bytes | None:
+        """Return None for an item that the snapshot leaves out. Raises CorruptData."""
+        table = self.tables.get(table_of_key(key))
+        # Restored without a value, a register would have version 0 and hide the floor.
+        if table is None or (table.is_strong and not any(map(has_register, copies))):
+            return None
+        if self.skipped and table.name == layout.CATALOG and name_items(key) in self.skipped:
+            return None
+        if table.is_strong and self.keeps_ballots:
+            return build_restored_state(copies, keeps_ballot=True)
+        return merge_copies(copies, table.conflict_rule, self.window)
+
+    def hash_item(self, key: ItemKey, copies: Sequence[bytes], record: bytes) -> int:
+        """Return the item's Merkle hash on a replica that has the merged `record`."""
+        if self.tables[table_of_key(key)].is_strong:
+            return hash_ballot(key, max(Acceptor.decoded(copy).accepted for copy in copies))
+        return fingerprint(key, record)
+
+    def _take(
+        self, views: ViewReader, run: SortedRun, upto: ItemKey | None
+    ) -> list[tuple[ItemKey, bytes]]:
+        """A rolled-back disk has deleted values until it is rebuilt, so prefer to do without it."""
+        rows, partitions = run.take_through(upto), self.rebuilding.get(run.area.node)
+        if run.area.prefix or not partitions:
+            return rows
+        lacking = count_nodes(self.lacking | views.unreadable.keys())
+        covered = {id for id, table in self.tables.items() if lacking < table.w_least}
+        return [
+            (key, record)
+            for key, record in rows
+            if partition_of_key(key) not in partitions or table_of_key(key) not in covered
+        ]
+
+
+def name_items(catalog_key: ItemKey) -> str:
+    """Return the table with the items of the transactional table that a catalog entry defines."""
+    return layout.name_items(parse_item_key(catalog_key)[2][:-1].decode(errors="replace"))
+
+
+def merge_copies(copies: Sequence[bytes], rule: ConflictRule, window: RetryWindow) -> bytes:
+    """Merge an item's replicas into one record. Raises CorruptData."""
+    if rule == "strong":
+        return build_restored_state(copies)
+    if not all(map(has_valid_digest, copies)):
+        raise CorruptData("a node sent a record with a wrong digest; run `dynamo-node verify`")
+    if len(copies) == 1:
+        return copies[0]
+    merged, *others = map(decode_record, copies)
+    for other in others:
+        merged = merge(merged, other, rule, window)
+    return encode_record(merged)
