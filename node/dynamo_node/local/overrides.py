@@ -1,5 +1,6 @@
 """The settings of a configuration file that the data directory of `dynamo-node up` overrides."""
 
+import os
 import shlex
 from dataclasses import replace
 from pathlib import Path
@@ -18,7 +19,7 @@ def fit_to_directory(
         for node in config.nodes
         if Path(node.data).resolve() not in {Path(at, node.name).resolve() for at in (data, "data")}
     ]
-    if not (data / "cluster.yml").is_file():
+    if not os.path.isfile(data / "cluster.yml"):
         return config, overridden
     saved = load(data / "cluster.yml")
     if can_grow(saved, config) and not grows:

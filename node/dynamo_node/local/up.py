@@ -42,14 +42,12 @@ class UpOptions:
 def up(options: UpOptions) -> int:
     """Run until a stop signal and return the exit status. Raises ConfigError, CannotStart."""
     protect_standard_streams()
+    requested, file, overridden = options.config, options.config_file, list[str]()
+    if file is not None:
+        requested, overridden = fit_to_directory(requested, file, options.data, grows=options.grow)
+    resolved = _resolve_workers(requested)
     directory = ClusterDirectory(options.data)
     with directory.lock():
-        requested, file, overridden = options.config, options.config_file, list[str]()
-        if file is not None:
-            requested, overridden = fit_to_directory(
-                requested, file, options.data, grows=options.grow
-            )
-        resolved = _resolve_workers(requested)
         require_free(resolved.nodes)
         if options.dynamodb_port is not None:
             dynamodb.check_port(options.dynamodb_port, resolved)
