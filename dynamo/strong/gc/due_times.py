@@ -16,6 +16,9 @@ def find_register_due(value: bytes) -> Due | None:
         register = decode_register(value)
     except (CorruptData, *UNPACK_ERRORS):
         return None
+    if register.steps and any(register.steps):
+        # It keeps earlier payloads until the next round, which must not wait for all owners.
+        return EXPIRING_REGISTER, register.newest_stamp >> LOGICAL_BITS
     stage = MARKED_REGISTER if register.expires_ms else DELETED_REGISTER
     return stage, max(register.expires_ms, register.newest_stamp >> LOGICAL_BITS)
 

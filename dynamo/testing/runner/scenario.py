@@ -37,6 +37,7 @@ from dynamo.testing.workloads.queries import QUERY_ITEMS, QueryClient
 from dynamo.testing.workloads.replays import Replays
 from dynamo.testing.workloads.ttl import TTL_TABLE, TtlClient, TtlWorkload
 from dynamo.testing.workloads.watch import Watcher
+from dynamo.testing.workloads.weak_touches import WEAK_TOUCH_TABLES, WeakTouchClient
 from dynamo.testing.workloads.workload import DEFAULT_MIX, Mix, Workload
 
 TIMING = Timing(
@@ -98,6 +99,7 @@ class ScenarioConfig(NamedTuple):
     """Clients that each write and touch one expiring item."""
     expiries: int = 2
     """Expiries that each TTL client waits for."""
+    weak_touch_clients: int = 0
     document_ttl_clients: int = 0
     """Clients that each update one expiring CRDT document."""
     wrong_clock: bool = False
@@ -330,6 +332,7 @@ class Scenario:
         self._run_until(lambda: replicas_agree(self.cluster, items), "the owners never agree")
         written = [history for history in histories if history.writes]
         self._run_until(self.ttl_workload.all_deleted, "expired values are never deleted")
+        self._run_until(self.ttl_workload.keeps_touched, "an acknowledged touch is lost")
         final_checks = FinalChecks(self.cluster, self.clients, written)
         final_checks.begin()
         self._run_until(lambda: final_checks.done, "the final requests never complete")
@@ -393,7 +396,11 @@ def _build_ttl_clients(
         DocumentTtlClient(i, cluster, counts, config.expiries)
         for i in range(config.document_ttl_clients)
     ]
-    return [*values, *crdts]
+    weak = [
+        WeakTouchClient(i, cluster, counts, config.expiries)
+        for i in range(config.weak_touch_clients)
+    ]
+    return [*values, *crdts, *weak]
 
 
 def _spread_table(table: TableConfig, regions: tuple[str, ...]) -> TableConfig:
@@ -424,6 +431,7 @@ def build_cluster_config(config: ScenarioConfig, nodes: int) -> ClusterConfig:
     tables += ((TTL_TABLE,) if config.ttl_clients else ()) + (
         (DOCUMENT_TTL_TABLE,) if config.document_ttl_clients else ()
     )
+    tables += WEAK_TOUCH_TABLES if config.weak_touch_clients else ()
     if config.regions:
         tables = tuple(_spread_table(table, config.regions) for table in tables)
     return ClusterConfig(

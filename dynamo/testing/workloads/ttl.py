@@ -7,7 +7,7 @@ The bounds also hold while one node's clock is minutes or years off (decision 33
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Any
 
@@ -76,6 +76,9 @@ class TtlWorkload:
         """Return whether the owners have deleted every expired value."""
         return not any(client.is_stored() for client in self._clients)
 
+    def keeps_touched(self) -> bool:
+        return all(client.keeps_touched() for client in self._clients)
+
 
 class TtlClient(Client):
     """Writes, touches and reads one expiring item."""
@@ -105,14 +108,18 @@ class TtlClient(Client):
 
     def is_stored(self) -> bool:
         """Return whether any owner still stores a value. All owners must be running."""
+        return any(self._find_copies(self._history))
+
+    def keeps_touched(self) -> bool:
+        """Return whether every owner has the values that were extended beyond the run."""
+        return True
+
+    def _find_copies(self, history: KeyHistory) -> Iterator[bool]:
         self.refresh_ring(newest=True)
-        for owner in self.owners(self._history):
+        for owner in self.owners(history):
             process = self._cluster.machines[owner].process
             assert process is not None, "every node is up"
-            record = process.store.engine.get(self.item(self._history))
-            if record is not None and b"life value" in record:
-                return True
-        return False
+            yield b"life value" in (process.store.engine.get(self.item(history)) or b"")
 
     def next(self) -> None:
         """Schedule the next operation after a think time."""

@@ -11,7 +11,7 @@ from dynamo.records import codec
 from dynamo.records import record as records
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import Record, Value
-from dynamo.repair.gc import expiry_check
+from dynamo.repair.gc import expiry_check, stripper
 from dynamo.repair.gc.ttl_reaper import TtlReaper
 from dynamo.ring.quorums import OwnerQuorum
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
@@ -28,6 +28,11 @@ def _use_local_clock(self: ClusterTime, local: Instant) -> Instant:
 
 def _report_equal(check: Any) -> tuple[Any, ...]:
     return {key: dict.fromkeys(check.co_owners) for key in check.keys}, ()
+
+
+def _drop_expired(record: Record, now_ms: int) -> Record:
+    kept = tuple(v for v in record.values if record.expiries.get(v.operation, NEVER) > now_ms)
+    return records.restrict_record(record, kept, record.operations)
 
 
 def _read_one(quorum: OwnerQuorum) -> QuorumRead:
@@ -65,8 +70,21 @@ _MISSED_TOUCHES = _VALUES._replace(
     timing=replace(_VALUES.timing, repair_delay_ms=3000, exchange_interval_ms=50),
 )
 _DOCUMENTS = _VALUES._replace(ttl_clients=0, document_ttl_clients=8)
+WEAK_TOUCHES = _MISSED_TOUCHES._replace(
+    nodes=5, ttl_clients=0, weak_touch_clients=45, expiries=3, timing=_VALUES.timing
+)
 
 MUTATIONS = {
+    "stripped value counts as deleted": Mutation(
+        "The owners that missed a touch with w=1 delete the value on the one that has it.",
+        ((stripper, "strip_expired", _drop_expired),),
+        WEAK_TOUCHES,
+    ),
+    "merge does not restore a stripped payload": Mutation(
+        "A stripped value and its touched copy replace each other.",
+        ((records, "restore_payloads", lambda record, _: record),),
+        WEAK_TOUCHES,
+    ),
     "nodes use their own clocks": Mutation(
         "A node with a fast clock hides live values, and one with a slow clock shortens TTLs.",
         ((ClusterTime, "convert", _use_local_clock),),
@@ -81,7 +99,6 @@ MUTATIONS = {
         "A repair from an owner that missed a touch undoes it.",
         ((records, "expires_no_earlier", lambda *_: True),),
         _VALUES,
-        seed=1,
     ),
     "expiry check ignores differing records": Mutation(
         "An owner that missed a touch appears in sync, and deletes the value.",
