@@ -107,6 +107,7 @@ def restore(
     map_regions: str | Mapping[str, str] | None = None,
     at: datetime | str | None = None,
     progress: Callable[[str], None] | None = None,
+    processes: int | None = None,
 ) -> Restored:
     """Restore a snapshot or backup into a new cluster of any size. Call it again to resume.
 
@@ -125,6 +126,8 @@ def restore(
       `{"eu": "west"}`.
     `at`: the time to restore a continuous backup to, or `latest`; see `list_periods`.
     `progress`: a function that gets a line of text every few seconds.
+    `processes`: how many processes share the partitions. By default it is up to four, depending
+      on the cores and the amount of data.
     """
     return db.wait(
         lambda: backups.restore(
@@ -138,6 +141,7 @@ def restore(
             map_regions=map_regions,
             at=at,
             progress=require_blocking("progress", progress),
+            processes=processes,
         )
     )
 
@@ -219,6 +223,7 @@ def restore_table(
     at: datetime | str | None = None,
     ignore_ttl: bool = False,
     progress: Callable[[str], None] | None = None,
+    processes: int | None = None,
 ) -> RestoredTable:
     """Restore one table's items as new writes; the cluster may be in service.
 
@@ -240,6 +245,8 @@ def restore_table(
     `ignore_ttl`: True to restore the items that existed at the backup's time, without their
       expiry.
     `progress`: a function that gets a line of text every few seconds.
+    `processes`: how many processes share the partitions. By default it is up to four, depending
+      on the cores and the amount of data.
     """
     return db.wait(
         lambda: backups.restore_table(
@@ -255,6 +262,7 @@ def restore_table(
             at=at,
             ignore_ttl=ignore_ttl,
             progress=require_blocking("progress", progress),
+            processes=processes,
         )
     )
 

@@ -23,7 +23,7 @@ from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import RECORDS
 from dynamo_client.backups.repository.locations import DirectoryLocation, open_location
 from dynamo_client.backups.repository.retention import Retention, find_expired, prune
-from dynamo_client.backups.restoring import table_restorer
+from dynamo_client.backups.restoring import table_shares
 from dynamo_client.backups.snapshots.manifest import encode_fields
 from dynamo_client.backups.sources import open_source
 from dynamo_node import LocalCluster
@@ -235,7 +235,7 @@ async def test_prune_waits_for_a_table_restore(
         raise LocationError("interrupted")
 
     with monkeypatch.context() as patched:
-        patched.setattr(table_restorer, "copy_values", fail)
+        patched.setattr(table_shares, "copy_values", fail)
         with pytest.raises(LocationError):
             await backups.restore_table(db, tmp_path, "cart")
     await backups.create_backup(db, tmp_path, full_every=1, keep=1)

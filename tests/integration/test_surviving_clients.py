@@ -27,7 +27,7 @@ from dynamo_client import (
     backups,
     connect,
 )
-from dynamo_client.backups.restoring import record_loader, table_restorer
+from dynamo_client.backups.restoring import record_loader, table_shares
 from dynamo_node import LocalCluster
 from dynamo_protos.shop.events_pb2 import Event, PublishRequest
 from dynamo_protos.shop.events_pb2_grpc import EventsServiceStub
@@ -238,9 +238,9 @@ async def test_one_table_is_closed_until_its_restore_is_finished_or_aborted(tmp_
         await db.table("cart").put("k", "saved")
         await tx.table(await tx.create_table("cases")).put("k", "saved")
         await backups.snapshot(db, snapshot)
-        with interrupt_after(table_restorer, "copy_values"):
+        with interrupt_after(table_shares, "copy_values"):
             await backups.restore_table(db, snapshot, "cart", as_table="copy")
-        with interrupt_after(table_restorer, "write_items"):
+        with interrupt_after(table_shares, "write_items"):
             await backups.restore_table(db, snapshot, "cases", as_table="cases2")
 
         tx.timeout_ms = 200

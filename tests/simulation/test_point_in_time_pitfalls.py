@@ -20,7 +20,7 @@ from dynamo_client.backups.continuous.periods import NotRestorable, Timeline
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.locations import open_location
 from dynamo_client.backups.repository.spans import read_entries
-from dynamo_client.backups.restoring import table_restorer
+from dynamo_client.backups.restoring import table_shares
 from dynamo_client.cli import app
 from dynamo_client.codecs import RAW
 
@@ -153,7 +153,7 @@ def test_an_interrupted_restore_names_the_time_that_resumes_it(
             await db.table("cart").put("k", 1)
             await archiver.flush()
             with monkeypatch.context() as patch:
-                patch.setattr(table_restorer, "copy_values", interrupt)
+                patch.setattr(table_shares, "copy_values", interrupt)
                 with pytest.raises(TimeoutError):
                     await restore_cart(db, tmp_path, "latest")
             await db.table("cart").put("later", 1)

@@ -14,7 +14,7 @@ from dynamo.dynamodb.definition import IndexDefinition, TableDefinition, Transit
 from dynamo.limits import Limits
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, Field, Index, InvalidRequest, ValueTooLarge, backups
-from dynamo_client.backups.restoring import table_restorer
+from dynamo_client.backups.restoring import table_shares
 from dynamo_client.backups.single_table import LocationError
 
 pytestmark = pytest.mark.slow
@@ -188,7 +188,7 @@ def test_an_outage_leaves_the_table_closed_with_its_settings_and_says_how_to_go_
     async def scenario(_: Simulation, db: Database) -> None:
         await create(db, "lww", value_bytes_max=100)
         await backups.snapshot(db, tmp_path / "all")
-        monkeypatch.setattr(table_restorer, "copy_values", fail)
+        monkeypatch.setattr(table_shares, "copy_values", fail)
         with pytest.raises(LocationError):
             await backups.restore_table(db, tmp_path / "all", "lww", ignore_ttl=True)
         assert "--abort --table lww" in caplog.text

@@ -108,6 +108,7 @@ async def restore(
     map_regions: str | Mapping[str, str] | None = None,
     at: datetime | str | None = None,
     progress: Callable[[str], None] | None = None,
+    processes: int | None = None,
 ) -> Restored:
     """Restore a snapshot or backup into a new cluster of any size. Call it again to resume.
 
@@ -126,13 +127,15 @@ async def restore(
       `{"eu": "west"}`.
     `at`: the time to restore a continuous backup to, or `latest`; see `list_periods`.
     `progress`: a function that gets a line of text every few seconds.
+    `processes`: how many processes share the partitions. By default it is up to four, depending
+      on the cores and the amount of data.
     """
     name, keyring = str(directory), load_optional_keyring(key_file)
     if at is None:
         chosen = await asyncio.to_thread(choose_on_demand, name, backup, cluster, keyring)
         if chosen is not None:
             raise InvalidRequest(f"this backup holds one table; add --table {chosen.table}")
-    source = await open_backup_or_point(db, name, backup, at, cluster, keyring)
+    source = await open_backup_or_point(db, name, backup, at, cluster, keyring, None, processes)
     return await restorer.restore_source(
         db, source, name, _count_items(progress), not skip_users, discard_existing, map_regions
     )
@@ -216,6 +219,7 @@ async def restore_table(
     at: datetime | str | None = None,
     ignore_ttl: bool = False,
     progress: Callable[[str], None] | None = None,
+    processes: int | None = None,
 ) -> RestoredTable:
     """Restore one table's items as new writes; the cluster may be in service.
 
@@ -237,15 +241,19 @@ async def restore_table(
     `ignore_ttl`: True to restore the items that existed at the backup's time, without their
       expiry.
     `progress`: a function that gets a line of text every few seconds.
+    `processes`: how many processes share the partitions. By default it is up to four, depending
+      on the cores and the amount of data.
     """
     name, keyring = str(directory), load_optional_keyring(key_file)
     options = TableOptions(as_table, overwrite, ignore_ttl, map_regions)
     if at is None:
         chosen = await asyncio.to_thread(choose_on_demand, name, backup, cluster, keyring, table)
         if chosen is not None:
+            if processes not in (None, 1):
+                raise InvalidRequest("one process restores an on-demand backup; omit --processes")
             saved = await asyncio.to_thread(chosen.open)
             return await table_restorer.restore_items(db, saved, options, _count_items(progress))
-    source = await open_backup_or_point(db, name, backup, at, cluster, keyring, table)
+    source = await open_backup_or_point(db, name, backup, at, cluster, keyring, table, processes)
     return await table_restorer.restore_table(db, source, table, options, _count_items(progress))
 
 

@@ -1,15 +1,17 @@
 """What a restore reads: a snapshot directory, or a backup in a repository."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.errors import warn
+from dynamo.model.keys import partition_of_key
 from dynamo.transactions.storage.layout import name_items
+from dynamo_client.backups.processes.pool import Report, run_jobs
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Cluster, Clusters, Identity, identify
 from dynamo_client.backups.repository.last_copies import find_last_copies
@@ -22,14 +24,29 @@ from dynamo_client.database import Database
 
 BATCH_BYTES = 2 << 20
 
+T = TypeVar("T")
+ReadRecords = Callable[[], Iterator[Row]]
+ShareJob = Callable[[Database, "Source", Report], Awaitable[T]]
+ChooseProcesses = Callable[[int], int]
+"""Returns the number of processes for so many bytes of records."""
+
 
 class Source(NamedTuple):
     """Verified records and their description."""
 
     manifest: Manifest
-    read_records: Callable[[], Iterator[Row]]
+    read_records: ReadRecords
     users: bytes | None = None
     """The encoded users, roles, access keys and limits."""
+    processes: int = 1
+    shares: Sequence[ReadRecords] = ()
+    """For several processes: picklable readers of separate partitions, which cover all records."""
+
+    async def run(self, db: Database, job: ShareJob[T], report: Report = lambda _: None) -> list[T]:
+        """Run a picklable job on each share; with one process, on all records in this one."""
+        readers = self.shares if self.processes > 1 else [self.read_records]
+        shares = [Source(self.manifest, read) for read in readers]
+        return await run_jobs(db, job, shares, self.processes, report=report)
 
     async def batches(self, items: int) -> AsyncIterator[list[Row]]:
         """Yield the records in key order, at most `items` at a time. Reads in a thread."""
@@ -109,25 +126,40 @@ def choose_cluster(
     return chosen
 
 
-def open_source(name: str, backup: str | None, keyring: Keyring | None) -> Source:
+def open_source(
+    name: str, backup: str | None, keyring: Keyring | None, choose: ChooseProcesses = lambda _: 1
+) -> Source:
     """Read and verify all of a snapshot or backup. Blocks. Raises DynamoError."""
     if is_snapshot(name):
         if backup is not None:
             raise InvalidRequest(f"{name} is a single snapshot; omit --backup")
         manifest = snapshots.read_manifest(name)
+        processes = choose(manifest.bytes)
         snapshots.verify(name, manifest)
         read = partial(snapshots.read_plain_records, name, manifest, keyring)
         next(read(), None)  # one key encrypts all records
-        return Source(manifest, read, snapshots.read_users(name, manifest, keyring))
+        users = snapshots.read_users(name, manifest, keyring)
+        shares = [partial(_read_stripe, read, at, processes) for at in range(processes)]
+        return Source(manifest, read, users, processes, shares)
     catalog = Catalog(open_location(name))
-    return read_backup(catalog, Clusters(catalog).select(backup, None), keyring)
+    return read_backup(catalog, Clusters(catalog).select(backup, None), keyring, choose)
 
 
-def read_backup(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> Source:
+def read_backup(
+    catalog: Catalog, backup: Backup, keyring: Keyring | None, choose: ChooseProcesses = lambda _: 1
+) -> Source:
     """Read and verify a backup's records and users. Blocks. Raises DynamoError."""
-    catalog.verify(backup, RECORDS, keyring)
+    processes = choose(backup.snapshot.bytes)
+    catalog.verify(backup, RECORDS, keyring, processes)
     users = next((users for _, users in catalog.read(backup, USERS, keyring)), None)
-    return Source(backup.snapshot, partial(catalog.read, backup, RECORDS, keyring), users)
+    read = partial(catalog.read, backup, RECORDS, keyring)
+    shares = catalog.split(backup, RECORDS, keyring, processes)
+    return Source(backup.snapshot, read, users, processes, shares)
+
+
+def _read_stripe(read: ReadRecords, stripe: int, stripes: int) -> Iterator[Row]:
+    """A snapshot has no index, so each process reads all of it and skips the others' records."""
+    return (row for row in read() if partition_of_key(row[0]) % stripes == stripe)
 
 
 def _consider_last_copies(

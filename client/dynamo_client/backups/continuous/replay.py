@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from heapq import merge
 from itertools import groupby
 from operator import itemgetter
@@ -33,7 +34,9 @@ from dynamo_client.backups.continuous.periods import (
 )
 from dynamo_client.backups.continuous.span_writer import list_open_tables
 from dynamo_client.backups.continuous.spool import Spool
+from dynamo_client.backups.processes.pool import choose_processes, run_offline, split_partitions
 from dynamo_client.backups.repository.catalog import Catalog
+from dynamo_client.backups.repository.chains import ALL_PARTITIONS
 from dynamo_client.backups.repository.clusters import Clusters, identify
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import RECORDS, SUMMARY, name_mark
@@ -50,6 +53,7 @@ from dynamo_client.backups.repository.streams import Row
 from dynamo_client.backups.snapshots.manifest import VERSION_FLOOR, Manifest, build_point_checksum
 from dynamo_client.backups.snapshots.merger import merge_copies, name_items
 from dynamo_client.backups.sources import (
+    ChooseProcesses,
     Source,
     choose_backup,
     choose_cluster,
@@ -102,6 +106,7 @@ async def open_point(
     table: str | None = None,
     cluster: str | None = None,
     is_own: bool = False,
+    choose: ChooseProcesses = lambda _: 1,
 ) -> Source:
     """Return the cluster's state at a time, or only the records that `table` needs.
 
@@ -112,14 +117,21 @@ async def open_point(
     span, until_ms = timeline.choose(time, table, read_clock_ms(db))
     if time is None:
         _warn_if_superseded(timeline, span, until_ms, table)
-    return await asyncio.to_thread(replay_span, timeline.catalog, span, until_ms, keyring, table)
+    return await asyncio.to_thread(
+        replay_span, timeline.catalog, span, until_ms, keyring, table, choose
+    )
 
 
 def replay_span(
-    catalog: Catalog, span: Span, until_ms: int, keyring: Keyring | None, table: str | None
+    catalog: Catalog,
+    span: Span,
+    until_ms: int,
+    keyring: Keyring | None,
+    table: str | None,
+    choose: ChooseProcesses = lambda _: 1,
 ) -> Source:
     """Return the state at a span's last point up to a time. Blocks. Raises DynamoError."""
-    return _Replay(catalog, span, keyring, table).run(until_ms)
+    return _Replay(catalog, span, keyring, table).run(until_ms, choose)
 
 
 async def open_backup_or_point(
@@ -130,14 +142,16 @@ async def open_backup_or_point(
     cluster: str | None,
     keyring: Keyring | None,
     table: str | None = None,
+    processes: int | None = None,
 ) -> Source:
     """Read and verify what the options of a restore select. Raises DynamoError."""
+    choose = partial(choose_processes, db, processes)
     if at is None:
         backup = await choose_backup(db, name, backup, cluster, is_whole=table is None, table=table)
-        return await asyncio.to_thread(open_source, name, backup, keyring)
+        return await asyncio.to_thread(open_source, name, backup, keyring, choose)
     if backup is not None:
         raise InvalidRequest("--at chooses its backup itself; omit --backup")
-    return await open_point(db, name, at, keyring, table=table, cluster=cluster)
+    return await open_point(db, name, at, keyring, table=table, cluster=cluster, choose=choose)
 
 
 def verify_log(catalog: Catalog, id: str, keyring: Keyring | None) -> int | None:
@@ -174,10 +188,12 @@ class _Replay:
         self._window = RetryWindow(*span.summary.window)
         self._spool = Spool(keyring if span.summary.is_encrypted else None)
         self._ordinal = b""
+        self._saved_rows = 0
+        """The backup's rows in the partitions that were read last."""
         self._rules: dict[int, ConflictRule] = {}
         self._catalog_id, self._skipped = -1, frozenset[str]()
 
-    def run(self, until_ms: int) -> Source:
+    def run(self, until_ms: int, choose: ChooseProcesses) -> Source:
         backup = self._span.backup
         self._catalog.read(backup, RECORDS, self._keyring)  # checks the key
         point, schema = self._spool_log(until_ms)
@@ -191,8 +207,22 @@ class _Replay:
         if self._table is not None:  # The location may then fail without harm to the restore.
             for key, record in self._read_backup():
                 self._spool.add(key, bytes(_ORDINAL_BYTES) + record)
-        items = sum(1 for _ in self._group_copies())
-        return Source(self._build_manifest(point, schema, items), self._read_records, schema.users)
+            self._check_saved_rows(self._saved_rows)
+        spooled_bytes, is_whole = self._spool.total_bytes, self._table is None
+        if (processes := choose(spooled_bytes + (backup.snapshot.bytes if is_whole else 0))) > 1:
+            self._spool.flush()
+        ranges = split_partitions(backup.snapshot.partitions, processes)
+        counts = run_offline(self._count, ranges, processes)
+        if is_whole:
+            self._check_saved_rows(sum(saved for _, saved in counts))
+        manifest = self._build_manifest(point, schema, sum(items for items, _ in counts))
+        shares = [partial(self._read_records, partitions) for partitions in ranges]
+        return Source(manifest, self._read_records, schema.users, processes, shares)
+
+    def _count(self, partitions: range) -> tuple[int, int]:
+        """Return the number of items, and that of the backup's rows."""
+        items = sum(1 for _ in self._group_copies(partitions))
+        return items, self._saved_rows
 
     def _is_wanted(self, name: str) -> bool:
         table = self._table
@@ -241,35 +271,39 @@ class _Replay:
                     continue
             self._spool.add(key, ordinal + record)
 
-    def _read_backup(self) -> Iterator[Row]:
+    def _read_backup(self, partitions: range = ALL_PARTITIONS) -> Iterator[Row]:
         """Yield the wanted records, and registers with the ballots that they had."""
         backup, count = self._span.backup, 0
-        for key, record in self._catalog.read(backup, RECORDS, self._keyring):
+        for key, record in self._catalog.read(backup, RECORDS, self._keyring, partitions):
             count += 1
             if (rule := self._rules.get(table_of_key(key))) == "strong":
                 saved = Acceptor.decoded(record)
                 yield key, saved._replace(accepted=saved.promised).encoded()
             elif rule is not None:
                 yield key, record
+        self._saved_rows = count
+
+    def _check_saved_rows(self, count: int) -> None:
+        backup = self._span.backup
         if count != backup.snapshot.items:
             raise CorruptData(
                 f"backup {backup.id} has {count:,} of {backup.snapshot.items:,} items"
             )
 
-    def _group_copies(self) -> Iterator[tuple[ItemKey, Iterator[Row]]]:
+    def _group_copies(self, partitions: range) -> Iterator[tuple[ItemKey, Iterator[Row]]]:
         rows: Iterator[Row] = (
             (key, value[_ORDINAL_BYTES:])
-            for key, value in self._spool.read()
+            for key, value in self._spool.read(partitions)
             if value[:_ORDINAL_BYTES] <= self._ordinal and table_of_key(key) in self._rules
         )
         if self._table is None:
-            rows = merge(self._read_backup(), rows, key=itemgetter(0))
+            rows = merge(self._read_backup(partitions), rows, key=itemgetter(0))
         for key, copies in groupby(rows, itemgetter(0)):
             if table_of_key(key) != self._catalog_id or name_items(key) not in self._skipped:
                 yield key, copies
 
-    def _read_records(self) -> Iterator[Row]:
-        for key, rows in self._group_copies():
+    def _read_records(self, partitions: range = ALL_PARTITIONS) -> Iterator[Row]:
+        for key, rows in self._group_copies(partitions):
             rule, copies, size = self._rules[table_of_key(key)], dict[bytes, None](), 0
             for _, record in rows:
                 if size >= MERGE_BYTES_MAX:

@@ -16,7 +16,7 @@ class Connection(NamedTuple):
     """The first message to a worker. Pairs of a function and a job follow."""
 
     options: dict[str, Any]
-    """The arguments of `Database`."""
+    """The arguments of `Database`; empty if the jobs need no cluster."""
     is_administrative: bool
 
 

@@ -9,6 +9,7 @@ import pickle
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from itertools import chain, islice, pairwise
 from subprocess import PIPE
 from typing import Any, TypeVar
@@ -28,6 +29,7 @@ from dynamo_client.transfer.progress import run_concurrently
 
 Job = TypeVar("Job")
 Result = TypeVar("Result")
+Db = TypeVar("Db", bound=Database | None)
 Report = Callable[[int], None]
 """Takes the number of items completed since its last call."""
 
@@ -46,16 +48,17 @@ class WorkerFailed(DynamoError):
     kind = "worker failed"
 
 
-def choose_processes(db: Database, wanted: int | None, data_bytes: int) -> int:
+def choose_processes(db: Database | None, wanted: int | None, data_bytes: int) -> int:
     """Return `wanted`, or a number that suits the cores and the data. Raises InvalidRequest."""
+    is_embedded = db is not None and db._embedded is not None
     if wanted is None:
         # In a server that embeds Python, `sys.executable` is that server.
-        if db._embedded is not None or "python" not in os.path.basename(sys.executable or ""):
+        if is_embedded or "python" not in os.path.basename(sys.executable or ""):
             return 1
         return max(1, min(count_workers(), DEFAULT_PROCESSES, data_bytes // BYTES_PER_PROCESS))
     if type(wanted) is not int or wanted not in PROCESS_COUNTS:
         raise InvalidRequest(f"processes must be 1 to {PROCESS_COUNTS[-1]}, not {wanted!r}")
-    if wanted > 1 and db._embedded is not None:
+    if wanted > 1 and is_embedded:
         raise InvalidRequest(f"an embedded store cannot use {wanted} processes; omit the option")
     return wanted
 
@@ -68,8 +71,8 @@ def split_partitions(partitions: int, processes: int) -> list[range]:
 
 
 async def run_jobs(
-    db: Database,
-    function: Callable[[Database, Job, Report], Awaitable[Result]],
+    db: Db,
+    function: Callable[[Db, Job, Report], Awaitable[Result]],
     jobs: Iterable[Job],
     processes: int,
     *,
@@ -98,8 +101,24 @@ async def run_jobs(
     return [results[number] for number in sorted(results)]
 
 
+def run_offline(
+    function: Callable[[Job], Result], jobs: Iterable[Job], processes: int
+) -> list[Result]:
+    """Like `run_jobs`, for a blocking function that needs no cluster. Blocks."""
+    if processes == 1:
+        return [*map(function, jobs)]
+    call = partial(_call_blocking, function)
+    return asyncio.run(run_jobs(None, call, jobs, processes, report=lambda _: None))
+
+
+async def _call_blocking(
+    function: Callable[[Job], Result], db: None, job: Job, report: Report
+) -> Result:
+    return function(job)
+
+
 @asynccontextmanager
-async def _start_worker(db: Database) -> AsyncIterator[asyncio.subprocess.Process]:
+async def _start_worker(db: Database | None) -> AsyncIterator[asyncio.subprocess.Process]:
     try:
         worker = await asyncio.create_subprocess_exec(
             *python_command(f"{__package__}.worker"),
@@ -139,8 +158,10 @@ async def _call(worker: asyncio.subprocess.Process, request: object, report: Rep
             return message.result
 
 
-def _describe_connection(db: Database) -> Connection:
+def _describe_connection(db: Database | None) -> Connection:
     """Add the addresses in use to the seeds, which may have left the cluster by now."""
+    if db is None:
+        return Connection({}, False)
     links = db._require_router().links
     linked = [Seed(*peer.route) for peer in links.peers.values() if peer.link and peer.route]
     options = {

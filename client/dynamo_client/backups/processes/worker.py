@@ -7,6 +7,7 @@ import signal
 import sys
 import traceback
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from threading import Thread
 
@@ -30,7 +31,8 @@ async def _serve() -> None:
     try:
         connection: Connection = pickle.loads(await inbox.get())
         is_administrative.set(connection.is_administrative)
-        async with Database(codec=RAW, **connection.options) as db:
+        options = connection.options
+        async with Database(codec=RAW, **options) if options else nullcontext() as db:
             while True:
                 function, job = pickle.loads(await inbox.get())
                 _send(Finished(await function(db, job, lambda items: _send(Advanced(items)))))

@@ -5,10 +5,12 @@ A full backup has no parent. A backup can be restored if it and all its ancestor
 Invariant: whatever is wrong with a backup affects only that backup and those that build on it.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, InvalidRequest
+from dynamo_client.backups.processes.pool import run_offline, split_partitions
 from dynamo_client.backups.repository.chains import ALL_PARTITIONS, ChainReader
 from dynamo_client.backups.repository.files import LocationError, MissingFile, StoredFile
 from dynamo_client.backups.repository.layout import (
@@ -130,12 +132,24 @@ class Catalog:
         partitions: range = ALL_PARTITIONS,
     ) -> Iterator[Row]:
         """Return a backup's stream in key order. Raises KeyUnavailable, CorruptData."""
-        chain = [backup] if stream == USERS else self.chain(backup)
-        return ChainReader(self.location, chain, stream, keyring).read(partitions)
+        return self._open(backup, stream, keyring).read(partitions)
 
-    def verify(self, backup: Backup, stream: str, keyring: Keyring | None) -> None:
+    def split(
+        self, backup: Backup, stream: str, keyring: Keyring | None, processes: int
+    ) -> list[Callable[[], Iterator[Row]]]:
+        """Return picklable readers of consecutive parts of a stream. Raises KeyUnavailable."""
+        read = self._open(backup, stream, keyring).read
+        if processes == 1:
+            return [read]
+        ranges = split_partitions(backup.snapshot.partitions, processes)
+        return [partial(read, partitions) for partitions in ranges]
+
+    def verify(
+        self, backup: Backup, stream: str, keyring: Keyring | None, processes: int = 1
+    ) -> None:
         """Read all of a stream. Raises KeyUnavailable, CorruptData."""
-        count = sum(1 for _ in self.read(backup, stream, keyring))
+        readers = self.split(backup, stream, keyring, processes)
+        count = sum(run_offline(_count_rows, readers, processes))
         if stream in (RECORDS, INDEX) and count != backup.snapshot.items:
             raise CorruptData(
                 f"backup {backup.id} has {count:,} of {backup.snapshot.items:,} items; "
@@ -157,6 +171,10 @@ class Catalog:
             self.location.delete(chunk)
         for file in files:
             self.location.delete(file)
+
+    def _open(self, backup: Backup, stream: str, keyring: Keyring | None) -> ChainReader:
+        chain = [backup] if stream == USERS else self.chain(backup)
+        return ChainReader(self.location, chain, stream, keyring)
 
     def _load(self, id: str, backup: Backup | None) -> None:
         try:
@@ -202,3 +220,7 @@ class Catalog:
             self.damaged.add(id)
         if is_incomplete:
             self._incomplete.add(id)
+
+
+def _count_rows(read: Callable[[], Iterator[Row]]) -> int:
+    return sum(1 for _ in read())

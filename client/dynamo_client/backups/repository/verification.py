@@ -17,7 +17,9 @@ SAMPLE_BYTES, SAMPLES = 8 << 20, 23
 backup of a chain of the default length."""
 
 
-def verify_backup(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> None:
+def verify_backup(
+    catalog: Catalog, backup: Backup, keyring: Keyring | None, processes: int = 1
+) -> None:
     """Decode every file of a backup and its ancestors. Blocks. Raises DynamoError.
 
     Success clears earlier findings, so a file can be repaired from a copy.
@@ -25,7 +27,7 @@ def verify_backup(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> 
     chain = catalog.chain(backup)
     with recording_damage(catalog, backup):
         for stream in (RECORDS, INDEX, ROOTS):
-            catalog.verify(backup, stream, keyring)
+            catalog.verify(backup, stream, keyring, processes if stream == RECORDS else 1)
         for each in chain:
             catalog.verify(each, USERS, keyring)
     for each in chain:

@@ -32,13 +32,15 @@ async def decide_items(
     manifest: Manifest, table: str, batches: AsyncIterator[list[Row]]
 ) -> Batches:
     """Yield a table's items. Those with an intent come last. Raises CannotDecode, CorruptData."""
-    decoder = _Decoder(manifest, table)
+    decoder = ItemDecoder(manifest, table)
     async for batch in batches:
         yield await asyncio.to_thread(decoder.take_settled, batch)
     yield await asyncio.to_thread(decoder.take_claimed)
 
 
-class _Decoder:
+class ItemDecoder:
+    """Returns settled items at once, and keeps those with an intent until it has every mark."""
+
     def __init__(self, manifest: Manifest, table: str) -> None:
         ids = {saved["name"]: saved["id"] for saved in manifest.tables}
         self._items, self._commits = ids[layout.name_items(table)], ids.get(layout.COMMITS)
@@ -69,6 +71,12 @@ class _Decoder:
             elif envelope.image is not None:
                 settled.append(Record(key, sort_key, decode_image(envelope.image)))
         return settled
+
+    def absorb(self, other: "ItemDecoder") -> None:
+        """Add the marks and intents of other partitions."""
+        self._marks.write(other._marks.getvalue())
+        self._claimed += other._claimed
+        self._unreadable |= other._unreadable
 
     def take_claimed(self) -> list[Record]:
         self._marks.seek(0)

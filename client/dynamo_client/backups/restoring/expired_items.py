@@ -3,6 +3,7 @@
 Expiry times are absolute, so a restore brings back a wrong one too. It must not do so silently.
 """
 
+import asyncio
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -23,10 +24,12 @@ from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import Definition, load_field
 from dynamo.transactions.storage.envelope import decode_envelope, decode_image, unpack
 from dynamo.util.quantities import format_count
+from dynamo_client.backups.processes.pool import Report
 from dynamo_client.backups.repository.streams import Row
 from dynamo_client.backups.restoring.transactional import name_catalog_entry
 from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.backups.sources import Source
+from dynamo_client.database import Database
 from dynamo_client.transfer.expiries import LiveValues, list_live_values
 
 
@@ -69,19 +72,19 @@ def warn_of_expired(table: str, count: int) -> None:
 class ExpiryCount:
     """Counts the expired items of all tables while a restore of the cluster reads them."""
 
-    def __init__(self, source: Source, now_ms: int) -> None:
-        self._source, self._now_ms = source, now_ms
-        self._ids = {table["name"]: table["id"] for table in source.manifest.tables}
+    def __init__(self, manifest: Manifest, now_ms: int) -> None:
+        self._manifest, self._now_ms = manifest, now_ms
+        self._ids = {table["name"]: table["id"] for table in manifest.tables}
         self._counts = Counter[str]()
         self._fields: dict[int, tuple[str, Field]] = {}
         """The transactional tables that have an expiry field, by the id of their items' table."""
 
-    def read_records(self) -> Iterator[Row]:
+    def read_records(self, source: Source) -> Iterator[Row]:
         """Stands in for `Source.read_records`."""
-        manifest, catalog = self._source.manifest, self._ids.get(layout.CATALOG)
+        manifest, catalog = self._manifest, self._ids.get(layout.CATALOG)
         plain = {t["id"]: t for t in manifest.tables if not (catalog and is_internal(t["name"]))}
         taken_ms, counts = find_taken_ms(manifest, self._now_ms), Counter[str]()
-        for key, record in self._source.read_records():
+        for key, record in source.read_records():
             try:
                 if table := plain.get(id := table_of_key(key)):
                     values = read_values(record, table["conflict_rule"], taken_ms)
@@ -93,21 +96,36 @@ class ExpiryCount:
             yield key, record
         self._counts = counts
 
-    def report(self) -> None:
-        """Warn of each table. Blocks: expiry fields are known only now, and need another pass."""
-        counts = self._counts.copy()
+    def absorb(self, other: "ExpiryCount") -> None:
+        """Add the count of other partitions."""
+        self._counts += other._counts
+        self._fields |= other._fields
+
+    async def report(self, db: Database, source: Source) -> None:
+        """Warn of each table. Expiry fields are known only now, and need another pass."""
+        counts = self._counts
         try:
-            for key, record in self._source.read_records() if self._fields else ():
+            if self._fields:
+                counts = sum(await source.run(db, self._count_by_field), counts)
+        except DynamoError as error:
+            warn("restore", f"it is complete, but not all expired items were counted: {error}")
+        for name, count in sorted(counts.items()):
+            warn_of_expired(name, count)
+
+    async def _count_by_field(self, db: Database, share: Source, report: Report) -> Counter[str]:
+        counts = Counter[str]()
+
+        def count() -> None:
+            for key, record in share.read_records():
                 if (found := self._fields.get(table_of_key(key))) is None:
                     continue
                 with suppress(CannotDecode, CorruptData):
                     if payload := read_register(record).payload:
                         value = decode_image(decode_envelope(payload).image)
                         counts[found[0]] += is_expired_item(found[1], value, self._now_ms)
-        except DynamoError as error:
-            warn("restore", f"it is complete, but not all expired items were counted: {error}")
-        for name, count in sorted(counts.items()):
-            warn_of_expired(name, count)
+
+        await asyncio.to_thread(count)
+        return counts
 
     def _note_table(self, name: str, definition: Definition) -> None:
         items, expiry = self._ids.get(layout.name_items(name)), load_field(definition.expiry)

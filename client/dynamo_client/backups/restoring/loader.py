@@ -25,6 +25,7 @@ from dynamo.model.restores import Restore
 from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage import layout
 from dynamo.transactions.values import Record, Unchecked
+from dynamo_client.backups.processes.pool import Report
 from dynamo_client.backups.restoring.closed_table import (
     close_tables,
     connect_as_restorer,
@@ -39,7 +40,6 @@ from dynamo_client.transactions.table import TransactionalTable
 from dynamo_client.transfer.progress import (
     CONCURRENT_ROWS,
     TRANSFER_TIMEOUT_MS,
-    Progress,
     retry_transient,
     run_concurrently,
 )
@@ -55,6 +55,8 @@ class Target(NamedTuple):
     """The connection to write with."""
     is_new: bool
     """Whether the table belongs to this load, and is dropped if that is given up."""
+    restore: Restore | None = None
+    """What admits further connections; None if the cluster cannot close tables."""
 
 
 @asynccontextmanager
@@ -93,7 +95,7 @@ async def close_target(
             await open_tables(db, restore)
             raise
         try:
-            yield Target(restorer, bool(restore.created))
+            yield Target(restorer, bool(restore.created), restore)
         except BaseException as error:
             if not is_job:
                 await _handle_failure(db, restore, error)
@@ -106,7 +108,7 @@ async def write_items(
     batches: Batches,
     *,
     is_leased: Callable[[], bool] | None = None,
-    progress: Progress | None = None,
+    report: Report = lambda _: None,
 ) -> None:
     """Put the items without checking them, and retry across node restarts. Raises DynamoError.
 
@@ -123,8 +125,7 @@ async def write_items(
         for start in range(0, len(batch), CONCURRENT_ROWS):
             chunk = batch[start : start + CONCURRENT_ROWS]
             await run_concurrently(map(write, chunk))
-            if progress is not None:
-                progress.add(len(chunk))
+            report(len(chunk))
 
 
 async def give_up(db: Database, restore: Restore) -> None:
@@ -155,7 +156,7 @@ async def fill_table(
 
     names = layout.name_items(table.name), layout.name_rows(table.name)
     try:
-        async with close_target(db, names, table.id, check, is_job=True) as (restorer, _):
+        async with close_target(db, names, table.id, check, is_job=True) as (restorer, _, _):
             await check(restorer)
             await write_items(restorer.transactions.table(table), batches, is_leased=is_leased)
             await restorer.transactions.flush()

@@ -10,6 +10,7 @@ from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import decode_document_value
 from dynamo.records.expiry_times import NEVER
+from dynamo_client.backups.processes.pool import Report
 from dynamo_client.backups.restoring.expired_items import (
     find_taken_ms,
     has_expired_value,
@@ -22,7 +23,6 @@ from dynamo_client.transfer.importer import TableWriter, compute_ttl
 from dynamo_client.transfer.progress import (
     CONCURRENT_ROWS,
     TRANSFER_TIMEOUT_MS,
-    Progress,
     run_concurrently,
 )
 from dynamo_client.transfer.rows import ExactBytes, Row
@@ -62,7 +62,7 @@ class SavedValues:
 
 
 async def copy_values(
-    db: Database, values: SavedValues, table: dict[str, Any], is_empty: bool, progress: Progress
+    db: Database, values: SavedValues, table: dict[str, Any], is_empty: bool, report: Report
 ) -> None:
     """`is_empty` promises that no item exists or can appear. Raises DynamoError."""
     target, rule = table["name"], table["conflict_rule"]
@@ -78,7 +78,7 @@ async def copy_values(
                 await run_concurrently(_write_document(db, target, row, now_ms) for row in chunk)
             else:
                 await writer.write([*map(_keep_bytes, chunk)])
-        progress.add(count)
+        report(count)
 
 
 def _keep_bytes(row: Row) -> Row:

@@ -7,6 +7,8 @@ nodes have new actor ids, so no dot is reused.
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable
+from functools import partial
+from typing import NamedTuple
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.snapshot import (
@@ -22,6 +24,8 @@ from dynamo.records.fingerprint import fingerprint
 from dynamo.ring import partition_of, token_of
 from dynamo.strong.gc.floors import FLOORS_ROW, Floor, encode_floors
 from dynamo_client._cluster.view import View
+from dynamo_client.backups.processes.pool import Report
+from dynamo_client.backups.restoring.expired_items import ExpiryCount
 from dynamo_client.backups.restoring.renumbering import Renumbering, Row
 from dynamo_client.backups.restoring.restore_control import RETRY_PAUSE_MS, request
 from dynamo_client.backups.snapshots.manifest import VERSION_FLOOR
@@ -31,12 +35,22 @@ from dynamo_client.transfer.progress import Progress, run_concurrently
 
 BATCH_ITEMS = 512
 """Records per batch. Raising it speeds up a restore but pauses the nodes for longer."""
+BATCHES_IN_FLIGHT = 2
+"""Per process. One is read while the nodes sync the other. Raising it takes more memory."""
 
 TREE_TIMEOUT_S = 600.0
 """How long a node may take to build the Merkle trees of one more partition."""
 
 Digests = dict[tuple[int, int], int]
 """Merkle roots by (partition, placement)."""
+
+
+class _Sent(NamedTuple):
+    """What the loading of one share has found."""
+
+    digests: Digests
+    renumbering: Renumbering
+    expiries: ExpiryCount
 
 
 class RecordLoader:
@@ -47,6 +61,7 @@ class RecordLoader:
         self._db, self._view, self._source, self._nodes = db, view, source, nodes
         self._tables = {saved["id"]: view.table(saved["name"]) for saved in source.manifest.tables}
         self._expected: Digests = defaultdict(int)
+        self.expiries = ExpiryCount(source.manifest, db.time_ms())
 
     async def load(self, gap: int, progress: Progress) -> list[int]:
         """Send all records, and return the partitions in which an owner then has other data.
@@ -55,9 +70,12 @@ class RecordLoader:
         """
         renumbering = Renumbering(self._source.manifest, gap)
         await self._send_floors(gap)
-        async for records in self._source.batches(BATCH_ITEMS):
-            await self._send(renumbering.apply(*row) for row in records)
-            progress.add(len(records))
+        job = partial(_load_share, self._view.ring.epoch, self._nodes, gap)
+        for sent in await self._source.run(self._db, job, progress.add):
+            renumbering.absorb(sent.renumbering)
+            self.expiries.absorb(sent.expiries)
+            for place, digest in sent.digests.items():
+                self._expected[place] ^= digest
         await self._send(renumbering.build_missing_heads())
         differing: set[int] = set()
         for node in self._view.rings.members:
@@ -65,6 +83,24 @@ class RecordLoader:
                 if self._expected.get(place, 0) != digest:
                     differing.add(place[0])
         return sorted(differing)
+
+    async def send_share(self, gap: int, report: Report) -> _Sent:
+        """Send the source's records from this process. Raises DynamoError."""
+        source, renumbering = self._source, Renumbering(self._source.manifest, gap)
+        counted = source._replace(read_records=partial(self.expiries.read_records, source))
+        batches, reading = counted.batches(BATCH_ITEMS), asyncio.Lock()
+
+        async def read() -> list[Row] | None:
+            async with reading:
+                return await anext(batches, None)
+
+        async def send() -> None:
+            while records := await read():
+                await self._send(renumbering.apply(*row) for row in records)
+                report(len(records))
+
+        await run_concurrently(send() for _ in range(BATCHES_IN_FLIGHT))
+        return _Sent(self._expected, renumbering, self.expiries)
 
     async def _send(self, records: Iterable[Row]) -> None:
         """Store records durably on all of their owners."""
@@ -98,6 +134,15 @@ class RecordLoader:
             for node, rows in by_node.items()
             if node in self._nodes
         )
+
+
+async def _load_share(
+    epoch: int, nodes: set[NodeId], gap: int, db: Database, share: Source, report: Report
+) -> _Sent:
+    await db._require_router().learn(epoch)
+    if (view := db.view()).ring.epoch != epoch:
+        raise Failure(Code.WRONG_RING, "the ring or tables have changed; restore again").error()
+    return await RecordLoader(db, view, share, nodes).send_share(gap, report)
 
 
 async def fetch_digests(db: Database, node: NodeId) -> Digests:

@@ -81,6 +81,11 @@ class Renumbering:
         )
         return stored_key, replace_register(record, register)
 
+    def absorb(self, other: "Renumbering") -> None:
+        """Add what a pass over other partitions has seen."""
+        self._shards |= other._shards
+        self._shards_with_head |= other._shards_with_head
+
     def build_missing_heads(self) -> list[Row]:
         """After the last record, return the heads of the shards that had no change yet."""
         register = Register(self._gap + 1, self._move_head(Head()))

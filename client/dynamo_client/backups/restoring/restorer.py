@@ -33,7 +33,6 @@ from dynamo_client._cluster.view import View
 from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
 from dynamo_client.backups.regions.scope import describe_gaps
 from dynamo_client.backups.regions.survey import list_away
-from dynamo_client.backups.restoring.expired_items import ExpiryCount
 from dynamo_client.backups.restoring.record_loader import RecordLoader
 from dynamo_client.backups.restoring.record_loader import fetch_digests as fetch_digests
 from dynamo_client.backups.restoring.renumbering import compute_gap
@@ -103,12 +102,10 @@ async def restore_source(
     map_regions: Renames,
 ) -> Restored:
     """Like `restore`, for records that were read from the location `name`."""
-    manifest, expiries = source.manifest, ExpiryCount(source, db.time_ms())
+    manifest = source.manifest
     tables = [fit_limits(table, db.view().limits) for table in manifest.tables]
-    source = Source(replace(manifest, tables=tables), expiries.read_records, source.users)
+    source = source._replace(manifest=replace(manifest, tables=tables))
     restored = await _restore(db, source, name, progress, with_users, discard_existing, map_regions)
-    if not restored.differing:
-        await asyncio.to_thread(expiries.report)
     return Restored(manifest, restored.differing)
 
 
@@ -231,6 +228,7 @@ async def _restore_once(
             topology.epoch,
         )
         await db._lookup.wait_for_propagation()
+        await loader.expiries.report(db, source)
     return Restored(manifest, differing)
 
 
@@ -348,9 +346,12 @@ async def _restore_without_epochs(
         raise InvalidRequest(_RESTORED_ALREADY)
     for saved in missing:
         await create_table(db, saved, regions)
-    differing = await RecordLoader(db, db.view(), source, unfinished).load(0, progress)
+    loader = RecordLoader(db, db.view(), source, unfinished)
+    differing = await loader.load(0, progress)
     await finish()
     await _broadcast(db, END_RESTORE)
+    if not differing:
+        await loader.expiries.report(db, source)
     return Restored(manifest, differing)
 
 

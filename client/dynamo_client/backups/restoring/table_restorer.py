@@ -16,7 +16,7 @@ from dynamo.inputs.errors import warn
 from dynamo.messages.snapshot import TRANSACTION_PREFIX
 from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.restores import RESTORING_FLAG, Restore
-from dynamo.transactions.schema import Field, TableInfo, TableSpec
+from dynamo.transactions.schema import TableInfo, TableSpec
 from dynamo.transactions.storage import layout
 from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
@@ -26,14 +26,17 @@ from dynamo_client.backups.restoring import transactional
 from dynamo_client.backups.restoring.closed_table import (
     find_table_restore,
 )
-from dynamo_client.backups.restoring.committed_items import BATCH_RECORDS, Batches, decide_items
+from dynamo_client.backups.restoring.committed_items import Batches
 from dynamo_client.backups.restoring.expired_items import (
-    is_expired_item,
     warn_of_expired,
 )
-from dynamo_client.backups.restoring.loader import close_target, give_up, write_items
-from dynamo_client.backups.restoring.plain_values import SavedValues, copy_values
+from dynamo_client.backups.restoring.loader import close_target, give_up
 from dynamo_client.backups.restoring.restorer import check_table, create_table, warn_if_partial
+from dynamo_client.backups.restoring.table_shares import (
+    copy_items,
+    copy_plain_table,
+    copy_transactional_table,
+)
 from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.backups.snapshots.table_settings import (
     fit_limits,
@@ -77,7 +80,8 @@ class SavedItems(NamedTuple):
     spec: TableSpec
     replication: dict[str, Any]
     """The saved settings of its items' table."""
-    batches: Batches
+    batches: Batches | Source
+    """The items, or the records that hold them."""
 
 
 async def restore_table(
@@ -115,7 +119,7 @@ async def restore_items(
     """Like `restore_table`, for a transactional table. Raises DynamoError."""
     name, items = options.as_table or saved.name, saved.replication
     spec = transactional.copy_spec(saved.spec, options.ignore_ttl)
-    regions, expired = build_region_map(db, saved.manifest, options.map_regions), 0
+    regions = build_region_map(db, saved.manifest, options.map_regions)
 
     async def check(db: Database) -> bool:
         info = await transactional.find_target(db, spec, name)
@@ -134,19 +138,12 @@ async def restore_items(
             )
         return info is not None
 
-    async def read_items(expiry: Field | None) -> Batches:
-        nonlocal expired
-        async for batch in saved.batches:
-            if expiry is not None:
-                now_ms = db.time_ms()
-                expired += sum(is_expired_item(expiry, each.value, now_ms) for each in batch)
-            yield batch
-
     tables, source = (
         (layout.name_items(name), layout.name_rows(name)),
         _name_source(saved.manifest, options),
     )
-    async with close_target(db, tables, source, check) as (restorer, is_new):
+    async with close_target(db, tables, source, check) as closed:
+        restorer, is_new, _ = closed
         placed = regions.place(items) if is_new else {}
         info = await transactional.open_target(restorer, spec, name, placed or None)
         if is_new and not placed:
@@ -154,10 +151,12 @@ async def restore_items(
         if is_new and "regions" in items:
             await restorer.tables()  # refreshes the view
             warn_if_misplaced(items, restorer.view().table(tables[0]), regions)
-        table = restorer.transactions.table(info)
         with _explain_limits(saved.name):
-            await write_items(table, read_items(info.spec.expiry), progress=progress)
-        await restorer.transactions.flush()
+            expired = await (
+                copy_transactional_table(closed, saved.batches, saved.name, info, progress.add)
+                if isinstance(saved.batches, Source)
+                else copy_items(restorer, info, saved.batches, progress.add)
+            )
     warn_of_expired(saved.name, expired)
     return RestoredTable(saved.manifest, name, progress.count, is_new)
 
@@ -182,8 +181,7 @@ def _open_items(source: Source, info: TableInfo) -> SavedItems:
     # During a move, the index table has the regions to which the items are going.
     moved = by_name.get(layout.name_rows(info.name), items).get("regions")
     items = items | {"regions": moved, "n": sum(n for _, n in moved)} if moved else items
-    batches = decide_items(source.manifest, info.name, source.batches(BATCH_RECORDS))
-    return SavedItems(source.manifest, info.name, info.spec, items, batches)
+    return SavedItems(source.manifest, info.name, info.spec, items, source)
 
 
 def _name_source(manifest: Manifest, options: TableOptions) -> str:
@@ -219,18 +217,26 @@ async def _restore_plain(
         return exists
 
     name = _name_source(source.manifest, options)
-    async with close_target(db, (target,), name, check) as (restorer, is_new):
+    async with close_target(db, (target,), name, check) as closed:
+        restorer, is_new, _ = closed
         is_empty = not check_table(restorer.view(), table)
         if is_empty:
             table = fit_limits(table, restorer.view().limits)
             await create_table(restorer, table, regions)
             if "regions" in table:
                 warn_if_misplaced(without_limits(table), restorer.view().table(target), regions)
-        values = SavedValues(restorer, source, table, options.ignore_ttl)
+        is_empty = is_empty and restorer is not db
         with _explain_limits(saved["name"]):
-            await copy_values(restorer, values, table, is_empty and restorer is not db, progress)
+            expired = await copy_plain_table(
+                closed,
+                source,
+                table,
+                progress.add,
+                ignore_ttl=options.ignore_ttl,
+                is_empty=is_empty,
+            )
         await _wait_for_regions(restorer, target)
-    warn_of_expired(saved["name"], values.expired)
+    warn_of_expired(saved["name"], expired)
     return RestoredTable(source.manifest, target, progress.count, is_new)
 
 

@@ -31,7 +31,7 @@ from dynamo_client.backups.continuous.restorable import (
 )
 from dynamo_client.backups.continuous.trials import TrialSchedule, run_trial
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
-from dynamo_client.backups.processes.pool import PROCESS_COUNTS
+from dynamo_client.backups.processes.pool import choose_processes
 from dynamo_client.backups.regions.scope import describe_gaps
 from dynamo_client.backups.repository import retention
 from dynamo_client.backups.repository.catalog import Catalog
@@ -50,6 +50,7 @@ from dynamo_client.cli.commands.snapshot import (
     FromRegions,
     KeyFile,
     Plaintext,
+    Processes,
     describe_lacking,
     describe_regions,
 )
@@ -86,15 +87,6 @@ FullEvery = Annotated[
     int,
     typer.Option(
         min=1, max=CHAIN_LENGTHS[-1], metavar="N", help="Make every Nth backup a full one."
-    ),
-]
-Processes = Annotated[
-    int | None,
-    typer.Option(
-        min=1,
-        max=PROCESS_COUNTS[-1],
-        metavar="N",
-        help="Share the partitions among N processes. Default: up to 4, by cores and size.",
     ),
 ]
 
@@ -306,6 +298,7 @@ def verify(
             "--trial", help="Also replay and decode each table's latest state, as a restore would."
         ),
     ] = False,
+    processes: Processes = None,
 ) -> None:
     """Read and check all files of a backup, its ancestors and its log. Needs no cluster.
 
@@ -316,17 +309,21 @@ def verify(
         if result := verify_on_demand(location, backup, cluster, key_file):
             if trial:
                 raise InvalidRequest("an on-demand backup has no trial restore; omit --trial")
+            if processes not in (None, 1):
+                raise InvalidRequest("one process verifies an on-demand backup; omit --processes")
             finish(context, result)
         catalog = Catalog(open_location(location))
         clusters = Clusters(catalog)
         chosen = clusters.select(backup, cluster)
         owner = None if backup is not None else clusters.choose(cluster)
         ids, keyring = owner.ids if owner else [chosen.id], load_optional_keyring(key_file)
-        lines = [_verify(catalog, chosen, keyring)]
+        lines = [_verify(catalog, chosen, keyring, processes)]
         catalog = catalog.reload()  # A verification may have cleared a finding.
         figure = find_restorable(catalog, ids, _read_clock_ms())
         needed = {each.backup for each in figure.own_tables.values() if each} - {chosen.id}
-        lines += [_verify(catalog, catalog.backups[id], keyring) for id in sorted(needed)]
+        lines += [
+            _verify(catalog, catalog.backups[id], keyring, processes) for id in sorted(needed)
+        ]
         report = _describe(chosen) | {"latest": _describe_tables(figure)}
         lines += describe_times(figure.tables)
         if trial:
@@ -488,8 +485,11 @@ def _show_trial(context: typer.Context, failure: str) -> None:
     show(context, CommandResult(DONE, report, lines, notes))
 
 
-def _verify(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> str:
-    verify_backup(catalog, backup, keyring)
+def _verify(
+    catalog: Catalog, backup: Backup, keyring: Keyring | None, processes: int | None
+) -> str:
+    processes = choose_processes(None, processes, backup.snapshot.bytes)
+    verify_backup(catalog, backup, keyring, processes)
     points = verify_log(catalog, backup.id, keyring)
     line = f"{backup.id}: intact, {backup.snapshot.items:,} items"
     return line if points is None else f"{line}, {format_count(points, 'restore point')}"

@@ -7,6 +7,7 @@ import typer
 from dynamo.errors import InvalidRequest
 from dynamo.util.quantities import format_count
 from dynamo_client import backups
+from dynamo_client.backups.processes.pool import PROCESS_COUNTS
 from dynamo_client.backups.regions.scope import Scope
 from dynamo_client.backups.restoring.restorer import Restored
 from dynamo_client.backups.restoring.table_restorer import RestoredTable, abort_table_restore
@@ -19,6 +20,15 @@ from dynamo_client.cli.runner import progress_reporter, run
 from dynamo_client.database import Database
 
 Directory = Annotated[str, typer.Argument(metavar="DIR", help="The snapshot directory.")]
+Processes = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=PROCESS_COUNTS[-1],
+        metavar="N",
+        help="Share the partitions among N processes. Default: up to 4, by cores and size.",
+    ),
+]
 KeyFile = Annotated[
     str | None,
     typer.Option(
@@ -55,11 +65,19 @@ _REFUSED_OPTIONS = {
     "": (_TABLE_OPTIONS, "{} applies to one table; add --table"),
     "--table": (("--discard-existing",), "{} applies to a whole cluster; see --overwrite"),
     "--only-users": (
-        (*_TABLE_OPTIONS, "--table", "--at", "--skip-users", "--discard-existing", "--map-regions"),
+        (
+            *_TABLE_OPTIONS,
+            "--table",
+            "--at",
+            "--skip-users",
+            "--discard-existing",
+            "--map-regions",
+            "--processes",
+        ),
         "--only-users restores no table; omit {}",
     ),
     "--abort": (
-        (*_TABLE_OPTIONS, "--at", "--only-users", "--discard-existing"),
+        (*_TABLE_OPTIONS, "--at", "--only-users", "--discard-existing", "--processes"),
         "--abort takes only --table, with the table that was written; omit {}",
     ),
 }
@@ -144,6 +162,7 @@ def restore_(
         str | None,
         typer.Option(metavar="OLD=NEW[,…]", help="Create the tables of a region in another one."),
     ] = None,
+    processes: Processes = None,
 ) -> None:
     """Restore a snapshot or backup into a new cluster of any size. Run it again to resume.
 
@@ -171,10 +190,12 @@ def restore_(
         "--skip-users": skip_users,
         "--discard-existing": discard_existing,
         "--map-regions": map_regions is not None,
+        "--processes": processes is not None,
     }
     source: dict[str, Any] = {"backup": backup, "key_file": key_file, "cluster": cluster}
     options = source | {
         "at": at,
+        "processes": processes,
         "map_regions": map_regions,
         "progress": progress_reporter(context),
     }
