@@ -136,7 +136,11 @@ async def _start_worker(db: Database | None) -> AsyncIterator[asyncio.subprocess
     finally:
         with suppress(ProcessLookupError):
             worker.kill()
-        await worker.communicate()
+        try:
+            await worker.communicate()
+        except asyncio.CancelledError:  # Another worker has failed too, and the loop may end next.
+            await worker.communicate()
+            raise
 
 
 async def _call(worker: asyncio.subprocess.Process, request: object, report: Report) -> Any:
