@@ -80,11 +80,18 @@ class NodeSpace(NamedTuple):
     gives_bytes: int
     holds_bytes: int
     is_relieved: bool
+    replaces_dead: bool = False
+    """Such a node may use its headroom: no tombstone is collected until it has finished."""
+
+    @property
+    def copy_room_bytes(self) -> int:
+        assert self.disk is not None, "the node did not report its disk"
+        return self.disk.room_bytes if self.replaces_dead else self.disk.copy_room_bytes
 
     def lacks_room(self, size_bytes: int) -> bool:
         """Return whether the node is known to be unable to copy that much."""
         disk = self.disk
-        return disk is not None and not self.is_relieved and size_bytes >= disk.copy_room_bytes
+        return disk is not None and not self.is_relieved and size_bytes >= self.copy_room_bytes
 
 
 def estimate_space(
@@ -111,6 +118,10 @@ def estimate_space(
     nodes: dict[NodeId, list[NodeId]] = {}
     for member in sorted(holders.union(*(move.takes for move in moves.values()))):
         nodes.setdefault(node_of(member), []).append(member)
+    silent = holders.difference(disks)
+    removes_dead = any(
+        all(move.gives[at] == move.holds[at] for move in moves.values()) for at in silent
+    )
     spaces = {}
     for node, workers in nodes.items():
         takes = {name: sum(move.takes[at] for at in workers) for name, move in moves.items()}
@@ -121,7 +132,12 @@ def estimate_space(
             disk = Disk(0, disk.capacity_bytes)
         relieved = all(is_relieved(at, moves.values()) for at in workers)
         spaces[node] = NodeSpace(
-            disk, *bound_bytes(takes), bound_bytes(gives)[0], bound_bytes(holds)[0], relieved
+            disk,
+            *bound_bytes(takes),
+            bound_bytes(gives)[0],
+            bound_bytes(holds)[0],
+            relieved,
+            replaces_dead=removes_dead and holders.isdisjoint(workers),
         )
     return spaces
 

@@ -10,7 +10,13 @@ from hypothesis import strategies as st
 from dynamo.model.causal_history import Dot
 from dynamo.model.types import Actor, OperationId, Stamp
 from dynamo.records.codec import compute_mark, decode_record, encode_record
-from dynamo.records.expiry import delete_expired, expired_operations, extend_expiries, live_values
+from dynamo.records.expiry import (
+    delete_expired,
+    expired_operations,
+    extend_expiries,
+    live_values,
+    strip_expired,
+)
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import (
     EMPTY_CONTEXT,
@@ -161,3 +167,18 @@ def test_touch_after_expiry_extends_nothing(moves: list, now: int, before: int, 
         touched = extend_expiries(record, now, until)
         assert over <= expired_operations(touched, now)
         assert set(live_values(touched, before)) >= set(live_values(record, before))
+
+
+@given(steps, rules, st.tuples(moment, moment, moment))
+@settings(max_examples=scale_examples(300))
+def test_stripping_hides_nothing_that_any_replica_has_extended(moves, rule, times) -> None:
+    model = run_steps(rule, moves)
+    (x, y, z), join, now = model.records, model.join, max(times)
+    a, b, c = map(strip_expired, model.records, times)
+    assert join(a, b) == join(b, a)
+    assert join(join(a, b), c) == join(a, join(b, c))
+    assert join(a, x) == x
+    stripped, whole = (
+        live_values(each, now) for each in (join(join(a, b), c), join(join(x, y), z))
+    )
+    assert {value.operation for value in stripped} == {value.operation for value in whole}

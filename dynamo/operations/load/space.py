@@ -65,7 +65,7 @@ def describe_shortage(spaces: Mapping[NodeId, NodeSpace]) -> str:
     """Return why a change certainly does not fit, or an empty string."""
     short = [
         f"{node} must copy about {format_bytes(space.takes_bytes_least)}, but has room for "
-        f"{format_bytes(space.disk.copy_room_bytes)}"
+        f"{format_bytes(space.copy_room_bytes)}"
         for node, space in spaces.items()
         if space.disk is not None and space.lacks_room(space.takes_bytes_least)
     ]

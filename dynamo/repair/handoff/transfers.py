@@ -10,6 +10,7 @@ others include it, because an earlier incarnation of this node may have lost suc
 In a resize, only the resized tables are copied, and by the remaining owners too.
 
 Copying pauses before it takes the headroom for clients' writes, unless the change frees space here.
+The replacement of a dead member does not pause either, because tombstone GC waits for it.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -100,6 +101,7 @@ class Transfers(Rebuild):
         self.done = self.gained & copied
         self._up: set[NodeId] = set()
         self._leaving = frozenset(leaving(old, new)) - lost
+        self._replaced = frozenset(() if me in old.names else leaving(old, new))
         self._late_leavers = frozenset[NodeId]()
         self._unlinked_leavers = frozenset[NodeId]()
         self._began_ms: float | None = None
@@ -144,6 +146,8 @@ class Transfers(Rebuild):
         return {"transfers": {"copied": len(self.done), "of": self.total, **paused}}
 
     def _lacks_headroom(self, in_flight_bytes: int = 0) -> bool:
+        if not self._replaced <= self._up:
+            return False
         return self._keeps_headroom and self._store.copy_room_bytes() <= in_flight_bytes
 
     def _on_complete(self, partition: PartitionId) -> list[Decision]:

@@ -121,6 +121,19 @@ def test_values_are_freed_during_a_stalled(stalled, monkeypatch):
     assert cluster.count(VALUE, (N1, N2)) == 0
 
 
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_only_the_replacement_of_a_dead_owner_uses_its_headroom(is_dead, monkeypatch):
+    cluster = Cluster()
+    cluster.fill()
+    cluster.add(N4)
+    monkeypatch.setattr(cluster.stores[N4], "copy_room_bytes", lambda: 0)
+    if is_dead:
+        cluster.stop(N3)
+    cluster.admin(N1, "replace", N3, N4, "", "", 1.0, *address_of(N4))
+    cluster.run(8000)
+    assert (cluster.cores[N1].kernel.state.rings.target is None) == is_dead
+
+
 def test_a_former_owner_frees_values_that_it_cannot_hand_off():
     cluster = Cluster()
     for number in range(30):

@@ -39,3 +39,11 @@ def test_workers_share_their_free_space() -> None:
 def test_a_node_that_gives_more_than_it_takes_needs_no_headroom() -> None:
     move = STAYS._replace(takes=Counter(n1=1, n2=2), gives=Counter(n1=2, n2=2))
     assert [is_relieved(node, [move]) for node in ("n1", "n2", "n3")] == [True, False, True]
+
+
+def test_only_the_replacement_of_a_dead_member_may_use_its_headroom() -> None:
+    moves = {"only": STAYS._replace(takes=Counter(n3=8), gives=Counter(n2=8))}
+    disks = {"n1": Disk(39 * GIB, GIB), "n3": Disk(0, 40 * GIB)}
+    space = estimate_space(moves, disks, {})["n3"]
+    assert [space.lacks_room(size * GIB) for size in (39, 41)] == [False, True]
+    assert estimate_space(moves, {**disks, "n2": disks["n1"]}, {})["n3"].lacks_room(39 * GIB)
