@@ -21,6 +21,10 @@ from dynamo_node.api.console.views.rendering import PAGES
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long, pytest.mark.external]
 
 MARKUP = "<img src=x onerror=\"document.title='injected'\">"
+COUNT_CLIPPED = (
+    "return [...document.querySelectorAll('.scroll')]"
+    ".filter(each => each.scrollWidth > each.clientWidth).length"
+)
 TIMEOUTS = {"timeout_ms": 20_000, "connect_timeout_ms": 20_000}
 
 
@@ -101,6 +105,11 @@ async def test_browsing_a_busy_cluster(browser: Chrome, tmp_path: Path) -> None:
 
         browser.find_element(By.LINK_TEXT, "Quorums").click()
         await wait_for(browser, "#forecast", r"R \+ W > N")
+
+        browser.set_window_size(1200, 1000)
+        for name in PAGES:
+            browser.get(url if name == "overview" else f"{url}/{name}?table=cart")
+            assert browser.execute_script(COUNT_CLIPPED) == 0, name
 
         phone = {"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": False}
         browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import islice, takewhile
 from math import inf
 from random import Random
 from typing import NamedTuple
@@ -13,6 +14,7 @@ from dynamo.health.findings import ClusterReport
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.messages.security import POLICY_RESPONSE, WHO_AM_I
 from dynamo.model.types import NodeId, TableId
+from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.tables import TableTemplate, fetch_template
 from dynamo_bench.tuning.pbs.measured import Pages, fetch_delays, read_pages
@@ -22,6 +24,8 @@ PROBES = 1000
 """Round trips to each node. A read waits for the slowest of R nodes, so its p99 is about a node's
 p99.7 at R=3. With a few hundred probes, that would be the slowest one."""
 PROBE_S_MAX = 10.0
+IN_FLIGHT_MAX = 16
+"""Per node. Probes overlap, so that a distant node gets as many as a near one."""
 PROBES_PER_S = 300
 """To all nodes together. Back to back, they would miss the time that a process takes to wake."""
 
@@ -82,19 +86,21 @@ async def _probe(
 ) -> dict[str, list[float]]:
     """Time a request that needs no grant and no disk."""
     taken: dict[str, list[float]] = {}
-    until_s, random = time.monotonic() + PROBE_S_MAX, Random(1)
+    clock, begin_s, random = time.monotonic, time.monotonic(), Random(1)
 
     async def probe(node: str) -> None:
         is_old = report.nodes[node].host is None  # release 0.1.0 has no WhoAmI
         kinds = (TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE) if is_old else (WHO_AM_I, POLICY_RESPONSE)
-        for _ in range(PROBES):
-            await asyncio.sleep(random.uniform(0, 2 * len(nodes) / PROBES_PER_S))
-            began_s = time.monotonic()
+
+        async def ask(_: float) -> None:
+            began_s = clock()
             with suppress(Unavailable):
                 await db.ask(NodeId(node), *kinds)
-                taken.setdefault(node, []).append((time.monotonic() - began_s) * 1000)
-            if time.monotonic() > until_s:
-                return
+                taken.setdefault(node, []).append((clock() - began_s) * 1000)
+
+        planned = islice(arrivals(random, PROBES_PER_S / len(nodes), PROBE_S_MAX), PROBES)
+        offsets = takewhile(lambda _: clock() < begin_s + PROBE_S_MAX, planned)
+        await open_loop(ask, offsets, begin_s, clock, in_flight_max=IN_FLIGHT_MAX)
 
     await asyncio.gather(*map(probe, nodes))
     if not taken:

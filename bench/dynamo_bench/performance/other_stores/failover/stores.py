@@ -1,11 +1,13 @@
 """Starts each store on three hosts, with its most important server on the first.
 
 Every store suspects a silent server after DETECTION_MS, and every client retries for DEADLINE_S.
+The other stores get their best case: their clients contact only the etcd members and Sentinels that
+stay healthy. redis-py would otherwise keep trusting a Sentinel that is cut off with the primary.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
@@ -89,11 +91,19 @@ async def open_etcd(stack: AsyncExitStack, directory: Path, hosts: Hosts) -> Fai
             address, directory / name, _place(host, program, *options, *tuning, "--pre-vote")
         )
     await servers.wait_ready(servers.probe_ports)
-    client = EtcdClient(servers.addresses)
+    admin, client = EtcdClient(servers.addresses), EtcdClient(servers.addresses[1:])
+    admin.close_with(stack)
     client.close_with(stack)
 
+    async def put(key: bytes, value: bytes) -> None:
+        """Start over before the client backs off, which would lengthen the pause."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(2 * HEDGE_S):
+                    return await client.put(key, value)
+
     async def probe() -> None:
-        if problem := await client.find_problem(leader=0):
+        if problem := await admin.find_problem(leader=0):
             raise ConnectionError(problem)
 
     await servers.wait_ready(probe)
@@ -102,8 +112,8 @@ async def open_etcd(stack: AsyncExitStack, directory: Path, hosts: Hosts) -> Fai
         victim="the leader",
         pids=servers.pids[:1],
         settings=f"an election timeout of {DETECTION_MS} ms (default 1,000) and pre-vote; the "
-        f"client repeats a request at another member after {HEDGE_S * 1000:g} ms",
-        put=client.put,
+        f"client uses only the healthy members, and retries every {HEDGE_S * 1000:g} ms",
+        put=put,
         get=client.get,
     )
 
@@ -138,7 +148,7 @@ async def open_redis(stack: AsyncExitStack, directory: Path, hosts: Hosts) -> Fa
     for host in hosts.values():
         start(host, host.port + SECOND_PORT, monitoring, "--sentinel")
     addresses = [(host.address, host.port + SECOND_PORT) for host in hosts.values()]
-    sentinels = redis.Sentinel(addresses[::-1], sentinel_kwargs=options, **options)
+    sentinels = redis.Sentinel(addresses[1:], sentinel_kwargs=options, **options)
     for each in sentinels.sentinels:
         stack.push_async_callback(each.aclose)
     primary = await stack.enter_async_context(sentinels.master_for("main"))
