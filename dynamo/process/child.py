@@ -17,6 +17,8 @@ from subprocess import DEVNULL, PIPE, STDOUT, Popen
 from threading import Thread
 from typing import IO, Any
 
+from dynamo.process.spares import PYTHON_MODULE, Spare
+
 TAIL_LINES = 25
 LINE_BYTES_MAX = 16 * 1024
 """Longer lines are split."""
@@ -32,7 +34,7 @@ class ChildProcess:
 
     def __init__(
         self,
-        command: Sequence[str],
+        command: Sequence[str] | Spare,
         *,
         on_stderr: LineHandler = lambda line: None,
         on_stdout: LineHandler | None = None,
@@ -41,7 +43,7 @@ class ChildProcess:
         cwd: Path | None = None,
         env: Mapping[str, str] | None = None,
     ) -> None:
-        """Start `command`. Raises OSError.
+        """Start `command`, or adopt a spare that has been started. Raises OSError.
 
         The handlers run in reader threads. Without `on_stdout`, stdout is merged into stderr.
         """
@@ -49,15 +51,19 @@ class ChildProcess:
         self._line_bytes = line_bytes
         self._exit: Future[int] = Future()
         self._exit.set_running_or_notify_cancel()  # A cancelled `wait` must not cancel it.
-        self._process = Popen(
-            command,
-            stdin=DEVNULL,
-            stdout=PIPE,
-            stderr=PIPE if on_stdout else STDOUT,
-            pass_fds=pass_fds,
-            cwd=cwd,
-            env=env,
-            start_new_session=True,
+        self._process = (
+            command
+            if isinstance(command, Spare)
+            else Popen(
+                command,
+                stdin=DEVNULL,
+                stdout=PIPE,
+                stderr=PIPE if on_stdout else STDOUT,
+                pass_fds=pass_fds,
+                cwd=cwd,
+                env=env,
+                start_new_session=True,
+            )
         )
         self.pid = self._process.pid
         pipes = {self._process.stdout: on_stdout or on_stderr, self._process.stderr: on_stderr}
@@ -120,7 +126,7 @@ class ChildProcess:
 
 def python_command(module: str, *arguments: str) -> Sequence[str]:
     """Return the command that runs `module` in this interpreter."""
-    return (sys.executable, "-P", "-m", module, *arguments)
+    return (*PYTHON_MODULE, module, *arguments)
 
 
 def tie_to_parent(command: Sequence[str], number: Signals = SIGTERM) -> Sequence[str]:

@@ -6,10 +6,11 @@ import socket
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from signal import SIGCONT, Signals
+from signal import SIGCONT, SIGTERM, Signals
 from typing import Any, NamedTuple, Protocol
 
 from dynamo.process.child import ChildProcess, LineHandler, tie_to_parent
+from dynamo.process.spares import start_spare
 
 Readiness = Coroutine[Any, Any, dict[str, Any] | None]
 """Returns what the process reports when it is ready, or None if it exits first."""
@@ -35,7 +36,7 @@ class Program(NamedTuple):
     @contextmanager
     def start(self, on_line: LineHandler) -> Iterator[tuple[ChildProcess, Readiness]]:
         """Start the process and forward its stderr."""
-        command = tie_to_parent(self.command)
+        command = start_spare(self.name, self.command, SIGTERM) or tie_to_parent(self.command)
         child = ChildProcess(command, on_stderr=on_line, on_stdout=lambda line: None)
         yield child, child.wait_for_ready_file(self.ready_file)
 
@@ -57,7 +58,9 @@ class SocketProgram(NamedTuple):
             with child_end:
                 fd = child_end.fileno()
                 fds = (fd, *self.inherited_fds)
-                command = tie_to_parent(self.build_command(fd), self.orphan_signal)
+                words = self.build_command(fd)
+                spare = start_spare(self.name, words, self.orphan_signal, fds, merges_output=True)
+                command = spare or tie_to_parent(words, self.orphan_signal)
                 child = ChildProcess(command, on_stderr=on_line, pass_fds=fds)
             parent_end.setblocking(False)
             yield child, _read_report(parent_end)

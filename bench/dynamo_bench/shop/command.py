@@ -22,6 +22,7 @@ from dynamo_bench.shop.calls import channel
 from dynamo_bench.shop.chaos import ShopChaosPlan, ShopChaosResult, run
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.regional_checkout import measure_checkout
+from dynamo_bench.shop.start_cost import StartCost, compare_starts
 from dynamo_bench.shop.zones.outage import TIMELY_S, Availability, run_outage
 
 
@@ -92,7 +93,17 @@ def _show_availability(out: Console, availability: Availability) -> dict[str, ob
     return {**figures, "recovery_s": availability.recovery_s}
 
 
+def _build_start_table(costs: dict[str, StartCost]) -> Table:
+    columns = output.numeric_columns("CPU s", "memory (PSS) MiB", "sum of RSS MiB")
+    table = Table("", *columns, box=None)
+    for name, cost in costs.items():
+        table.add_row(name, *(f"{figure:,.1f}" for figure in cost))
+    table.add_row("ratio", *(f"{new / old:.2f}" for new, old in zip(*costs.values(), strict=True)))
+    return table
+
+
 def shoppers(
+    context: typer.Context,
     rate: Annotated[float, typer.Option(min=1, help="Actions per second.")] = 20,
     seconds: Annotated[float, typer.Option(min=5, help="Seconds per rate, after warm-up.")] = 60,
     climb: Annotated[
@@ -114,6 +125,13 @@ def shoppers(
             help="Instead, measure checkouts over HTTP in the home of three regions, 80 ms apart.",
         ),
     ] = False,
+    start_against: Annotated[
+        str | None,
+        typer.Option(
+            metavar="REVISION",
+            help="Instead, compare an empty shop's CPU time and memory with this git revision's.",
+        ),
+    ] = None,
     directory: Directory = None,
     as_json: JsonAndProgress = False,
 ) -> None:
@@ -122,6 +140,17 @@ def shoppers(
     Exit status: 0 latency targets met, 1 a target was missed, 2 usage error.
     """
     out, facts = output.create_console(stderr=as_json), machine_facts()
+    if start_against is not None:
+        for name in sorted(context.params.keys() - {"start_against", "directory", "as_json"}):
+            if (source := context.get_parameter_source(name)) and source.name != "DEFAULT":
+                raise typer.BadParameter(f"--start-against cannot be combined with --{name}")
+        costs = uvloop.run(compare_starts(start_against, directory))
+        out.print(_build_start_table(costs))
+        output.show_facts(out, facts)
+        if as_json:
+            figures = {name: cost._asdict() for name, cost in costs.items()}
+            output.print_json({"machine": facts, "starts": figures})
+        return
     if regions:
         checks = uvloop.run(measure_checkout(directory, partial(out.print, style="dim")))
         output.show_checks(out, checks)

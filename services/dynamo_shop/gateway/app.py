@@ -1,5 +1,6 @@
 """Assemble the ASGI application."""
 
+from collections.abc import Awaitable, Callable
 from functools import cache
 from importlib import metadata
 from typing import Any
@@ -14,7 +15,6 @@ from starlette.types import ASGIApp
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.gateway import tracking
 from dynamo_shop.gateway.errors import HttpError, not_found, report_error, translate_error
-from dynamo_shop.gateway.graphql.endpoint import build_graphql_endpoint
 from dynamo_shop.gateway.guard import Guard
 from dynamo_shop.gateway.health import HealthPage
 from dynamo_shop.gateway.rest.endpoints import build_endpoint
@@ -37,7 +37,7 @@ def create_app(gateway: Gateway) -> ASGIApp:
         app.add_exception_handler(kind, _render_error)
     app.add_exception_handler(Exception, _render_bug)
     app.add_route("/healthz", HealthPage(gateway.peers).serve)
-    app.add_api_route("/graphql", build_graphql_endpoint(gateway), methods=["GET", "POST"])
+    app.add_api_route("/graphql", _defer_graphql(gateway), methods=["GET", "POST"])
     app.add_api_websocket_route(tracking.PATH, tracking.OrderTracking(gateway).serve)
     app.state.storefront = Storefront(gateway)
     app.state.storefront.add_routes(app)
@@ -48,6 +48,17 @@ def create_app(gateway: Gateway) -> ASGIApp:
     endpoints: list[Page | Route] = [*PAGES, *load_routes()]
     exempt = {each.line for each in endpoints if each.action == "sign_out"}
     return Guard(Shedder(app, gateway.load, endpoints), gateway.rate_limit, gateway.metrics, exempt)
+
+
+def _defer_graphql(gateway: Gateway) -> Callable[[Request], Awaitable[Response]]:
+    """Load GraphQL at its first request: its libraries are a third of the gateway's imports."""
+
+    async def endpoint(request: Request) -> Response:
+        from dynamo_shop.gateway.graphql.endpoint import build_graphql_endpoint
+
+        return await build_graphql_endpoint(gateway)(request)
+
+    return endpoint
 
 
 @cache

@@ -76,9 +76,17 @@ class ShopLayout(NamedTuple):
         return self.directory / "credentials"
 
     @property
+    def store(self) -> Path:
+        return self.directory / "store"
+
+    @property
+    def store_port(self) -> int:
+        return self.port + _FIRST_NODE
+
+    @property
     def store_admin(self) -> Tls:
         """The files that `dynamo-node up --secure` creates for its admin."""
-        certs = self.directory / "store" / "certs"
+        certs = self.store / "certs"
         return Tls(certs / "ca.crt", certs / "client.root.crt")
 
     @property
@@ -143,7 +151,7 @@ class ShopLayout(NamedTuple):
         notify = self.apart_at("payment") if "payment" in self.apart else self.shop
         return [
             [
-                self._store(),
+                self.build_store(),
                 self._program("provider", self.provider, *self._ledger(), "--notify", notify),
                 self._program(
                     "sink", self.smtp, "--directory", str(self.mails), *self._webhook_sink()
@@ -179,11 +187,12 @@ class ShopLayout(NamedTuple):
     def _ledger(self) -> Sequence[str]:
         return "--ledger", str(self.directory / "provider.ledger")
 
-    def _store(self) -> Program:
+    def build_store(self, config: Path | None = None) -> Program:
         """Build the `dynamo-node up` command, which supervises its own nodes."""
         ready = self.run / "store.json"
-        options = ["--data", str(self.directory / "store"), "--nodes", str(NODES)]
-        options += ["--port", str(self.port + _FIRST_NODE), "--ready-file", str(ready)]
+        options = ["--data", str(self.store), "--ready-file", str(ready)]
+        builtin = ["--nodes", str(NODES), "--port", str(self.store_port)]
+        options += ["--config", str(config)] if config else builtin
         options += ["--secure"] if self.secure else []
         options += self._regions() or ["--exchange-interval-ms", str(EXCHANGE_INTERVAL_MS)]
         options += [] if self.wan_ms is None else ["--wan-ms", str(self.wan_ms)]

@@ -9,8 +9,10 @@ from typing import NamedTuple
 
 from dynamo.process.files import lock_directory, write_atomically
 from dynamo.process.ports import probe_port
+from dynamo.process.programs import Supervised
 from dynamo.process.restarts import RestartPolicy
 from dynamo.process.signals import StopSignalHandler
+from dynamo.process.spares import fork_spares
 from dynamo.process.streams import protect_standard_streams
 from dynamo.process.supervisor import Supervisor
 from dynamo_shop.domain.errors import CannotServe
@@ -24,9 +26,16 @@ from dynamo_shop.tools.local.provider_choice import check_provider
 from dynamo_shop.tools.local.reporter import ShopReporter
 from dynamo_shop.tools.local.seed_data import seed_products
 from dynamo_shop.tools.local.staff import STAFF_EMAIL, load_or_create_password, seed_staff
+from dynamo_shop.tools.local.store import StoreProgram
 
 STOP_TIMEOUT_S = 20.0
 """Per stage. Must exceed the time that `dynamo-node up` gives its own nodes."""
+_NODE_MODULES = (
+    "dynamo_node.cli.commands",
+    "dynamo_node.runtime.daemon",
+    "dynamo_node.runtime.run",
+)
+"""Imported once, and shared with the store's processes."""
 
 
 class UpOptions(NamedTuple):
@@ -44,7 +53,12 @@ def up(options: UpOptions) -> int:
     layout, stripe = options.layout, read_stripe_settings(os.environ)
     if stripe:
         import_library()
-    with lock_directory(layout.directory / "up.lock", "`dynamo-shop up`", CannotServe):
+    names = [program.name for stage in layout.stages() for program in stage]
+    programs = {name: layout.node_names if name == "store" else () for name in names}
+    with (
+        fork_spares(programs, _NODE_MODULES),
+        lock_directory(layout.directory / "up.lock", "`dynamo-shop up`", CannotServe),
+    ):
         for port in layout.ports():
             _require_free(port)
         check_provider(layout.directory, stripe.account if stripe else None)
@@ -62,7 +76,9 @@ async def _run(options: UpOptions) -> int:
     layout = options.layout
     reporter = ShopReporter(layout, options.verbose)
     policy = RestartPolicy(startup_attempts=3)
-    supervisor = Supervisor(layout.stages(), reporter, policy, stop_timeout_s=STOP_TIMEOUT_S)
+    store: Supervised = StoreProgram(layout)
+    stages = [[store if each.name == store.name else each for each in at] for at in layout.stages()]
+    supervisor = Supervisor(stages, reporter, policy, stop_timeout_s=STOP_TIMEOUT_S)
 
     async def on_stage_ready(index: int) -> None:
         if layout.secure and index == 0:
