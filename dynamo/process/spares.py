@@ -32,6 +32,7 @@ _HEAP_FILLERS = ((2000, 300), (600, 1500), (100, 5000), (24, 10_000))
 """Bytes and number of allocations."""
 
 _SPARES: dict[str, "Spare"] = {}
+_GENERATORS: list[Random] = []
 
 
 @contextmanager
@@ -44,11 +45,12 @@ def fork_spares(programs: Mapping[str, Sequence[str]], modules: Iterable[str]) -
     try:
         if _can_fork():
             for module in modules:
-                import_module(module)
-            generators = [each for each in gc.get_objects() if type(each) is Random]
+                with suppress(ImportError):  # a program that needs it reports that
+                    import_module(module)
+            _GENERATORS.extend(each for each in gc.get_objects() if type(each) is Random)
             gc.freeze()  # a collection would write to every shared page
             _compact_heap()
-            _fork(programs, generators)
+            _fork(programs)
         yield
     finally:
         while _SPARES:
@@ -121,10 +123,12 @@ def _can_fork() -> bool:
 
 
 def _compact_heap() -> None:
-    """Reduce the pages that each spare copies on its first allocations.
+    """Reduce the pages that each spare copies on its first allocations and method calls.
 
     The gaps in the C heap are filled for good, at about 2 MB: using one would copy a whole page.
     """
+    # Evicting an entry of the method cache would write to the reference count of its name.
+    getattr(sys, "_clear_internal_caches" if sys.version_info >= (3, 13) else "_clear_type_cache")()
     libc = ctypes.CDLL(None)
     for size, count in _HEAP_FILLERS:
         for _ in range(count):
@@ -133,7 +137,7 @@ def _compact_heap() -> None:
         libc.malloc_trim(0)
 
 
-def _fork(programs: Mapping[str, Sequence[str]], generators: Sequence[Random]) -> None:
+def _fork(programs: Mapping[str, Sequence[str]]) -> None:
     if not _can_fork():
         return
     _flush_output()
@@ -143,29 +147,23 @@ def _fork(programs: Mapping[str, Sequence[str]], generators: Sequence[Random]) -
         pid = os.fork()
         _SPARES[name] = Spare(pid, ours)
         if pid == 0:
-            _run_spare(name, children, theirs, parent, generators)
+            _run_spare(name, children, theirs, parent)
         theirs.close()
 
 
-def _run_spare(
-    name: str,
-    children: Sequence[str],
-    control: socket.socket,
-    parent: int,
-    generators: Sequence[Random],
-) -> NoReturn:
+def _run_spare(name: str, children: Sequence[str], control: socket.socket, parent: int) -> NoReturn:
     """Never unwind the stack, whose frames are the supervisor's."""
     status = 1
     try:
         os.setsid()
         while _SPARES:
             _SPARES.popitem()[1].control.close()
-        for generator in generators:  # otherwise all processes draw the same numbers
+        for generator in _GENERATORS:  # otherwise all processes draw the same numbers
             generator.seed()
         with suppress(OSError):
             Path("/proc/self/comm").write_text(name, encoding="utf-8")
         if arguments := _receive_request(control, parent):
-            _fork(dict.fromkeys(children, ()), generators)
+            _fork(dict.fromkeys(children, ()))
             status = _run_module(arguments)
     except Exception:
         traceback.print_exc()

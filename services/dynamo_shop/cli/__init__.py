@@ -57,12 +57,12 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     command.require_extra()
 
     from dynamo_client import DynamoError, InvalidRequest
-    from dynamo_shop.cli.commands import app
+    from dynamo_shop.cli.commands import build_command
     from dynamo_shop.domain.errors import ShopError
     from dynamo_shop.runtime.failures import CREDENTIALS_REMEDY
 
     try:
-        app(args=arguments)
+        build_command()(args=arguments)
     except InvalidRequest as error:
         command.fail(error, INVALID_USAGE)
     except (ShopError, DynamoError) as error:

@@ -1,8 +1,9 @@
 """The `dynamo-shop` command tree and the `serve` command."""
 
 import os
+from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from importlib import metadata
 from pathlib import Path
 from typing import Annotated
@@ -263,3 +264,9 @@ app.add_typer(analytics)
 app.command("import")(import_products)
 app.command()(reindex)
 app.command()(rates)
+
+
+@cache
+def build_command() -> Callable[..., object]:
+    """Build the parser once, so that the processes that `up` forks share it."""
+    return typer.main.get_command(app)

@@ -30,12 +30,14 @@ from dynamo_shop.tools.local.store import StoreProgram
 
 STOP_TIMEOUT_S = 20.0
 """Per stage. Must exceed the time that `dynamo-node up` gives its own nodes."""
-_NODE_MODULES = (
+_SHARED_MODULES = (
     "dynamo_node.cli.commands",
     "dynamo_node.runtime.daemon",
     "dynamo_node.runtime.run",
+    "encodings.idna",
+    "ngh2",
 )
-"""Imported once, and shared with the store's processes."""
+"""Imported once, and shared by the processes that need them."""
 
 
 class UpOptions(NamedTuple):
@@ -56,7 +58,7 @@ def up(options: UpOptions) -> int:
     names = [program.name for stage in layout.stages() for program in stage]
     programs = {name: layout.node_names if name == "store" else () for name in names}
     with (
-        fork_spares(programs, _NODE_MODULES),
+        fork_spares(programs, _SHARED_MODULES),
         lock_directory(layout.directory / "up.lock", "`dynamo-shop up`", CannotServe),
     ):
         for port in layout.ports():
