@@ -1,6 +1,7 @@
 """Errors and warnings of the file readers."""
 
 import logging
+from typing import Any
 
 from dynamo.terminal import escape_controls
 
@@ -17,6 +18,13 @@ class InputError(ValueError):
     def __str__(self) -> str:
         where = self.file if self.line is None else f"{self.file}, line {self.line}"
         return f"{where}: {self.problem}"
+
+
+class BadRecord(dict[str, Any]):
+    """Stands for an unreadable record after which reading can continue. It has no fields."""
+
+    def __init__(self, error: InputError) -> None:
+        self.error = error
 
 
 def warn(file: str, message: str) -> None:

@@ -4,11 +4,12 @@ import json
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-from dynamo.inputs.errors import InputError
+from dynamo.inputs.errors import BadRecord, InputError
 from dynamo.inputs.sizes import TOO_MANY_ELEMENTS, GapMeter, JsonMeter, is_dense_json
 from dynamo.inputs.source import PIECE_CHARS, Source, read_text
 
@@ -22,7 +23,8 @@ MANIFEST_REMEDY = f"for the manifest of a very large backup, raise {_MANIFEST_VA
 _TOO_DEEP = f"nested too deeply; at most {DEPTH_MAX} levels are allowed"
 _FILLER = re.compile(r"(?:[\s\ufeff]+|(?:#|//)[^\r\n]*)*")
 # Before Python 3.11.5, a possessive repeat of this group keeps the text of its failed last try.
-_SCAN_START = re.compile(r'\{\s*(?:"\w+"\s*:\s*\w+\s*,\s*){0,100}"Items"\s*:\s*\[')
+SCAN_START = re.compile(r'\{\s*(?:"\w+"\s*:\s*\w+\s*,\s*){0,100}"Items"\s*:\s*\[')
+_LINE_END = re.compile(r"[\r\n]")
 _TOKEN_CHARS = 32
 
 
@@ -70,26 +72,38 @@ def read_objects(
     Blank lines, comments and commas between objects are skipped. The output of `aws dynamodb scan`
     holds a whole table, so a large one is yielded as pages of one item. Raises InputError.
     """
-    scanner = _Scanner(source, exact_numbers)
-    in_array = False
+    yield from scan_objects(Scanner(source, exact_numbers))
+
+
+def scan_objects(scanner: "Scanner") -> Iterator[tuple[int, dict[str, Any]]]:
+    """Like `read_objects`, from the scanner's position."""
+    in_array = is_json_lines = False
     while char := scanner.peek():
-        if char == "{":
-            yield from _read_record(scanner)
+        line = scanner.line
+        if char in (",", "]" if in_array else "["):
+            in_array ^= char != ","
+            scanner.skip()
             continue
-        if char == ("]" if in_array else "["):
-            in_array = not in_array
-        elif char != ",":
-            raise scanner.error(f"expected a JSON object, found {scanner.excerpt()!r}")
-        scanner.skip()
+        try:
+            if char == "{":
+                yield from _read_record(scanner)
+                is_json_lines = scanner.line == line
+            else:
+                yield line, scanner.take_row(is_element=in_array)
+        except _Malformed as error:
+            if in_array or not (is_json_lines and scanner.marks_bad_records):
+                raise
+            yield line, BadRecord(error)
+            scanner.skip_line()
     if in_array:
         raise scanner.error("the array has no closing ]; the file may be truncated")
 
 
-def _read_record(scanner: "_Scanner") -> Iterator[tuple[int, dict[str, Any]]]:
+def _read_record(scanner: "Scanner") -> Iterator[tuple[int, dict[str, Any]]]:
     try:
         record = scanner.line, scanner.take_object()
-    except _TooLarge:
-        if not (head := scanner.take_match(_SCAN_START)):
+    except TooLarge:
+        if not (head := scanner.take_match(SCAN_START)):
             raise
     else:
         yield record
@@ -105,11 +119,15 @@ def _read_record(scanner: "_Scanner") -> Iterator[tuple[int, dict[str, Any]]]:
     yield scanner.line, scanner.take_object()
 
 
-class _TooLarge(InputError):
+class _Malformed(InputError):
+    """The text is not the expected JSON."""
+
+
+class TooLarge(InputError):
     """A record would not fit in memory."""
 
 
-class _Scanner:
+class Scanner:
     """A window over the text that grows until it holds the next object."""
 
     def __init__(self, source: Source, exact_numbers: bool) -> None:
@@ -119,7 +137,7 @@ class _Scanner:
         self._text = ""
         self._position = 0
         self._gap = GapMeter(source.name)
-        self.line = 1
+        self.name, self.line, self.marks_bad_records = source.name, 1, source.marks_bad_records
 
     def peek(self) -> str:
         """Return the next significant character, or "" at the end."""
@@ -137,6 +155,24 @@ class _Scanner:
     def skip(self) -> None:
         self._position += 1
 
+    def skip_line(self) -> None:
+        while (end := _LINE_END.search(self._text, self._position)) is None:
+            self._text, self._position = next(self._pieces, "\n"), 0
+        self._advance(end.end())
+        self._gap.reset()
+
+    def ends_after(self, chars: int) -> bool:
+        """Return whether nothing significant follows the next characters."""
+        line, text = self.line, self._text[self._position : self._position + chars]
+        self._advance(self._position + chars)
+        end_line, is_end = self.line, not self.peek()
+        self.put_back(text + "\n" * (self.line - end_line))
+        self.line = line
+        return is_end
+
+    def matches(self, pattern: re.Pattern[str]) -> bool:
+        return pattern.match(self._text, self._position) is not None
+
     def take_match(self, pattern: re.Pattern[str]) -> str:
         """Consume and return the text that matches here, if any."""
         match = pattern.match(self._text, self._position)
@@ -152,9 +188,28 @@ class _Scanner:
         return self._text[self._position : self._position + 40].strip()
 
     def error(self, problem: str) -> InputError:
-        return InputError(self._source.name, self.line, problem)
+        return _Malformed(self.name, self.line, problem)
+
+    def take_row(self, is_element: bool = True) -> Any:
+        """Consume an object. Another element of an array may be returned as a `BadRecord`."""
+        if self.peek() == "{":
+            return self.take_object()
+        error = self.error(f"expected a JSON object, found {self.excerpt()!r}")
+        if is_element and self.marks_bad_records:
+            with suppress(_Malformed):
+                self.take_object()
+                return BadRecord(error)
+        raise error
 
     def take_object(self) -> Any:
+        """Consume the next value, of any type."""
+        value, chars = self.look()
+        self._advance(self._position + chars)
+        self._gap.reset()
+        return value
+
+    def look(self) -> tuple[Any, int]:
+        """Return the next value and its length, without consuming it."""
         while True:
             try:
                 value, end = self._decoder.raw_decode(self._text, self._position)
@@ -169,9 +224,10 @@ class _Scanner:
             except ValueError as error:
                 raise self.error(str(error)) from None
             else:
-                self._advance(end)
-                self._gap.reset()
-                return value
+                chars, is_last = end - self._position, len(self._text) - end <= len("e-")
+                if is_last and self._text[end - 1].isdigit() and self._extend():
+                    continue  # a number may go on in the next piece
+                return value, chars
             if is_final or not self._extend():
                 raise self.error(f"invalid JSON in this record: {problem}")
 
@@ -189,12 +245,12 @@ class _Scanner:
         try:
             self._source.check_length(missing, self.line)
         except InputError as error:
-            raise _TooLarge(*error.args) from None
+            raise TooLarge(*error.args) from None
         if missing >= PIECE_CHARS:
             meter = JsonMeter()
             meter.add(parts[0])
             if meter.is_over:
-                raise _TooLarge(self._source.name, self.line, TOO_MANY_ELEMENTS)
+                raise TooLarge(self._source.name, self.line, TOO_MANY_ELEMENTS)
         measure_at = missing - PIECE_CHARS
         for piece in self._pieces:
             parts.append(piece)

@@ -30,9 +30,18 @@ PIECE_CHARS = 1 << 17
 
 _JSON_START = re.compile(r'(?:[\s\ufeff]|(?:#|//).*\n)*(?:\{|\[\s*(?:[]\[{"\d]|\Z)|\Z)')
 _ION_START = re.compile(rb"\s*\$ion_1_0|\xe0\x01\x00\xea")
+_SQLITE_REMEDY = "export a table with `sqlite3 -json DATABASE 'SELECT * FROM name'`"
+_REDIS_REMEDY = 'export its keys as lines of {"key": ..., "value": ...}'
 _UNSUPPORTED = {
     rb"\xd0\xcf\x11\xe0": ".xls and encrypted workbooks are not supported; save as .xlsx or CSV",
     rb"(?s).{257}ustar(?:\x0000|  \0)": "tar is not supported; unpack the archive first",
+    rb"SQLite format 3\0": f"it is a SQLite database; {_SQLITE_REMEDY}",
+    rb"PRAGMA foreign_keys=OFF;\s+BEGIN": f"it is a SQLite dump; {_SQLITE_REMEDY}",
+    rb"(?:REDIS\d{4}|VALKEY\d{3})[\xf0-\xff]": f"it is a Redis dump (RDB); {_REDIS_REMEDY}",
+    rb"\*\d+\r\n\$\d+\r\n": f"it is a Redis append-only file; {_REDIS_REMEDY}",
+    rb"PGDMP\x01|--\s+-- PostgreSQL database": "it is a PostgreSQL dump; export a table as CSV",
+    rb"-- (?:MySQL|MariaDB) dump": "it is a MySQL dump; export a table as CSV",
+    rb"(?s).{3}\0[\x01-\x12]_id\0|\x6d\xe2\x99\x81": "it is a MongoDB dump; use mongoexport",
 }
 
 
@@ -46,6 +55,8 @@ class Source:
     encoding: str | None = None
     chars_max: int | None = None
     """Lowers RECORD_CHARS_MAX."""
+    marks_bad_records: bool = False
+    """Whether a record with a known end yields a `BadRecord` instead of raising its error."""
 
     def pieces(self, *, lossy: bool = False) -> Iterator[str]:
         """Yield lines with their endings, splitting those that exceed PIECE_CHARS."""

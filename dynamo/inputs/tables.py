@@ -10,7 +10,7 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, TypeVar
 
-from dynamo.inputs.errors import InputError, warn
+from dynamo.inputs.errors import BadRecord, InputError, warn
 from dynamo.inputs.sizes import (
     COLUMNS_MAX,
     DELIMITERS,
@@ -32,6 +32,11 @@ _HEADER_SEARCH_CHARS = 2 << 20
 
 class MissingColumns(InputError):
     """No row near the top of the file has the expected column names."""
+
+
+class _BadRow(list[Any]):
+    def __init__(self, error: InputError) -> None:
+        self.error = error
 
 
 @dataclass(frozen=True)
@@ -64,6 +69,9 @@ class InputTable:
             ((repeated, _),) = Counter(names).most_common(1)
             raise InputError(self.name, None, f"two columns are named {repeated!r}; rename one")
         for line, cells in self.rows:
+            if isinstance(cells, _BadRow):
+                yield line, BadRecord(cells.error)
+                continue
             fields = zip(names, self.columns, cells, strict=True)
             yield line, {name: cell for name, title, cell in fields if title or _is_filled(cell)}
 
@@ -99,7 +107,7 @@ def read_table(source: Source, *headers: Sequence[str], lossy: bool = False) -> 
     is_spaced = top[index].count(f"{separator} ") == top[index].count(separator) > 0
     feed = _RowFeed(source, chain(top[index:], lines), index + 1)
     reader = csv.reader(feed, delimiter=separator, skipinitialspace=is_spaced, strict=not lossy)
-    return _build_table(source.name, _number_rows(source.name, reader, feed), separator, lossy)
+    return _build_table(source, _number_rows(source.name, reader, feed), separator, lossy)
 
 
 def read_rows(source: Source, separator: str) -> Iterator[NumberedRow]:
@@ -120,7 +128,7 @@ def _read_workbook(source: Source, headers: Sequence[Sequence[str]]) -> InputTab
                 warn(source.name, f"reading only the sheet {title!r}")
             _report_titles(source.name, top[:index])
             numbered = enumerate(chain(top[index:], rows), index + 1)
-            return _build_table(source.name, numbered, separator="", lossy=False)
+            return _build_table(source, numbered, separator="", lossy=False)
         first_row = first_row or ",".join(map(str, next(filter(any, top), [])))
     raise _missing_columns(source, headers, first_row)
 
@@ -193,9 +201,11 @@ def _number_rows(name: str, reader: Any, feed: _RowFeed) -> Iterator[NumberedRow
         raise InputError(name, feed.row_start, f"invalid CSV: {error}; check the quotes") from error
 
 
-def _build_table(name: str, rows: Iterator[NumberedRow], separator: str, lossy: bool) -> InputTable:
+def _build_table(
+    source: Source, rows: Iterator[NumberedRow], separator: str, lossy: bool
+) -> InputTable:
     _, header = next(rows)
-    width = len(header)
+    name, width = source.name, len(header)
     # Spreadsheets omit empty cells at the end of a row; in text, a short row is truncated.
     required = _used_width(header) if separator else 0
 
@@ -213,12 +223,16 @@ def _build_table(name: str, rows: Iterator[NumberedRow], separator: str, lossy: 
             gap.reset()
             if len(cells) != width:
                 if not lossy and (len(cells) < required or _used_width(cells) > width):
-                    raise InputError(
+                    error = InputError(
                         name,
                         line,
                         f"{len(cells)} fields, but the header has {width}; "
                         "check the delimiters and quotes",
                     )
+                    if not source.marks_bad_records:
+                        raise error
+                    yield line, _BadRow(error)
+                    continue
                 cells = (cells + [""] * width)[:width]
             yield line, cells
 

@@ -1,4 +1,4 @@
-"""Convert DynamoDB JSON, from an export to S3 or `aws dynamodb scan`, to plain records."""
+"""Convert DynamoDB JSON, from an export, a scan or a batch of writes, to plain records."""
 
 import reprlib
 from base64 import b64decode
@@ -10,16 +10,27 @@ from dynamo.inputs.dynamodb import extract_items
 from dynamo.inputs.records import Record
 
 
-def convert_items(record: Record) -> list[Record] | None:
+def list_items(record: Record) -> list[Any] | None:
     """Return the items in a record, or None if it is not DynamoDB JSON. Raises InvalidRequest."""
+    match record:
+        case {"PutRequest": {"Item": dict() as item}} if len(record) == 1:
+            return [item]
+        case {"Items": [{"PutRequest": {"Item": _}} | {"DeleteRequest": {"Key": _}}, *_]}:
+            return None  # requests for a table named Items
     try:
-        items = extract_items(record)
+        return extract_items(record)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
-    if items is None:
-        return None
+
+
+def is_delete_request(record: Record) -> bool:
+    return len(record) == 1 and isinstance(record.get("DeleteRequest"), dict)
+
+
+def convert_item(item: Any) -> Record:
+    """Raises InvalidRequest."""
     try:
-        return [_convert({"M": each}) for each in items]
+        return dict(_convert({"M": item}))
     except (ValueError, RecursionError) as error:
         raise InvalidRequest(f"invalid DynamoDB JSON: {error}") from None
 

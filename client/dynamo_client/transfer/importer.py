@@ -5,7 +5,7 @@ are never written concurrently, so the last one wins.
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from itertools import islice
 
@@ -21,6 +21,7 @@ from dynamo_client.codecs import CODECS, MSGPACK, RAW, decode_value, encode_valu
 from dynamo_client.database import Database
 from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.dynamodb_reader import DynamoDBReader
+from dynamo_client.transfer.import_report import ImportReport
 from dynamo_client.transfer.progress import (
     CONCURRENT_ROWS,
     TRANSFER_TIMEOUT_MS,
@@ -28,35 +29,60 @@ from dynamo_client.transfer.progress import (
     run_concurrently,
 )
 from dynamo_client.transfer.reader import ImportOptions, RowReader
-from dynamo_client.transfer.rows import ExactBytes, Row
-from dynamo_client.transfer.transactional import ItemWriter
+from dynamo_client.transfer.rows import ExactBytes, Row, format_line
+from dynamo_client.transfer.transactional import ItemWriter, format_item
 
 
 async def import_file(
-    db: Database, table: str, file: str, options: ImportOptions, progress: Progress
+    db: Database,
+    table: str,
+    file: str,
+    options: ImportOptions,
+    progress: Progress,
+    report: ImportReport | None = None,
+    preview: Callable[[str], None] | None = None,
 ) -> int:
     """Import a file and return the number of rows, not counting expired ones.
 
-    Raises DynamoError; the rows that `progress` has counted are then complete.
+    A dry run passes each row to `preview` as JSON. Raises DynamoError; `report` has what was done.
     """
+    report = report or ImportReport()
     refuse_direct_write(table, db.view().by_name)
     model = await find_model(db, table)
-    writer = TableWriter(db, table) if model is None else ItemWriter(db, model)
+    writer = TableWriter(db, table, report) if model is None else ItemWriter(db, model, report)
     if isinstance(model, DynamoDBModel):
         reader: RowReader = DynamoDBReader(options, model)
     else:
         reader = RowReader(options, writer.check, model.named_fields if model else ())
     if options.ignore_ttl and model and (field := model.describe()["ttl_field"]):
         warn(file, f"despite --ignore-ttl, items of {table} expire by their field `{field}`")
+    format_row = format_item if isinstance(model, DynamoDBModel) else format_line
     rows = reader.read(file)
     while True:
         chunk, error = await asyncio.to_thread(_read_chunk, rows)
-        await writer.write(chunk)
+        if not options.dry_run:
+            report.is_writing = True
+            await writer.write(chunk)
+            report.is_writing = False
+        elif (live := writer.drop_expired(chunk)) and preview:
+            for row in live:
+                preview(format_row(row).decode().removesuffix("\n"))
+        report.position, report.invalid = reader.position, reader.invalid
+        report.is_at_bad_row = reader.is_at_bad_row
         progress.add(len(chunk))
         if error is not None:
             raise error
         if not chunk:
             break
+    if reader.invalid:
+        if not progress.count and not options.skip:
+            raise InvalidRequest(
+                f"{file}: all {reader.invalid:,} rows are invalid; see the warnings"
+            )
+        if not options.skip_invalid:
+            remedy = "correct them or pass --skip-invalid"
+            raise InvalidRequest(f"{file}: invalid rows: {reader.invalid:,}; {remedy}")
+        warn(file, f"invalid rows skipped: {reader.invalid:,}")
     if reader.repeated:
         warn(file, f"rows that replaced an earlier row with the same key: {reader.repeated:,}")
     if writer.expired:
@@ -78,8 +104,8 @@ def _read_chunk(rows: Iterator[Row]) -> tuple[list[Row], InvalidRequest | None]:
 class TableWriter:
     """Checks and writes the rows of one table."""
 
-    def __init__(self, db: Database, name: str) -> None:
-        self._db = db
+    def __init__(self, db: Database, name: str, report: ImportReport | None = None) -> None:
+        self._db, self._report = db, report or ImportReport()
         self._config = db.view().table(name)
         if self._config.conflict_rule == "crdt":
             raise InvalidRequest(
@@ -111,9 +137,13 @@ class TableWriter:
         ]
         return row._replace(payloads=tuple(payloads))
 
-    async def write(self, rows: list[Row]) -> None:
-        live = [self._encode(row) for row in rows if self._list_live_values(row)]
+    def drop_expired(self, rows: list[Row]) -> list[Row]:
+        live = [row for row in rows if self._list_live_values(row)]
         self.expired += len(rows) - len(live)
+        return live
+
+    async def write(self, rows: list[Row]) -> None:
+        live = map(self._encode, self.drop_expired(rows))
         latest = {(row.key, row.sort_key): row for row in live}
         write = self._write_strong if self._config.is_strong else self._write_siblings
         await run_concurrently(map(write, latest.values()))
@@ -122,6 +152,7 @@ class TableWriter:
         table = self._db.table(self._config.name, RAW)
         found = await table.get(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS)
         if _is_unchanged(row, found.values):
+            self._report.unchanged += 1
             return
         for payload, ttl in self._list_live_values(row):  # the shared context makes them siblings
             await table.put(
@@ -132,16 +163,19 @@ class TableWriter:
                 timeout_ms=TRANSFER_TIMEOUT_MS,
                 ttl=ttl,
             )
+        self._report.count_write(existed=bool(found.values))
 
     async def _write_strong(self, row: Row) -> None:
         table = self._db.strong(self._config.name, RAW)
         found = await table.get(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS)
         if _is_unchanged(row, [found.value] if found.found else []):
+            self._report.unchanged += 1
             return
         for payload, ttl in self._list_live_values(row):
             await table.put(
                 row.key, payload, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS, ttl=ttl
             )
+        self._report.count_write(existed=found.found)
 
     def _list_live_values(self, row: Row) -> list[tuple[bytes, Ttl]]:
         """Return the unexpired siblings with their remaining TTLs, by the cluster's clock."""

@@ -1,28 +1,33 @@
 """Turn the records of an import file into rows."""
 
+import reprlib
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, islice
 from pathlib import Path
+from typing import Any
 
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.dynamodb import list_data_files
-from dynamo.inputs.errors import InputError, warn
+from dynamo.inputs.errors import BadRecord, InputError, warn
 from dynamo.inputs.records import Record, find_field, list_fields, read_records, respell_fields
 from dynamo.inputs.source import Source, open_source
 from dynamo.inputs.tables import MissingColumns
 from dynamo.inputs.totals import Records, skip_totals
+from dynamo.inputs.wrapped_rows import read_wrapped
 from dynamo_client.transfer.csv_format import parse_cells
-from dynamo_client.transfer.dynamodb import convert_items
+from dynamo_client.transfer.dynamodb import convert_item, is_delete_request, list_items
 from dynamo_client.transfer.export_files import STDIO, translate_os_errors
+from dynamo_client.transfer.key_fields import find_value, read_key
 from dynamo_client.transfer.parquet_format import parse_columns
-from dynamo_client.transfer.rows import FIELDS, Row, encode_field, parse_key, parse_record
+from dynamo_client.transfer.rows import FIELDS, Row, encode_field, parse_record
 
 TRACKED_KEYS_MAX = 1_000_000
 """Key hashes kept to report repeated keys. Repeats of later keys are applied but not reported."""
 
-_DEFAULT_KEY = "id"
+_DEFAULT_KEYS = ("id", "_id")
+_INVALID_ROWS_SHOWN = 100
 _CHECKED_RECORDS = 1000
 """The first records, in which a misspelled field is looked for."""
 _EXPORT_FIELDS = (*FIELDS, "value_format")
@@ -39,10 +44,15 @@ class ImportOptions:
     encoding: str | None = None
     ignore_ttl: bool = False
     keep_totals: bool = False
+    rows: str | None = None
+    skip_invalid: bool = False
+    dry_run: bool = False
 
 
 class RowReader:
     """Reads one import. The first record decides between export rows and the user's own records."""
+
+    _has_exact_numbers = False
 
     def __init__(
         self,
@@ -62,6 +72,13 @@ class RowReader:
         self._key, self._key_hint = options.key, _KEY_HINT
         self._seen: set[int] = set()
         self._count = 0
+        self._is_key_chosen = options.key is not None
+        self.position = options.skip
+        """The rows that have been yielded or skipped."""
+        self.invalid = 0
+        """Bad rows that were skipped."""
+        self.is_at_bad_row = False
+        """Whether reading stopped at a row that can be skipped."""
         self.repeated = 0
         """Rows whose key an earlier row had."""
 
@@ -90,26 +107,65 @@ class RowReader:
 
     def _read_source(self, source: Source) -> Iterator[Row | None]:
         """Yield None for a skipped row, which a manifest counts too."""
+        source = replace(source, marks_bad_records=True)
+        unit = "row" if source.format in ("parquet", "xlsx") else "line"
         for number, record in self._drop_totals(source, self._read_records(source)):
+            place = f"{source.name}, {unit} {number}"
             try:
-                yield from self._parse_rows(source, record)
+                items = list_items(record)
+                for each in [record] if items is None else items:
+                    self._count += 1
+                    row = self._read_row(source, place, each, is_item=items is not None)
+                    self.position = max(self.position, self._count)
+                    yield row
             except InvalidRequest as error:
-                unit = "row" if source.format in ("parquet", "xlsx") else "line"
-                error.args = (f"{source.name}, {unit} {number}: {error}",)
+                error.args = (f"{place}: {error}",)
                 raise
 
     def _read_records(self, source: Source) -> Records:
-        named = [field for field in (self._key, self._options.sort_key) if field is not None]
-        headers = [named] if named else [["key", "value"], ["key"], [_DEFAULT_KEY]]
-        return read_records(source, *headers)
+        if source.format == "json":
+            return read_wrapped(source, self._options.rows, self._is_row, self._has_exact_numbers)
+        if self._options.rows is not None:
+            raise InvalidRequest(f"{source.name} is not JSON; omit --rows")
+        return read_records(source, *self._list_headers())
 
-    def _parse_rows(self, source: Source, record: Record) -> Iterator[Row | None]:
-        items = convert_items(record)
-        for each in [record] if items is None else items:
-            self._count += 1
-            if self._count == 1 and self._key is None:
-                self._choose_key(source, each, is_dynamodb=items is not None)
-            yield self._build_row(source, each) if self._count > self._options.skip else None
+    def _list_headers(self) -> list[Sequence[str]]:
+        """Return the alternative sets of fields that a row needs; each starts with the key."""
+        named = [field for field in (self._key, self._options.sort_key) if field is not None]
+        return [named] if named else [["key", "value"], ["key"], *zip(_DEFAULT_KEYS)]
+
+    def _is_row(self, record: Record) -> bool:
+        """Tell a row, or a page of DynamoDB items, from a wrapper."""
+        keys = ["key_base64", *(names[0] for names in self._list_headers())]
+        if any(find_value(record, key) for key in keys) or is_delete_request(record):
+            return True
+        try:
+            return list_items(record) is not None
+        except InvalidRequest:  # it is reported when the row is read
+            return True
+
+    def _read_row(self, source: Source, place: str, record: Any, is_item: bool) -> Row | None:
+        """A wrong choice of key affects all rows, so its errors are never skipped."""
+        problem = _find_problem(record)
+        if not (self._is_key_chosen or problem):
+            self._choose_key(source, record, is_dynamodb=is_item)
+        if self._count <= self._options.skip:
+            return None
+        try:
+            if problem:
+                raise InvalidRequest(problem)
+            row = self._build_row(source, record, is_item)
+        except InvalidRequest as error:
+            if not (self._options.skip_invalid or self._options.dry_run):
+                self.is_at_bad_row = True
+                raise
+            self.invalid += 1
+            if self.invalid <= _INVALID_ROWS_SHOWN:
+                warn(place, f"record {self._count:,} is invalid: {error}")
+            return None
+        self._is_key_chosen = True
+        self._track_key(row)
+        return row
 
     def _respell(self, source: Source, record: Record) -> Record:
         """Spell a header's names as the table does. In other formats, a name is data."""
@@ -134,15 +190,20 @@ class RowReader:
         return skip_totals(source, records, "--keep-totals imports such rows")
 
     def _choose_key(self, source: Source, record: Record, is_dynamodb: bool) -> None:
-        if find_field(record, _DEFAULT_KEY) and not find_field(record, "key"):
-            self._key = _DEFAULT_KEY
-            warn(source.name, f"using the field `{_DEFAULT_KEY}` as the key; --key selects another")
+        """A record without any key field leaves the choice to the next one."""
+        ids = [name for name in _DEFAULT_KEYS if find_field(record, name)]
+        has_key = find_field(record, "key") is not None
+        self._is_key_chosen = has_key or bool(ids)
+        if ids and not has_key:
+            self._key = ids[0]
+            warn(source.name, f"using the field `{ids[0]}` as the key; --key selects another")
         elif is_dynamodb:
             raise InvalidRequest(
                 f"DynamoDB item with the fields {list_fields(record)}; {_KEY_HINT}"
             )
 
-    def _build_row(self, source: Source, record: Record) -> Row:
+    def _build_row(self, source: Source, record: Record, is_item: bool) -> Row:
+        record = convert_item(record) if is_item else record
         if self._key is None:
             row = parse_export_record(source, record)
         else:
@@ -151,7 +212,6 @@ class RowReader:
         row = self._apply_options(row)
         if self._check is not None:
             self._check(row)
-        self._track_key(row)
         return row
 
     def _apply_options(self, row: Row) -> Row:
@@ -180,15 +240,17 @@ def parse_export_record(source: Source, record: Record) -> Row:
 
 
 def _parse_own_record(record: Record, key_field: str, sort_field: str | None) -> Row:
-    key = _read_key(record, key_field)
+    key = read_key(record, key_field)
     if not key:
         raise InvalidRequest(f"the key field `{key_field}` is empty; every record needs a key")
-    sort_key = b"" if sort_field is None else _read_key(record, sort_field)
+    sort_key = b"" if sort_field is None else read_key(record, sort_field)
     return Row(key, sort_key, (encode_field("value", record),))
 
 
-def _read_key(record: Record, name: str) -> bytes:
-    field = find_field(record, name)
-    if field is None:
-        raise InvalidRequest(f"there is no field `{name}`; the fields are {list_fields(record)}")
-    return parse_key(field, record[field])
+def _find_problem(record: object) -> str:
+    """Return why no table could store a record, or ""."""
+    if isinstance(record, BadRecord):
+        return record.error.problem
+    if not isinstance(record, dict):
+        return f"invalid DynamoDB JSON: expected an object, not {reprlib.repr(record)}"
+    return "it is a DeleteRequest, but an import only writes" if is_delete_request(record) else ""

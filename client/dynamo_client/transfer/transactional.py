@@ -28,6 +28,7 @@ from dynamo_client.transfer.export_files import (
     translate_os_errors,
 )
 from dynamo_client.transfer.formats import choose_format
+from dynamo_client.transfer.import_report import ImportReport
 from dynamo_client.transfer.progress import Progress, retry_transient, run_concurrently
 from dynamo_client.transfer.rows import Row, format_line, parse_line
 
@@ -42,7 +43,7 @@ async def export_items(
     A DynamoDB table's JSON has the lines of DynamoDB's own exports.
     """
     is_json = choose_format(file).extension in ("jsonl", "json")
-    formatter = _format_item if is_json and isinstance(model, DynamoDBModel) else format_line
+    formatter = format_item if is_json and isinstance(model, DynamoDBModel) else format_line
     after = _recover_position(model, file) if resume else None
     records = db.transactions.table(model.info).scan(after=after)
     await retry_transient(records.more)  # a refusal must not leave a partial file
@@ -72,7 +73,8 @@ class ItemWriter:
     expired = 0
     """The nodes expire these items by a field, so the import skips none."""
 
-    def __init__(self, db: Database, model: TableModel) -> None:
+    def __init__(self, db: Database, model: TableModel, report: ImportReport) -> None:
+        self._report = report
         self._model, self._table = model, db.transactions.table(model.info)
         self._started_ms = db.time_ms()
 
@@ -82,17 +84,31 @@ class ItemWriter:
         if (expiry := self._model.info.spec.expiry) is not None:
             check_expiry(expiry, item.value, self._started_ms)
 
+    def drop_expired(self, rows: list[Row]) -> list[Row]:
+        return rows
+
     async def write(self, rows: list[Row]) -> None:
         latest = {(row.key, row.sort_key): row for row in rows}
-        await run_concurrently(retry_transient(partial(self._put, row)) for row in latest.values())
+        await run_concurrently(map(self._put, latest.values()))
 
     async def _put(self, row: Row) -> None:
         """An unchanged item is kept, so that a repeated import adds nothing to the stream."""
         value, is_same = MSGPACK.decode(row.payloads[0]), self._model.is_same
         new = Checked(value) if isinstance(self._model, DynamoDBModel) else value
-        await self._table.update(
-            row.key, lambda old: KEEP if is_same(old, value) else new, sort_key=row.sort_key
-        )
+        existed: bool | None = None
+
+        def replace(old: Any) -> Any:
+            nonlocal existed
+            if is_same(old, value):
+                return KEEP
+            existed = old is not None
+            return new
+
+        await retry_transient(partial(self._table.update, row.key, replace, sort_key=row.sort_key))
+        if existed is None:
+            self._report.unchanged += 1
+        else:
+            self._report.count_write(existed)
 
 
 def decode_row(row: Row, model: TableModel) -> Any:
@@ -126,7 +142,7 @@ def _build_row(model: TableModel, record: Record) -> Row:
     return Row(key, sort_key, (MSGPACK.encode(value),))
 
 
-def _format_item(row: Row) -> bytes:
+def format_item(row: Row) -> bytes:
     line = json.dumps({"Item": MSGPACK.decode(row.payloads[0])}, ensure_ascii=False)
     return escape_controls(line).encode() + b"\n"
 

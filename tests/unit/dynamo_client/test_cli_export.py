@@ -116,6 +116,22 @@ def test_failed_import_prints_the_skip_count(
     assert (refused.exit_code, "continue with --skip 0" in refused.stderr) == (1, True)
 
 
+def test_dry_run_stop_and_skip_invalid(dynamo: Dynamo, cluster: ClusterThread) -> None:
+    dynamo("import", "cart", "-", input="id,n\na,1\nb,1\n")
+    before, rows = read_table(cluster, "cart"), "id,n\na,1\nb,2\nc,1\n,1\nd,1\n"
+    for options, status in (((), 2), (("--skip-invalid",), 0)):
+        dry = dynamo("import", "cart", "-", "--dry-run", *options, input=rows)
+        assert [json.loads(line)["key"] for line in dry.stdout.splitlines()] == list("abcd")
+        assert (dry.exit_code, read_table(cluster, "cart")) == (status, before)
+    stopped = dynamo("import", "cart", "-", input=rows).stderr
+    assert "1 new and 1 replaced; 1 were unchanged" in stopped
+    assert "--skip 3; --skip 4 leaves it out" in stopped
+    assert dynamo("import", "cart", "-", "--skip", 4, input=rows).stdout == "1 items\n"
+    done = json.loads(dynamo("--json", "import", "cart", "-", "--skip-invalid", input=rows).stdout)
+    assert (done["items"], done["invalid"]) == (4, 1)
+    assert dynamo("import", "cart", "-", "--skip-invalid", input='{"a": 1}').exit_code == 2
+
+
 def test_early_failure_suggests_no_resume(dynamo: Dynamo, tmp_path: Path) -> None:
     (tmp_path / "there").touch()
     for words in (

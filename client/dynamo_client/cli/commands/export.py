@@ -15,8 +15,9 @@ from dynamo_client.database import Database
 from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.export_files import STDIO, can_resume, partial_path
 from dynamo_client.transfer.exporter import export_file
+from dynamo_client.transfer.import_report import ImportReport
 from dynamo_client.transfer.importer import import_file
-from dynamo_client.transfer.progress import Progress
+from dynamo_client.transfer.progress import CONCURRENT_ROWS, Progress
 from dynamo_client.transfer.reader import ImportOptions
 
 ExportFile = Annotated[
@@ -69,7 +70,9 @@ def import_(
     skip: Annotated[int, typer.Option(min=0, metavar="N", help="Skip the first N rows.")] = 0,
     key: Annotated[
         str | None,
-        typer.Option(metavar="FIELD", help="Store each whole record under this field's value."),
+        typer.Option(
+            metavar="FIELD", help="Store each whole record under this field, such as id or user.id."
+        ),
     ] = None,
     sort_key: Annotated[
         str | None, typer.Option(metavar="FIELD", help="The field that holds the sort key.")
@@ -83,9 +86,24 @@ def import_(
     keep_totals: Annotated[
         bool, typer.Option("--keep-totals", help="Import rows that sum up the rows above them.")
     ] = False,
+    rows: Annotated[
+        str | None,
+        typer.Option(
+            metavar="PATH", help="The JSON array of rows, such as data.items (default: detected)."
+        ),
+    ] = None,
+    skip_invalid: Annotated[
+        bool, typer.Option("--skip-invalid", help="Import the valid rows even if others are not.")
+    ] = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Check and print the rows as JSON lines; import nothing."),
+    ] = False,
 ) -> None:
     """Import a file, replacing items with the same keys."""
-    options = ImportOptions(skip, key, sort_key, encoding, ignore_ttl, keep_totals)
+    options = ImportOptions(
+        skip, key, sort_key, encoding, ignore_ttl, keep_totals, rows, skip_invalid, dry_run
+    )
     if file == STDIO:
         with exit_on_error(context):
             open_stdin("lines of JSON")
@@ -94,15 +112,38 @@ def import_(
         if not await find_model(db, table):
             db.view().table(table)
         progress = Progress(progress_reporter(context), "items")
+        report = ImportReport(position=skip)
+        preview = None if context.obj.json else lambda line: print_text([line], ())
         try:
-            items = await import_file(db, table, file, options, progress)
+            items = await import_file(db, table, file, options, progress, report, preview)
         except BaseException as error:
-            if progress.count or not isinstance(error, InvalidRequest):
-                print_text((), (f"stopped; continue with --skip {skip + progress.count}",))
+            has_begun = progress.count or report.is_at_bad_row or report.is_writing
+            if not dry_run and (has_begun or not isinstance(error, InvalidRequest)):
+                print_text((), _describe_stop(report))
             raise
-        return _summarize({"table": table, "file": file, "items": items}, False)
+        summary = {"table": table, "file": file, "items": items}
+        if skip_invalid:
+            summary["invalid"] = report.invalid
+        if dry_run:
+            note = f"{items:,} items; dry run, nothing was written"
+            return CommandResult(DONE, summary | {"dry_run": True}, [], (note,))
+        return _summarize(summary, False)
 
     run(context, action)
+
+
+def _describe_stop(report: ImportReport) -> tuple[str, ...]:
+    done = (
+        f"stopped after writing {report.created + report.replaced:,} items: {report.created:,} new "
+        f"and {report.replaced:,} replaced; {report.unchanged:,} were unchanged"
+    )
+    if report.is_writing:
+        done += f"; up to {CONCURRENT_ROWS} more may have been written"
+    resume = f"continue with --skip {report.position}"
+    if not report.is_at_bad_row:
+        return done, f"when the cause is fixed, {resume}"
+    past = f"--skip {report.position + 1} leaves it out, and --skip-invalid all invalid rows"
+    return done, f"correct the row and {resume}; {past}"
 
 
 def _summarize(report: dict[str, object], quiet: bool) -> CommandResult:
