@@ -289,6 +289,9 @@ def import_table(
     encoding: str | None = None,
     ignore_ttl: bool = False,
     keep_totals: bool = False,
+    rows: str | None = None,
+    skip_invalid: bool = False,
+    dry_run: bool = False,
 ) -> int:
     """Write a file's rows over the stored items, and return the number of unexpired rows.
 
@@ -298,11 +301,14 @@ def import_table(
     `table`: the name of an existing table.
     `file`: the path of an export, or of your own records.
     `skip`: how many rows to omit at the start, to continue an interrupted import.
-    `key`: the field of your own records that holds the key. Each whole record becomes a value.
+    `key`: the field or dotted path of your own records' key. Each whole record becomes a value.
     `sort_key`: the field that holds the sort key.
     `encoding`: the text encoding; by default it is detected.
     `ignore_ttl`: True to drop the file's expiry times.
     `keep_totals`: True to also import rows that sum up others.
+    `rows`: the dotted path of the array that holds a JSON document's rows; by default, detected.
+    `skip_invalid`: True to log invalid rows and import the others.
+    `dry_run`: True to check and count the rows without writing any.
     """
     return db.wait(
         lambda: backups.import_table(
@@ -315,5 +321,8 @@ def import_table(
             encoding=encoding,
             ignore_ttl=ignore_ttl,
             keep_totals=keep_totals,
+            rows=rows,
+            skip_invalid=skip_invalid,
+            dry_run=dry_run,
         )
     )

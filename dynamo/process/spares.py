@@ -110,7 +110,8 @@ class Spare:
             return self.returncode
 
     def discard(self) -> None:
-        for file in filter(None, (self.control, self.stdout, self.stderr)):
+        self.control.close()
+        for file in filter(None, (self.stdout, self.stderr)):
             file.close()
         self.send_signal(signal.SIGKILL)
         self.wait()
