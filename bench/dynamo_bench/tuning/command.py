@@ -102,11 +102,11 @@ def tune(
         ),
     ] = None,
     seconds: Annotated[
-        float | None,
+        float,
         typer.Option(
-            min=1, help="Length of the trial. [default: from 60 to 120, as --stale needs]"
+            min=1, help="Length of the trial. The default grows to 120 if --stale needs it."
         ),
-    ] = None,
+    ] = 60,
     report: Annotated[
         Path | None,
         typer.Option(dir_okay=False, help="With --seeds: write the comparison to this HTML file."),
@@ -170,8 +170,8 @@ def tune(
         refuse_options(context, ("rtt",), "--seeds measures the round trips")
         counts = parse_choices(n, REPLICA_COUNTS, "--n") if is_given(context, "n") else None
         question = Question(table, requirements, demand, counts, users, strong)
-        seconds = seconds or demand.options.get("duration")
-        asking = _ask_cluster(seeds, question, bool(trace), trial, seconds, rate)
+        trial_s = seconds if is_given(context, "seconds") else demand.options.get("duration")
+        asking = _ask_cluster(seeds, question, bool(trace), trial, trial_s, rate)
         advice = run_interruptibly(asking)
         show(advice, table, report, as_json=as_json)
         raise typer.Exit(0 if advice.proposed else 1)

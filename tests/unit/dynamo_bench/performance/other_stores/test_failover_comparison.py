@@ -29,7 +29,8 @@ async def test_failed_and_lost_writes_are_counted(
     async def put(key: bytes, value: bytes) -> None:
         if dropped:
             refused.append(key)
-            await asyncio.sleep(60 * hangs)
+            if hangs:
+                await asyncio.Event().wait()
             raise ConnectionError
         items[key] = value
 
@@ -51,7 +52,6 @@ async def test_failed_and_lost_writes_are_counted(
 @pytest.mark.long
 @pytest.mark.external
 @pytest.mark.exclusive
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("store", ["dynamo-kv", "strong", "redis", "etcd"])
 def test_each_store_is_measured_under_each_fault(store: str) -> None:
     if not (can_create_namespaces() and shutil.which("redis-server") and shutil.which("etcd")):
@@ -59,7 +59,9 @@ def test_each_store_is_measured_under_each_fault(store: str) -> None:
     pytest.importorskip("aetcd")
     program = Path(sys.executable).with_name("dynamo-bench")
     command = [program, "peers", "--failover", "--only", store, "--seconds", "2", "--json"]
-    document = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+    document = json.loads(
+        subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=300).stdout
+    )
     assert document["absent"] == {}
     assert [row["fault"] for row in document["failover"]] == [*comparison.FAULTS]
     for row in document["failover"]:
