@@ -374,3 +374,10 @@ def test_copies_are_complete_only_if_their_hashes_were_equal(field: str, level: 
     assert (cart.describe_copies(), cart.level, ledger.level) == ("complete", "ok", level)
     assert "2 partitions" in ledger.describe_copies()
     assert summarize(cluster) == ([("copies", "warning", None)] if level == "warning" else [])
+
+
+def test_reverted_nodes_are_named_in_the_command_that_strong_tables_wait_for() -> None:
+    fields = {"partitions_missing": 3, "partitions_merged": 3, "waits_for_consent": True}
+    cluster = alter(alter(build_cluster(), "n1", **fields), "n2", **fields)
+    remedies = {found.remedy for check, found in diagnose(cluster).findings if check == "quorums"}
+    assert remedies == {"Run `dynamo member force n1 n2`."}

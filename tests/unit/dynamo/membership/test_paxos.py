@@ -86,3 +86,15 @@ def test_founder_votes_without_an_incarnation() -> None:
         identities = (VOTERS[number], founders[number])
         accept = proposer.promised(Promise(2, LOW, NO_BALLOT, b"", identities))
     assert accept == Accept(2, LOW, b"mine")
+
+
+def test_reverted_members_count_only_in_a_unanimous_round() -> None:
+    renewed = [(voter._replace(incarnation="b"),) for voter in VOTERS[:2]]
+    proposer = Proposer(2, HIGH, b"x", VOTERS, reverted={"n1", "n2"})
+    for voters in renewed:
+        assert proposer.promised(Promise(2, HIGH, NO_BALLOT, b"", voters)) is None
+    assert not proposer.proves_undecided()
+    assert proposer.promised(promise(2, HIGH, accepted=LOW)) == Accept(2, HIGH, b"1")
+    for voters in VOTERS[2:], renewed[0]:
+        assert proposer.accepted(Accepted(2, HIGH, voters)) is None
+    assert proposer.accepted(Accepted(2, HIGH, renewed[1])) == Decided(2, b"1")

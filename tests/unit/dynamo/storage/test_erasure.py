@@ -194,3 +194,12 @@ def test_an_erasure_without_room_for_a_copy_warns_and_is_retried(
         assert not settle(store, 4)
         assert "not erased" in store.engine.disk_status()["warning"]
     assert settle(store, 10)
+
+
+def test_an_erasure_waits_for_the_rows_that_a_view_preserves(store: RealStore) -> None:
+    view = store.engine.pinned()
+    vacate(store)
+    store.write(dict.fromkeys(SECRETS))
+    assert not settle(store)
+    view.close()
+    assert settle(store)
