@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,8 @@ from recovery_simulation import archiving
 from dynamo.config import builtin
 from dynamo.encryption.key_file import create_key_file
 from dynamo_client import CorruptData, Database, Field, Index, InvalidRequest, backups, connect
+from dynamo_client.backups.restoring import record_loader
+from dynamo_client.backups.sources import Source
 from dynamo_node import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration]
@@ -90,6 +93,27 @@ async def test_single_tables(tmp_path: Path, kind: str) -> None:
         for name in ("plain", "strong", "cases"):
             restored = await backups.restore_table(db, table=name, **saved, processes=2)
             assert restored.items == len(EXPECTED)
+        await assert_restored(db)
+
+
+async def test_a_passed_epoch_is_retried_and_a_skipped_share_is_not_a_success(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    saved, run, passes = await save("snapshot", tmp_path), Source.run, []
+
+    async def run_badly(source: Source, db: Database, job: Any, report: Any) -> list[Any]:
+        if not passes:
+            job = partial(record_loader._load_share, job.args[0] - 1, *job.args[1:])
+        passes.append(job)
+        return await run(source._replace(shares=source.shares[1:]), db, job, report)
+
+    async with start() as db:
+        with monkeypatch.context() as patch:
+            patch.setattr(Source, "run", run_badly)
+            with pytest.raises(CorruptData):
+                await backups.restore(db, **saved, processes=2)
+        assert len(passes) == 2
+        assert not (await backups.restore(db, **saved, processes=1)).differing
         await assert_restored(db)
 
 

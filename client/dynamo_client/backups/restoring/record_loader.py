@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import NamedTuple
 
-from dynamo.errors import Code, Failure
+from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.snapshot import (
     DIGESTS_REQUEST,
     DIGESTS_RESPONSE,
@@ -70,12 +70,15 @@ class RecordLoader:
         """
         renumbering = Renumbering(self._source.manifest, gap)
         await self._send_floors(gap)
+        before, items = progress.count, self._source.manifest.items
         job = partial(_load_share, self._view.ring.epoch, self._nodes, gap)
         for sent in await self._source.run(self._db, job, progress.add):
             renumbering.absorb(sent.renumbering)
             self.expiries.absorb(sent.expiries)
             for place, digest in sent.digests.items():
                 self._expected[place] ^= digest
+        if (count := progress.count - before) != items:  # The roots cover only what was sent.
+            raise CorruptData(f"{count:,} of {items:,} verified items were read; restore again")
         await self._send(renumbering.build_missing_heads())
         differing: set[int] = set()
         for node in self._view.rings.members:
