@@ -15,6 +15,8 @@ from dynamo.strong.acceptor_store import AcceptorView
 from dynamo.strong.gc.floors import FLOORS_ROW
 
 _BLANK = INITIAL_ACCEPTOR.encoded()
+_RUN_BYTES = 12
+"""A register's prefix, partition and table."""
 
 
 class PinnedRegisters:
@@ -31,10 +33,10 @@ class PinnedRegisters:
         return self._pinned.damaged
 
     def scan(self, after: ItemKey, until: ItemKey, limit: int) -> list[tuple[ItemKey, bytes]]:
-        rows = [
-            (key, _BLANK if is_register_key(key) and self._may_be_stale(key) else record)
-            for key, record in self._pinned.scan(after, until, limit)
-        ]
+        rows = self._pinned.scan(after, until, limit)
+        runs = {ItemKey(key[:_RUN_BYTES]) for key, _ in rows}
+        if stale := {run for run in runs if is_register_key(run) and self._may_be_stale(run)}:
+            rows = [(key, _BLANK if key[:_RUN_BYTES] in stale else record) for key, record in rows]
         if self._floors and after < FLOORS_ROW < until:
             return sorted([(FLOORS_ROW, self._floors), *rows])[:limit]
         return rows

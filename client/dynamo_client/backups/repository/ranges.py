@@ -1,16 +1,17 @@
 """Back up one range of partitions, in the process that pinned the nodes or in a worker."""
 
 import asyncio
-from collections import defaultdict
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, islice
 from typing import NamedTuple
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.model.keys import partition_bounds, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId
-from dynamo_client.backups.incremental.comparison import Changes, find_changes
+from dynamo_client.backups.incremental.comparison import Changes, Comparison
 from dynamo_client.backups.incremental.holdings import Difference
 from dynamo_client.backups.incremental.index import DIGEST_BYTES, build_entry, read_index, read_size
 from dynamo_client.backups.processes.pool import Report
@@ -27,6 +28,8 @@ BATCH_BYTES = 1 << 20
 """Records handed to the writing thread at once."""
 FETCHED_KEYS = 2048
 """Changed keys of several partitions that are collected before they are fetched."""
+PARTITIONS_AHEAD = 3
+"""Partitions that the nodes list at once. Raising it: more memory, and more nodes at work."""
 NUMBERS_PER_PARTITION = 1_000_000
 """A range numbers its parts from its first partition times this."""
 
@@ -103,20 +106,38 @@ class RangeBackup:
 
     async def _store_differences(self, differences: Mapping[int, Difference]) -> None:
         waiting: Changes = {}
+        async with aclosing(self._compare(differences)) as compared:
+            async for partitions, changes in compared:
+                waiting |= changes or {}
+                if changes is None or len(waiting) >= FETCHED_KEYS:
+                    await self._store_keys(waiting, differences)
+                    waiting = {}
+                if changes is None:
+                    await self._store_partitions(partitions)
+        await self._store_keys(waiting, differences)
+
+    async def _compare(
+        self, differences: Mapping[int, Difference]
+    ) -> AsyncGenerator[tuple[range, Changes | None], None]:
+        """Yield each differing partition with its changes, or None if it must be read whole."""
         # A rebuilding node may have the parent's version of an item that is gone.
         rebuilding = frozenset[int]().union(*self._job.merger.rebuilding.values())
-        for partition in map(PartitionId, filter(differences.__contains__, self._job.partitions)):
-            alone, changes = range(partition, partition + 1), None
-            if partition not in rebuilding:
-                index = self._read_index(alone)
-                changes = await find_changes(self._views, partition, *differences[partition], index)
-            waiting |= changes or {}
-            if changes is None or len(waiting) >= FETCHED_KEYS:
-                await self._store_keys(waiting, differences)
-                waiting = {}
-            if changes is None:
-                await self._store_partitions(alone)
-        await self._store_keys(waiting, differences)
+        differing = [PartitionId(each) for each in self._job.partitions if each in differences]
+        later = (
+            Comparison(self._views, p, differences[p]) for p in differing if p not in rebuilding
+        )
+        begun = deque[Comparison]()
+        try:
+            for partition in differing:
+                alone, changes = range(partition, partition + 1), None
+                if partition not in rebuilding:
+                    begun.extend(islice(later, PARTITIONS_AHEAD - len(begun)))
+                    changes = await begun[0].find_changes(self._read_index(alone))
+                    begun.popleft().close()
+                yield alone, changes
+        finally:
+            for comparison in begun:
+                comparison.close()
 
     async def _read_index(self, partitions: range) -> AsyncIterator[list[Row]]:
         """Use a thread only to load parts: for a small partition it costs more than the rest."""
