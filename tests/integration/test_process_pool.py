@@ -18,7 +18,7 @@ async def work(db: Database, job: str, report: Callable[[int], None]) -> str:
     if job == "crash":
         os._exit(3)
     if job == "hang":
-        await asyncio.sleep(600)
+        await asyncio.Event().wait()
     await db.require_table(job)
     return job
 

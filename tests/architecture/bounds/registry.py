@@ -625,8 +625,8 @@ STORE: tuple[Bound, ...] = (
     Bound(
         "snapshot page size and pending page reads",
         (
-            "dynamo.repair.backup.snapshot:PAGE_ITEMS_MAX",
-            "dynamo.repair.backup.snapshot:PAGE_BYTES_MAX",
+            "dynamo.repair.backup.pages:PAGE_ITEMS_MAX",
+            "dynamo.repair.backup.pages:PAGE_BYTES_MAX",
             "dynamo.repair.backup.snapshot:READS_MAX",
         ),
         "the rest goes in the next page; a second snapshot client gets Overloaded",
@@ -850,6 +850,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.wire.tls.credentials:PEM_BYTES_MAX": "how much of a file is searched for a PEM label",
     "dynamo.tracing.propagation:HEADER_CHARS_MAX": "length of a trace header",
     "dynamo.protocol:PROTOCOL_MAX": "protocol version",
+    "dynamo_client.backups.incremental.comparison:CHANGED_KEYS_MAX": "more: the partition is read",
     "dynamo_client.backups.snapshots.manifest:BUFFER_BYTES_MAX": "record size in a snapshot",
     "dynamo.process.offload:LOOP_BYTES_MAX": "work on the event loop; more moves to a thread",
     "dynamo_client._requests.grouped_read:GROUP_ITEMS_MAX": "gets per message; the next begins",

@@ -36,7 +36,7 @@ async def measure_incremental(
     directory: Path | None, keys: int, value_bytes: int
 ) -> tuple[dict[str, float], list[Check]]:
     """Return the figures and their checks. Each table kind gets a cluster of its own."""
-    figures, checks, log = {}, [], create_step_logger()
+    figures, checks, log = dict[str, float](), [], create_step_logger()
     for kind in KINDS:
         log(f"{kind}: loading and backing up {keys:,} items")
         with TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as path:

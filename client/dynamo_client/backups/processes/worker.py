@@ -6,9 +6,7 @@ import pickle
 import signal
 import sys
 import traceback
-from collections.abc import Callable
 from contextlib import nullcontext
-from functools import partial
 from threading import Thread
 
 from dynamo.process.gc_tuning import reduce_gc_work
@@ -26,8 +24,7 @@ from dynamo_client.database import Database
 
 async def _serve() -> None:
     inbox = asyncio.Queue[bytes](2)  # the connection and one job
-    deliver = partial(asyncio.get_running_loop().call_soon_threadsafe, inbox.put_nowait)
-    Thread(target=_read_input, args=(deliver,), daemon=True).start()
+    Thread(target=_read_input, args=(asyncio.get_running_loop(), inbox), daemon=True).start()
     try:
         connection: Connection = pickle.loads(await inbox.get())
         is_administrative.set(connection.is_administrative)
@@ -42,9 +39,9 @@ async def _serve() -> None:
         os._exit(1)
 
 
-def _read_input(deliver: Callable[[bytes], object]) -> None:
+def _read_input(loop: asyncio.AbstractEventLoop, inbox: asyncio.Queue[bytes]) -> None:
     while length := sys.stdin.buffer.read(LENGTH_BYTES):
-        deliver(sys.stdin.buffer.read(int.from_bytes(length)))
+        loop.call_soon_threadsafe(inbox.put_nowait, sys.stdin.buffer.read(int.from_bytes(length)))
     os._exit(0)
 
 

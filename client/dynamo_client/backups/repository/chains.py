@@ -87,7 +87,7 @@ class _Layer:
 def _overlay(layers: Iterable[Iterator[list[Row]]]) -> Iterator[list[Row]]:
     """Merge layers, given oldest first, into the rows that exist after the newest."""
     heads = {layer: list[Row]() for layer in layers}
-    while heads := {each: rows for each in heads if (rows := heads[each] or next(each, None))}:
+    while heads := {each: rows for each in heads if (rows := heads[each] or next(each, []))}:
         upto, merged = min(rows[-1][0] for rows in heads.values()), dict[ItemKey, bytes]()
         for rows in heads.values():
             count = bisect_right(rows, upto, key=itemgetter(0))
