@@ -78,9 +78,14 @@ def _list_refusing(cluster: ClusterReport) -> Iterator[Obstacle]:
     )
     unsynced = [name for name, host in cluster.hosts() if host.durability == "interval"]
     yield Obstacle(unsynced, f"Restart {_name(unsynced)} with `durability: fsync`.", STRONG)
-    rebuilding = [name for name, status in cluster.statuses() if status.partitions_missing]
-    remedy = f"Wait for the rebuild of {_name(rebuilding)}, and keep the other nodes running."
-    yield Obstacle(rebuilding, remedy, READS | STRONG, is_partial=True)
+    missing = {name: status for name, status in cluster.statuses() if status.partitions_missing}
+    unread = [
+        at for at, each in missing.items() if each.partitions_merged < each.partitions_missing
+    ]
+    merged = [at for at, each in missing.items() if not (at in unread or each.waits_for_consent)]
+    for members, stops in (unread, READS | STRONG), (merged, STRONG):
+        remedy = f"Wait for the rebuild of {_name(members)}, and keep the other nodes running."
+        yield Obstacle(members, remedy, stops, is_partial=True)
 
 
 def _list_cuts(cluster: ClusterReport) -> set[frozenset[str]]:

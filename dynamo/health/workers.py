@@ -130,7 +130,13 @@ def _merge_backlogs(backlogs: Sequence[Backlogs]) -> Backlogs:
 
 
 def _merge_statuses(statuses: Sequence[NodeStatus]) -> NodeStatus:
-    sums = ("partitions", "partitions_missing", "operations_in_flight", "hints_bytes")
+    sums = (
+        "partitions",
+        "partitions_missing",
+        "partitions_merged",
+        "operations_in_flight",
+        "hints_bytes",
+    )
     queues = ("repairs_queued", "tombstones_waiting", "trees_growing")
     disks = [status.disk for status in statuses]
     transfers = [status.transfers for status in statuses if status.transfers is not None]

@@ -845,6 +845,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.storage.memory.key_index:_INSERTED_MAX": "choice of a sorting method",
     "dynamo_client.transactions.table:BATCH_KEYS_MAX": "keys in one part of a batch",
     "dynamo.storage.table.page_walk:WALK_BYTES_MAX": "large values prefetched for one read",
+    "dynamo.storage.table.repack_budget:SEGMENTS_MAX": "segments that one walk empties at once",
     "dynamo.storage.table.page_walk:WAITS_MAX": "polls before a prefetch gives up",
     "dynamo.wire.handshake:Hello.version_max": "protocol version",
     "dynamo.wire.tls.credentials:PEM_BYTES_MAX": "how much of a file is searched for a PEM label",

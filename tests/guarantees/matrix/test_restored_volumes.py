@@ -1,15 +1,18 @@
 """P6: a cluster whose volumes are all restored, from snapshots of different times, serves again."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
+from simulated_regions import THREE_REGIONS, RegionSimulation
 from simulated_table import SimulatedTable, run_on_table
 from table_kinds import EVENTUAL_KINDS, Sibling, Strong, TableKind
 from test_reverted_disks import SHORT_DAYS, expect_copies, revert, take_images
 
+from dynamo.config import Limits
 from dynamo.model.workers import node_of
 from dynamo.replica import replica
-from dynamo_client import Unavailable
+from dynamo_client import Database, Unavailable
 from dynamo_client.cli.member_change import force
 
 pytestmark = pytest.mark.slow
@@ -133,3 +136,41 @@ def test_an_empty_disk_is_not_merged_without_consent() -> None:
         assert table.machines["n2"].process.core.reconfiguration.waits_for_vote
 
     run_on_table(Sibling, scenario, **SHORT_DAYS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2))
+def test_every_region_serves_its_plain_tables(seed: int) -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        machines, images, cart = simulation.cluster.machines, {}, eu.table("cart")
+        deleted = [f"gone {number}" for number in range(8)]
+        for key in *KEPT, *deleted:
+            await cart.put(key, key)
+        members = sorted(simulation.cluster.topology.members)
+        if seed:
+            Random(seed).shuffle(members)
+        for name in members:
+            await cart.put(name, name)
+            await simulation.passing(3000)
+            images[name] = machines[name].disk.image()
+            if len(images) == 3:
+                for key in deleted:
+                    await cart.delete(key, context=(await cart.get(key)).context)
+                await simulation.passing(20_000)
+                stored = [
+                    key for at in members for key, row in machines[at].disk.durable.items() if row
+                ]
+                assert not [key for key in stored if isinstance(key, bytes) and b"gone" in key]
+        for name, image in images.items():
+            machines[name].lose_disk(image)
+        for name in images:
+            machines[name].start()
+        await simulation.passing(40_000)
+        for region in THREE_REGIONS.regions:
+            cart = (await simulation.connect_in(region)).table("cart")
+            assert [key for key in (*KEPT, *deleted) if await cart.get(key)] == KEPT
+
+    timing = replace(THREE_REGIONS.timing, tombstone_age_ms=3000)
+    limits = Limits(retry_window_ms=2000)
+    shape = THREE_REGIONS._replace(partitions=8, limit_ms=300_000, timing=timing, limits=limits)
+    RegionSimulation(seed, shape=shape).run(scenario)
