@@ -153,6 +153,7 @@ MUTATIONS: dict[str, Mutation] = {
     "acceptor ignores its promise": Mutation(
         "Two changes get the same version.",
         ((Acceptor, "accept", _accept_anything),),
+        seed=1,
     ),
     "read trusts one acceptor": Mutation(
         "A read returns a stale value.",
@@ -174,7 +175,6 @@ MUTATIONS: dict[str, Mutation] = {
         "During a ring change, the old owners decide alone.",
         ((VoterSet, "is_quorum", _first_side),),
         _MOVES,
-        seed=1,
     ),
     "partition copy omits registers": Mutation(
         "New owners lack earlier decisions.",

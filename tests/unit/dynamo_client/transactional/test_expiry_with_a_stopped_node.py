@@ -1,10 +1,10 @@
 """Expired transactional items leave the stores while an owner is down."""
 
-import asyncio
 import time
 from dataclasses import replace
 
 import pytest
+from cluster_process import until
 
 from dynamo.config import builtin
 from dynamo_client import Field, connect
@@ -26,6 +26,4 @@ async def test_the_other_owners_free_the_items(tmp_path):
             store = cluster.node(node).core.kernel.state.store
             return sum(b"a payload" in data for _, data in store.scan(b"", b"\xff" * 7, 1000))
 
-        async with asyncio.timeout(60):
-            for _ in iter(lambda: (count("n1"), count("n2")), (1, 1)):
-                await asyncio.sleep(0.1)
+        await until(lambda: count("n1") == count("n2") == 1, "only the live item is stored")
