@@ -10,7 +10,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
-from cluster_process import SMALL_NODE, Program, free_port, until
+from cluster_process import SMALL_NODE, Program, free_port, pause, until
 from typer.testing import CliRunner
 
 from dynamo_client.cli import app
@@ -41,7 +41,7 @@ async def wait_for_output(expected, read, *arguments):
     deadline = asyncio.get_running_loop().time() + 60
     while not matches(expected, printed := await asyncio.to_thread(read, *arguments)):
         assert asyncio.get_running_loop().time() < deadline, (expected, normalize(printed))
-        await asyncio.sleep(0.2)
+        await pause()
 
 
 class Terminal:
