@@ -1,30 +1,29 @@
 """A sweep through a node's service may outlast the timeouts of all other requests."""
 
-import asyncio
+from typing import Any
 
 import pytest
 
-from dynamo.transactions.tables import EngineTables
+from dynamo.transactions.service.requests import Describe, Sweep
+from dynamo.transactions.service.server import TransactionService
 from dynamo_client import connect
 from dynamo_node import LocalCluster
 
 pytestmark = pytest.mark.slow
 
 
-async def test_a_slow_sweep_is_not_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
-    sweep, swept = EngineTables.sweep, []
+async def test_only_a_sweep_is_given_more_than_a_day(monkeypatch: pytest.MonkeyPatch) -> None:
+    serve, timeouts_ms = TransactionService.serve, {}
 
-    async def sweep_slowly(tables: EngineTables, name: str) -> None:
-        await asyncio.sleep(1.5)
-        await sweep(tables, name)
-        swept.append(name)
+    async def record(self: TransactionService, caller: Any, request: Any, timeout_ms: float) -> Any:
+        timeouts_ms[type(request)] = timeout_ms
+        return await serve(self, caller, request, timeout_ms)
 
+    monkeypatch.setattr(TransactionService, "serve", record)
     async with LocalCluster(1) as cluster, connect(cluster.seeds) as db:
         await db.transactions.create_table("orders")
         db.transactions._uses_nodes = True
-        monkeypatch.setattr(EngineTables, "sweep", sweep_slowly)
-        monkeypatch.setattr("dynamo.transactions.service.server.GRACE_MS", 0)
-        monkeypatch.setattr("dynamo_client.transactions.remote.TABLE_CHANGE_MS", 1000)
-        monkeypatch.setattr("dynamo_node.transactions.native.TIMEOUT_MS_MAX", 1000)
+        await db.transactions.describe_table("orders")
         await db.transactions.sweep("orders")
-    assert swept == ["orders"]
+    assert timeouts_ms[Describe] <= 600_000
+    assert timeouts_ms[Sweep] > 86_400_000
