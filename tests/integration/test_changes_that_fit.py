@@ -178,8 +178,9 @@ async def test_a_ring_change_pauses_and_a_drop_lets_it_finish(site: Site) -> Non
         assert site.read_disk("n1")["room_bytes"] > 0
         for key in "abcdefgh":
             await db.table("session").put(key, 1, w=3)
+        await db.create_table("other")
         with pytest.raises(Unavailable):
-            await db.create_table("other", timeout_ms=300)
+            await db.alter_table("other", w=3, timeout_ms=300)
         await db.drop_table("orders", timeout_ms=15_000)
         assert db.target() is not None
         await db.drop_table("cart")
