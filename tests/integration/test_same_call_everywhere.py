@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import AsyncExitStack
+from time import time_ns
 from uuid import uuid4
 
 import grpc.aio
@@ -11,10 +12,13 @@ import pytest
 import pytest_asyncio
 from typer.testing import CliRunner
 
+from dynamo.records.operation_token import decode_operation
 from dynamo_client import InvalidRequest, connect
 from dynamo_client.cli import app
 from dynamo_node import LocalCluster
+from dynamo_node.api.operation_ids import OperationIds
 from dynamo_node.api.servers import run_servers
+from dynamo_node.api.service import ApiService, ItemWrite, ReadOptions, WriteOptions
 from dynamo_protos import kv_pb2 as kv
 from dynamo_protos import pipeline_pb2 as pipeline
 from dynamo_protos import strong_pb2 as strong
@@ -151,6 +155,40 @@ async def test_a_repeated_delete_keeps_a_later_value(ways, table):
         await store(ways, table, "again")
         await ways["grpc"].kv.Delete(request)
         assert await ways["python"].has(table, "again") == is_kept
+
+
+async def test_the_context_of_a_repeated_delete_does_not_cover_a_later_value(ways):
+    stub, item = ways["grpc"].kv, {"table": "cart", "key": b"unseen"}
+    request = kv.DeleteRequest(**item, operation_id=str(uuid4()), w=3)
+    for value in (b"deleted", b"later"):
+        await stub.Put(kv.PutRequest(**item, value=value, w=3))
+        deleted = await stub.Delete(request)
+    await stub.Put(kv.PutRequest(**item, value=b"mine", context=deleted.context))
+    assert sorted((await stub.Get(kv.GetRequest(**item))).values) == [b"later", b"mine"]
+
+
+async def test_a_delete_repeated_at_an_owner_that_missed_it_keeps_a_later_value(tmp_path):
+    async with LocalCluster(3, tmp_path) as cluster:
+
+        def open_api(number):
+            ids = OperationIds(number, 5000, lambda: time_ns() // 10**6)
+            return ApiService(cluster.node(f"n{number}"), ids, 100)
+
+        async def write(payload, operation_id=""):
+            item = ItemWrite(b"k", b"", payload, operation_id=operation_id)
+            return await api.put("cart", item, WriteOptions(None, strict=True), 20_000)
+
+        await cluster.stop("n1")
+        api = open_api(2)
+        deleted, written = await write(None), await write(b"later")
+        await cluster.start("n1")
+        api = open_api(1)
+        await cluster.settled()
+        await write(None, deleted.operation_id)
+        assert (await api.get(api.find_table("cart"), b"k", b"", ReadOptions(3), 20_000)).found
+        assert await api.get_outcome(decode_operation(deleted.operation_id), 20_000) == "applied"
+        with pytest.raises(InvalidRequest, match="needs a context"):
+            await write(None, written.operation_id)
 
 
 @pytest.mark.parametrize("table", TABLES[3:])

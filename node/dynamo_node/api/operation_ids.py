@@ -91,6 +91,23 @@ class OperationIds:
             raise InvalidRequest("operation_id was packed for another item; use a new id")
         return WriteId(text, token.operation, is_repeatable=True)
 
+    def identify_keyed(self, text: str, item: tuple[TableId, bytes, bytes]) -> WriteId:
+        """Like `identify`, for a delete whose context the node reads anew in each attempt.
+
+        Only a keyed id makes the coordinator ask the other owners for an earlier attempt. With
+        another id, a coordinator that missed that attempt would delete the values written since.
+        """
+        if not text:
+            operation = self._derive(self.generate())
+            return WriteId(encode_operation(*item, operation), operation, is_repeatable=False)
+        write_id = self.identify(text, item)
+        if not is_keyed(write_id.operation):
+            raise InvalidRequest(
+                "a delete with this packed operation_id needs a context; "
+                "pass one from a Get, or use an idempotency key such as a UUID"
+            )
+        return write_id
+
     def _derive(self, key: bytes) -> OperationId:
         if len(key) > IDEMPOTENCY_KEY_BYTES_MAX:
             raise InvalidRequest(

@@ -34,10 +34,13 @@ from dynamo.messages.strong import StrongGet, StrongPut
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch, TouchResponse
 from dynamo.model.keys import item_key
 from dynamo.model.system_tables import CATALOG, describe_direct_write, holds_rows
+from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.bulk_pacer import BulkPacer
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up
+from dynamo.records.codec import encode_context
 from dynamo.records.operation_token import OperationToken, decode_operation
+from dynamo.records.record import EMPTY_CONTEXT
 from dynamo.records.restamping import compute_value_stamp, raise_stamp
 from dynamo.records.sessions import SessionReadCheck, SessionState
 from dynamo.ring import partition_of, token_of
@@ -254,8 +257,7 @@ class ApiService:
     ) -> tuple[PutResponse, WriteId]:
         """Repeat an acknowledged `lww` write that lost to a future `stamp` at another replica."""
         item = (put.table, put.key, put.sort_key)
-        partition = partition_of(token_of(put.table, put.key), self.node.config.partitions)
-        put = put._replace(context=raise_stamp(item_key(partition, *item), put.context, stamp))
+        put = put._replace(context=raise_stamp(self._locate(*item), put.context, stamp))
         try:
             return await self.send_write(put, self.ids.identify("", item), PutResponse, timeout_ms)
         except RequestFailed as error:  # readers may have seen the first write
@@ -305,12 +307,14 @@ class ApiService:
         table = self.find_writable_table(table_name, is_repeatable=bool(write.operation_id))
         w = encode_quorum("w", options.w, table)
         item = (table.id, write.key, write.sort_key)
-        write_id = self.ids.identify(write.operation_id, item)
+        reads_first = needs_read(table, write.payload, write.context)
+        identify = self.ids.identify_keyed if reads_first else self.ids.identify
+        write_id = identify(write.operation_id, item)
         retried = write_id.is_repeatable
         if table.conflict_rule == "crdt" and increments_counter(write.payload or b""):
             retried = write.retried  # a coordinator rejects a flagged increment that it lacks
         left_ms = start_countdown(timeout_ms)
-        if needs_read(table, write.payload, write.context):
+        if reads_first:
             how = ReadOptions(strict=options.strict, session=options.session)
             try:
                 found = await self.get(table, write.key, write.sort_key, how, timeout_ms)
@@ -342,7 +346,14 @@ class ApiService:
         if options.session is not None:
             options.session.used(table, is_write=True)
             options.session.wrote(item, response.context, gone=write.payload is None)
+        if reads_first and write_id.is_repeatable:
+            # A repeat deletes nothing, but its read covers later values that the caller never saw.
+            return WriteReceipt(encode_context(self._locate(*item), EMPTY_CONTEXT), write_id.text)
         return WriteReceipt(response.context, write_id.text)
+
+    def _locate(self, table: TableId, key: bytes, sort_key: bytes) -> ItemKey:
+        partition = partition_of(token_of(table, key), self.node.config.partitions)
+        return item_key(partition, table, key, sort_key)
 
     async def touch(
         self,
