@@ -24,8 +24,8 @@ settings.register_profile(
 )
 settings.load_profile("untimed")
 
-# The shell may be set up for a secure cluster, and `connect` would apply that to every test.
-_CREDENTIALS = ("DYNAMO_TLS_", "DYNAMO_ACCESS_", "DYNAMO_STRIPE_", "AWS_")
+# The shell may be set up for a real cluster, and `connect` would apply that to every test.
+_CREDENTIALS = ("DYNAMO_SEEDS", "DYNAMO_TLS_", "DYNAMO_ACCESS_", "DYNAMO_STRIPE_", "AWS_")
 for _name in [name for name in os.environ if name.startswith(_CREDENTIALS)]:
     del os.environ[_name]
 

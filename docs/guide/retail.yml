@@ -1,6 +1,6 @@
-# Three nodes on this machine for the example of docs/retail.md, with its data beside that of `make run`:
+# Three nodes on this machine for the example of docs/guide/retail.md:
 #
-#   dynamo-node up --config docs/retail.yml --data build/retail
+#   dynamo-node up --config docs/guide/retail.yml --data build/retail
 
 cluster: {name: retail, id: local}
 

@@ -196,6 +196,15 @@ async def _read_banner(directory: Path, *options: str) -> tuple[str, list[str]]:
         await up.ended()
 
 
+async def test_a_member_that_the_file_omits_still_starts(tmp_path: Path) -> None:
+    port, file = free_port(2), tmp_path / "cluster.yml"
+    await _read_banner(tmp_path, "--nodes", "2", "--port", str(port))
+    file.write_text(render(builtin(1, port=port)))
+    banner, _ = await _read_banner(tmp_path, "--config", file.name)
+    assert f"n2  127.0.0.1:{port + 1}  gRPC" in banner
+    assert "member commit leave n2 --wait`" in banner
+
+
 async def test_settings_that_the_data_overrides_are_reported(tmp_path: Path) -> None:
     port, file = free_port(2), tmp_path / "cluster.yml"
     text = render(builtin(1, port=port))

@@ -26,7 +26,7 @@ def _explain(node: NodeConfig, kind: str, port: int, error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
         return (
             f"{subject} is in use; stop the listener (see `ss -ltnp 'sport = :{port}'`) "
-            "or choose other ports with --port (--address for a joining node)"
+            "or choose other ports in cluster.yml or with --port (--address for a joining node)"
         )
     if error.errno == errno.EACCES:
         return f"{subject} is reserved for root; choose ports above 1023 with --port"

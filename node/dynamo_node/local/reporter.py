@@ -15,6 +15,7 @@ from dynamo.process.reporter import Reporter, locate_command, shorten_path
 from dynamo_node.config.layout import UNAPPLIED_EDITS
 from dynamo_node.local import dynamodb
 from dynamo_node.local.cluster_directory import ClusterDirectory
+from dynamo_node.local.overrides import Overrides
 from dynamo_node.local.secure import certificate_path, is_secured, root_files
 from dynamo_node.runtime.directory import CannotStart
 
@@ -30,14 +31,13 @@ class StatusReporter(Reporter):
         config: ClusterConfig,
         directory: ClusterDirectory,
         ready_file: Path | None,
-        config_file: Path | None = None,
-        overridden: Sequence[str] = (),
+        overrides: Overrides | None = None,
     ) -> None:
-        """`overridden` has the settings of `config_file` that the nodes were not given."""
+        """`overrides` is None unless `config` comes from a file."""
         super().__init__("dynamo-node up")
         self._config = config
         self._directory = directory
-        self._config_file, self._overridden = config_file, overridden
+        self._overrides = overrides
         self._differences: Sequence[str] = ()
         """Between the configured layout and the stored one, as reported like `_members`."""
         self._ready_file = ready_file.absolute() if ready_file else None
@@ -76,7 +76,7 @@ class StatusReporter(Reporter):
 
     def on_output(self, name: str, line: str) -> None:
         """Print the line with a coloured node name."""
-        if UNAPPLIED_EDITS in line and self._config_file and not self._announced:
+        if UNAPPLIED_EDITS in line and self._overrides and not self._announced:
             return  # The banner lists them once for all nodes.
         prefix = (f"{name:<{self._width}} | ", self._colour.get(name, "white"))
         self._err.print(Text.assemble(prefix, Text.from_ansi(line.rstrip())))
@@ -185,8 +185,13 @@ class StatusReporter(Reporter):
         show(Text("Press Ctrl-C to stop."))
 
     def _warn_of_unused_settings(self) -> None:
-        file, lines = self._config_file, [*self._overridden, *self._differences]
-        if file is not None and lines:
+        file, settings, unlisted = self._overrides or (None, [], ())
+        removals = [
+            f"nodes.{name} is omitted: run `dynamo member commit leave {name} --wait`"
+            for name in unlisted
+            if name in self._members
+        ]
+        if file is not None and (lines := [*settings, *self._differences, *removals]):
             head = f"warning: the cluster's data overrides these settings of {file}. To apply them:"
             text = "\n  ".join([head, *lines]).replace("`dynamo ", f"`{self._client_command()} ")
             self._out.print(Text(text, "yellow"))

@@ -42,9 +42,9 @@ class UpOptions:
 def up(options: UpOptions) -> int:
     """Run until a stop signal and return the exit status. Raises ConfigError, CannotStart."""
     protect_standard_streams()
-    requested, file, overridden = options.config, options.config_file, list[str]()
+    requested, file, overrides = options.config, options.config_file, None
     if file is not None:
-        requested, overridden = fit_to_directory(requested, file, options.data, grows=options.grow)
+        requested, overrides = fit_to_directory(requested, file, options.data, grows=options.grow)
     resolved = _resolve_workers(requested)
     directory = ClusterDirectory(options.data)
     with directory.lock():
@@ -54,7 +54,7 @@ def up(options: UpOptions) -> int:
         config = directory.adopt(
             requested, encrypts_new=options.dynamodb_port is not None, grows=options.grow
         )
-        reporter = StatusReporter(config, directory, options.ready_file, file, overridden)
+        reporter = StatusReporter(config, directory, options.ready_file, overrides)
         reporter.prepare()
         try:
             return asyncio.run(_supervise(config, directory, reporter, options))

@@ -166,7 +166,7 @@ def test_pid_file_is_written_and_removed(tmp_path: Path) -> None:
 def test_port_conflict_gives_a_remedy() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        node = replace(builtin(1).nodes[0], grpc_port=port)
+        node = replace(builtin(1).nodes[0], port=reserve_port(), grpc_port=port)
         text = rf"n1's gRPC port {port} on 127.0.0.1 is in use; .* with --port"
         with pytest.raises(CannotStart, match=text):
             require_free([node])

@@ -34,6 +34,7 @@ tables:
 """
 
 
+@pytest.mark.slow  # in `make test-rest`, because `make test` must pass after a user edits the file
 def test_the_repository_shows_the_builtin_configuration() -> None:
     assert CLUSTER_YML.read_text(encoding="utf-8") == render(builtin(4))
     assert load(CLUSTER_YML) == builtin(4)

@@ -80,7 +80,7 @@ def test_wrong_usage_is_status_2(command: Command, arguments: list[str]) -> None
 
 def test_invalid_config_gives_a_one_line_error(command: Command, tmp_path: Path) -> None:
     file = tmp_path / "cluster.yml"
-    before, after = CLUSTER_YML.read_text(encoding="utf-8").split("w: 2", 1)
+    before, after = command("up", "--print-config")[1].split("w: 2", 1)
     file.write_text(f"{before}w: 4{after}")
     status, _, err = command("up", "--config", str(file))
     assert status == 2

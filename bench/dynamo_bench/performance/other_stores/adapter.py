@@ -14,6 +14,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from dynamo.process.extras import format_install_line
 from dynamo_bench.harness.cluster import PYTHON, CannotMeasure
 
 SERVERS = 3
@@ -22,7 +23,7 @@ HOST = "127.0.0.1"
 TIMEOUT_S = 5.0
 START_TIMEOUT_S = 60.0
 POLL_S = 0.05
-INSTALL_HINT = "pip install 'dynamo-kv[peers]'"
+INSTALL_HINT = format_install_line("peers")
 
 
 class StoreUnavailable(Exception):

@@ -17,6 +17,7 @@ from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
 from dynamo_bench.performance.other_stores import embedded_probe
+from dynamo_bench.performance.other_stores.adapter import INSTALL_HINT
 from dynamo_bench.performance.other_stores.embedded_probe import (
     BATCH_ITEMS,
     KEYS,
@@ -40,7 +41,7 @@ COLUMNS = {
 def compare_embedded(rounds: int, seconds: float, directory: Path | None, as_json: bool) -> None:
     """Show each installed store's medians. Raises CannotMeasure."""
     names = [name for name, store in STORES.items() if find_spec(store.modules[0])]
-    absent = {name: "pip install 'dynamo-kv[peers]'" for name in STORES if name not in names}
+    absent = {name: INSTALL_HINT for name in STORES if name not in names}
 
     async def measure(name: str) -> dict[str, float]:
         return await asyncio.to_thread(_measure, seconds, directory, name)

@@ -18,6 +18,7 @@ from dynamo.health.loss_summary import NAMES_SHOWN
 from dynamo.model.load import WINDOW_S_MAX
 from dynamo.model.system_tables import map_visible_names
 from dynamo.operations.load.summary import rank_items
+from dynamo.process.extras import format_install_line
 from dynamo_node.api.console.access import SECURITY_HEADERS, PageError, Viewer, admit, check_site
 from dynamo_node.api.console.browser import KeyBrowser
 from dynamo_node.api.console.data.grants import DirectRoles
@@ -229,6 +230,7 @@ class Console:
         context |= {
             "load": load,
             "shown": {at: each for at, each in load.tables.items() if not each.is_internal},
+            "install_line": format_install_line("bench"),
         }
         cluster = context["cluster"]
         if region := cluster.rings.region_of(self._node.status.me):

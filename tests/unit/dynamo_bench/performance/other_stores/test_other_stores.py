@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from dynamo.process.extras import format_install_line
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.performance.other_stores import cassandra, comparison, dynamodb, redis
 from dynamo_bench.performance.other_stores.adapter import (
@@ -97,7 +98,7 @@ async def test_missing_store_comes_with_an_install_hint(
         )
     assert peers == []
     assert absent["redis"] == (
-        "the client no_such_client is missing: pip install 'dynamo-kv[peers]'"
+        f"the client no_such_client is missing: {format_install_line('peers')}"
     )
     assert "--cassandra" in absent["cassandra"]
     assert "--dynamodb" in absent["dynamodb"]
