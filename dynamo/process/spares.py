@@ -204,7 +204,7 @@ def _run_module(arguments: list[str]) -> int:
     except SystemExit as stop:
         if isinstance(stop.code, int | None):
             return stop.code or 0
-        print(stop.code, file=sys.stderr)
+        sys.stderr.write(f"{stop.code}\n")
         return 1
     finally:
         threading._shutdown()  # type: ignore[attr-defined]  # as multiprocessing does

@@ -9,10 +9,10 @@ from itertools import islice
 
 import structlog
 
-from dynamo_protos.shop import session_pb2, session_pb2_grpc
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.runtime.peers import Peers, call_peer
+from dynamo_shop.runtime.transport.rpcs import find_rpc
 
 PENDING_MAX = 100_000
 """Beyond this a revocation is not retried, and its session may last until it expires."""
@@ -41,10 +41,10 @@ class Revocations:
     async def revoke(self, session_id: str) -> bool:
         """Try once and return whether the session has ended. If not, `run` retries."""
         self.schedule(session_id)
-        sessions = self._peers.stub("session", session_pb2_grpc.SessionServiceStub)
-        request = session_pb2.RevokeSessionRequest(session_id=session_id)
+        rpc = find_rpc("session.Revoke")
+        method = getattr(self._peers.stub(rpc.peer, rpc.stub), rpc.method)
         try:
-            await call_peer(sessions.Revoke, request, TIMEOUT_MS)
+            await call_peer(method, rpc.request(session_id=session_id), TIMEOUT_MS)
         except PeerFailed as error:
             if error.code not in PERMANENT_CODES:
                 return False

@@ -125,7 +125,7 @@ def test_dry_run_stop_and_skip_invalid(dynamo: Dynamo, cluster: ClusterThread) -
         assert (dry.exit_code, read_table(cluster, "cart")) == (status, before)
     stopped = dynamo("import", "cart", "-", input=rows).stderr
     assert "1 new and 1 replaced; 1 were unchanged" in stopped
-    assert "--skip 3; --skip 4 leaves it out" in stopped
+    assert "leave it out with --skip 4" in stopped
     assert dynamo("import", "cart", "-", "--skip", 4, input=rows).stdout == "1 items\n"
     done = json.loads(dynamo("--json", "import", "cart", "-", "--skip-invalid", input=rows).stdout)
     assert (done["items"], done["invalid"]) == (4, 1)

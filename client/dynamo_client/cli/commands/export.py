@@ -134,16 +134,16 @@ def import_(
 
 def _describe_stop(report: ImportReport) -> tuple[str, ...]:
     done = (
-        f"stopped after writing {report.created + report.replaced:,} items: {report.created:,} new "
+        f"items written: {report.created:,} new "
         f"and {report.replaced:,} replaced; {report.unchanged:,} were unchanged"
     )
     if report.is_writing:
         done += f"; up to {CONCURRENT_ROWS} more may have been written"
-    resume = f"continue with --skip {report.position}"
+    resume = f"stopped; continue with --skip {report.position}"
     if not report.is_at_bad_row:
-        return done, f"when the cause is fixed, {resume}"
-    past = f"--skip {report.position + 1} leaves it out, and --skip-invalid all invalid rows"
-    return done, f"correct the row and {resume}; {past}"
+        return done, resume
+    past = f"--skip {report.position + 1} or --skip-invalid"
+    return done, f"correct the invalid row first, or leave it out with {past}", resume
 
 
 def _summarize(report: dict[str, object], quiet: bool) -> CommandResult:

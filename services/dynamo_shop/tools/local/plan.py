@@ -138,6 +138,18 @@ class ShopLayout(NamedTuple):
         }
         return {name: self._address(_METRICS + offset) for name, offset in own.items()} | nodes
 
+    def describe_nodes(self) -> dict[str, dict[str, object]]:
+        """Return the `nodes` of the store's cluster.yml."""
+        offsets = dict(zip(("port", "grpc_port", "metrics_port"), _GROUPS, strict=True))
+        return {
+            name: {
+                "address": HOST,
+                "data": str(self.store / name),
+                **{field: port + offset for field, offset in offsets.items()},
+            }
+            for port, name in enumerate(self.node_names, self.store_port)
+        }
+
     def ports(self) -> Iterator[int]:
         """Yield every port that must be free."""
         for first in (self.port, self.port + _METRICS):

@@ -4,19 +4,27 @@ Creating them afterwards takes an epoch each, which costs the nodes more than th
 """
 
 from contextlib import AbstractContextManager
-from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from dynamo.config import ClusterConfig, ConfigError, builtin
-from dynamo.model.schema import founding_schema
+import yaml
+
 from dynamo.process.child import ChildProcess, LineHandler
 from dynamo.process.programs import Readiness
 from dynamo_shop.services.registry import SERVICES
-from dynamo_shop.tools.local.plan import NODES, ShopLayout
+from dynamo_shop.tools.local.plan import ShopLayout
 
 PARTITIONS = 32
 """Enough for eight nodes. Each node keeps Merkle state for every partition of every table."""
+_SAMPLE_TABLES = {
+    "cart": {"id": 1, "conflict_rule": "siblings"},
+    "session": {"id": 2, "conflict_rule": "lww"},
+    "catalog": {"id": 3, "conflict_rule": "lww", "r": 1},
+    "document": {"id": 7, "conflict_rule": "crdt"},
+    "ledger": {"id": 8, "conflict_rule": "strong"},
+}
+"""Those of `dynamo-node up`, which must be able to open the store alone for a restore."""
+_FIRST_TABLE_ID = 100
 
 
 class StoreProgram(NamedTuple):
@@ -34,37 +42,36 @@ def write_store_config(layout: ShopLayout) -> Path | None:
 
     A store keeps its founding tables, so that a node that starts empty agrees with the others.
     """
-    # The services do not need the node's modules.
-
-    from dynamo_node.config.loader import load
-    from dynamo_node.config.renderer import render
-
     if layout.regions:  # the services place those tables
         return None
-    config = builtin(NODES, str(layout.store), layout.store_port)
     if not layout.store.exists():
-        config = _add_tables(config, layout.secure)
+        tables, partitions = _list_tables(layout.secure), PARTITIONS
     else:
         try:
-            saved = load(layout.store / "cluster.yml")
-        except (ConfigError, OSError):  # `dynamo-node up` creates the file or reports its problem
+            saved = yaml.safe_load((layout.store / "cluster.yml").read_bytes())
+            tables, partitions = dict(saved["tables"]), saved["cluster"]["partitions"]
+        except (OSError, yaml.YAMLError, LookupError, TypeError, ValueError):
+            return None  # `dynamo-node up` creates the file or reports its problem
+        if tables.keys().isdisjoint(_list_tables(layout.secure).keys() - _SAMPLE_TABLES.keys()):
             return None
-        if saved.tables == config.tables:
-            return None
-        config = replace(config, tables=saved.tables, partitions=saved.partitions)
+    config = {
+        "cluster": {"name": "local", "id": "local", "partitions": partitions},
+        "nodes": layout.describe_nodes(),
+        "tables": tables,
+        "timing": {"preset": "local"},
+    }
     file = layout.run / "store.yml"
-    file.write_text(render(config), encoding="utf-8")
+    file.write_text(yaml.safe_dump(config, sort_keys=False), encoding="utf-8")
     return file
 
 
-def _add_tables(config: ClusterConfig, is_secure: bool) -> ClusterConfig:
+def _list_tables(is_secure: bool) -> dict[str, Any]:
     specs = [
         spec.for_service(service.name) if is_secure else spec
         for service in SERVICES.values()
         for spec in service.tables
     ]
-    schema = founding_schema(config.tables, ())
-    for name, spec in {spec.name: spec for spec in specs}.items():
-        options = {"conflict_rule": spec.conflict_rule, **spec.fields}
-        schema = schema.created(name, options, NODES, config.limits)
-    return replace(config, tables=schema.tables, partitions=PARTITIONS)
+    return _SAMPLE_TABLES | {
+        spec.name: {"id": id, "conflict_rule": spec.conflict_rule, **spec.fields}
+        for id, spec in enumerate({each.name: each for each in specs}.values(), _FIRST_TABLE_ID)
+    }

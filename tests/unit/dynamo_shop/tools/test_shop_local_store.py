@@ -1,5 +1,6 @@
 """The configuration with which `dynamo-shop up` starts its store."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -24,7 +25,9 @@ def test_new_store_has_the_tables_and_keeps_them_on_another_port(tmp_path: Path)
         assert {name: getattr(table, name) for name in expected} == expected
     again = load(write_store_config(layout._replace(port=8900)))
     assert (again.tables, again.partitions) == (founded.tables, founded.partitions)
-    assert again.nodes[0].port == 8400
+    plain = builtin(3, str(layout.store), 8400)
+    samples = again.tables[: len(plain.tables)]
+    assert replace(again, tables=samples, partitions=plain.partitions) == plain
 
 
 def test_other_stores_keep_the_builtin_configuration(tmp_path: Path) -> None:
