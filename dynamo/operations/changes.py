@@ -164,6 +164,16 @@ class ChangeStream(Generic[Position]):
         while len(self._positions) > POSITIONS_MAX:
             self._positions.popitem(last=False)
 
+    async def take_keys(self) -> list[ItemKey]:
+        """Wait for writes, and leave the reading of their items to the caller."""
+        await self.start()
+        while not self._pending:
+            if self._backfill is not None:
+                await self._scan_page(self._backfill)
+            await self.poll(wait=self._backfill is None and not self._pending)
+        keys, self._pending = list(self._pending), {}
+        return keys
+
     async def read_pending(self) -> None:
         """Read the next queued items into `ready`. If any read fails, nothing changes."""
         reads = list(islice(self._pending.values(), READS_AT_ONCE))

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any
 
 import grpc.aio
@@ -14,6 +15,7 @@ from dynamo_protos.shop import catalog_pb2, common_pb2, order_pb2, order_pb2_grp
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import Money, as_message
 from dynamo_shop.runtime.failures import peer_error
+from dynamo_shop.tools.importer.contents import FileContents
 
 
 def money(amount: str, currency: str = "USD") -> common_pb2.Money:
@@ -22,6 +24,12 @@ def money(amount: str, currency: str = "USD") -> common_pb2.Money:
 
 def product(id: str, name: str = "Mug", price: str = "5", **fields: Any) -> catalog_pb2.Product:
     return catalog_pb2.Product(product_id=id, name=name, price=money(price), **fields)
+
+
+def hold_in_lists(contents: FileContents) -> FileContents:
+    """Replace the spools with lists, which tests can slice and compare."""
+    names = ("products", "problems", "withdrawn")
+    return replace(contents, **{name: list(getattr(contents, name)) for name in names})
 
 
 async def put_products(shop: Any, *products: catalog_pb2.Product, **fields: Any) -> Any:

@@ -26,6 +26,8 @@ class ChangeLog:
 class MemoryChanges:
     """Like the client's stream, it moves its cursor only when a whole poll has been taken."""
 
+    left = 0
+
     def __init__(
         self,
         log: ChangeLog,
@@ -52,6 +54,11 @@ class MemoryChanges:
             return
         self._ready.extend(dict.fromkeys(self._log.keys[self._polled :]))
         self._taken, self._polled = self._polled, len(self._log.keys)
+
+    async def take_keys(self) -> list[FullKey]:
+        await self.more()
+        keys, self._ready = list(self._ready), deque()
+        return keys
 
     def __aiter__(self) -> "MemoryChanges":
         return self

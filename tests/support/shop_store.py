@@ -179,6 +179,22 @@ class MemoryStrongTable:
         await self._store.read(self.name)
         return self._item(_full_key(key, sort_key))
 
+    async def batch_get(self, keys: Sequence[Key], *, timeout_ms: float) -> list[StrongItem]:
+        await self._store.read(self.name)
+        return [self._item(_full_key(key, b"")) for key in keys]
+
+    async def batch_put(
+        self, writes: Sequence[tuple[Key, Any, int]], *, timeout_ms: float
+    ) -> list[int | Conflict]:
+        def put(key: Key, value: Any, version: int) -> int | Conflict:
+            try:
+                return self._put(_full_key(key, b""), MSGPACK.encode(value), version)
+            except Conflict as conflict:
+                return conflict
+
+        self._store.batched_writes += len(writes) - 1
+        return list(await self._store.write(self.name, lambda: [put(*each) for each in writes]))
+
     async def prepare(self, key: Key, *, sort_key: Key = b"") -> None:
         """Like the client in one region, do nothing."""
 

@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import tempfile
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -34,12 +35,15 @@ class ShopProcess:
         directory: Path | None = None,
         executable: Path | None = None,
         log: Path | None = None,
+        python: Sequence[str] = (),
     ) -> None:
         """Pass `options` to `up`, and keep the temporary data under `directory`.
 
-        `executable` is the `dynamo-shop` of another installation. `log` gets all output.
+        `executable` is the `dynamo-shop` of another installation, and `python` the command that
+        runs another checkout. `log` gets all output.
         """
         self._command = [str(executable)] if executable else python_command("dynamo_shop")
+        self._python, self._port = python, 0
         self._options, self._parent, self._log = options, directory, log
         self._process: ChildProcess | None = None
         self.facts: dict[str, Any] = {}
@@ -48,24 +52,35 @@ class ShopProcess:
     async def __aenter__(self) -> "ShopProcess":
         self._path = Path(tempfile.mkdtemp(prefix="dynamo-shop-", dir=self._parent))
         try:
-            for _ in range(ATTEMPTS):
-                if await self._try_start():
-                    return self
-            raise CannotMeasure(f"port conflicts in all {ATTEMPTS} starts:\n{self.log_tail()}")
+            await self.start(self._python)
+            return self
         except BaseException:
             await self.__aexit__()
             raise
 
     async def __aexit__(self, *_: object) -> None:
         try:
-            if self._process is not None and self._process.status is None:
-                status = await self._process.stop(STOP_TIMEOUT_S)
-                if status == -signal.SIGKILL:
-                    raise CannotMeasure(
-                        f"the shop did not stop within {STOP_TIMEOUT_S:g} s:\n{self.log_tail()}"
-                    )
+            await self.stop()
         finally:
             await asyncio.to_thread(shutil.rmtree, self._path, ignore_errors=True)
+
+    async def start(self, python: Sequence[str] = ()) -> None:
+        """Start on the shop's directory, from now on with `python` if given. Raises CannotMeasure."""
+        if python:
+            self._command = [*python, "-m", "dynamo_shop"]
+        for _ in range(ATTEMPTS):
+            if await self._try_start():
+                return
+        raise CannotMeasure(f"port conflicts in all {ATTEMPTS} starts:\n{self.log_tail()}")
+
+    async def stop(self) -> None:
+        """Stop the shop and keep its data. Raises CannotMeasure."""
+        if self._process is not None and self._process.status is None:
+            status = await self._process.stop(STOP_TIMEOUT_S)
+            if status == -signal.SIGKILL:
+                raise CannotMeasure(
+                    f"the shop did not stop within {STOP_TIMEOUT_S:g} s:\n{self.log_tail()}"
+                )
 
     @property
     def names(self) -> list[str]:
@@ -96,7 +111,7 @@ class ShopProcess:
 
     async def _try_start(self) -> bool:
         """Start the shop. Return False on a port conflict."""
-        port = free_base_port(PORT_GROUPS, PORTS_EACH) - FIRST_NODE
+        port = self._port or free_base_port(PORT_GROUPS, PORTS_EACH) - FIRST_NODE
         ready_file = self._path / "ready.json"
         options = ["--port", str(port), "--data", str(self._path / "data"), *self._options]
         command = [*self._command, "up", "--ready-file", str(ready_file), *options]
@@ -110,4 +125,5 @@ class ShopProcess:
             if has_conflict and self._process.status is not None:
                 return False
             raise
+        self._port = port
         return True

@@ -92,6 +92,14 @@ class Changes(ChangeIterator[Change[V]]):
 
     _change_type: type[Change[V]] = Change
 
+    async def take_keys(self) -> list[tuple[bytes, bytes]]:
+        """Wait for writes, and return their keys and sort keys without reading the items.
+
+        Use it instead of iterating, to invalidate a cache or to read with `batch_get`. `cursor`
+        moves past these writes. Each owner reports a write, so keys repeat. Raises DynamoError.
+        """
+        return [parse_item_key(key)[2:] for key in await self._stream.take_keys()]
+
 
 class MergedChanges(Changes[V]):
     """`Changes` with at most one value each. An error of the merge function skips that change."""

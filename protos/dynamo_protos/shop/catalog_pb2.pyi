@@ -473,6 +473,7 @@ class ListChangesRequest(_message.Message):
     CURSOR_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
     ALLOW_ONE_REPLICA_FIELD_NUMBER: _builtins.int
+    ONLY_PRICES_FIELD_NUMBER: _builtins.int
     cursor: _builtins.bytes
     """The previous response's cursor, valid in any process. Empty starts with all products."""
     wait_ms: _builtins.int
@@ -481,16 +482,19 @@ class ListChangesRequest(_message.Message):
     """Without a quorum, start with the products of one replica, which may be stale. The feed then
     fails until there is a quorum, and starts over.
     """
+    only_prices: _builtins.bool
+    """The caller needs only product_id, price and removed."""
     def __init__(
         self,
         *,
         cursor: _builtins.bytes = ...,
         wait_ms: _builtins.int = ...,
         allow_one_replica: _builtins.bool = ...,
+        only_prices: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_one_replica", b"allow_one_replica", "cursor", b"cursor", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_one_replica", b"allow_one_replica", "cursor", b"cursor", "only_prices", b"only_prices", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -504,6 +508,7 @@ class ListChangesResponse(_message.Message):
     CURSOR_FIELD_NUMBER: _builtins.int
     RESTARTED_FIELD_NUMBER: _builtins.int
     BACKFILLING_FIELD_NUMBER: _builtins.int
+    BEHIND_FIELD_NUMBER: _builtins.int
     cursor: _builtins.bytes
     """Save it after applying the products."""
     restarted: _builtins.bool
@@ -512,6 +517,8 @@ class ListChangesResponse(_message.Message):
     """
     backfilling: _builtins.bool
     """More products follow without waiting. After a restart, false marks the end of the existing ones."""
+    behind: _builtins.bool
+    """The changes up to here were part of a backlog, so ask again without a pause."""
     @_builtins.property
     def products(self) -> _containers.RepeatedCompositeFieldContainer[Global___Product]:
         """Current versions, including removed products."""
@@ -523,10 +530,11 @@ class ListChangesResponse(_message.Message):
         cursor: _builtins.bytes = ...,
         restarted: _builtins.bool = ...,
         backfilling: _builtins.bool = ...,
+        behind: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backfilling", b"backfilling", "cursor", b"cursor", "products", b"products", "restarted", b"restarted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backfilling", b"backfilling", "behind", b"behind", "cursor", b"cursor", "products", b"products", "restarted", b"restarted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

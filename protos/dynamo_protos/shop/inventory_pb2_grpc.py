@@ -74,6 +74,11 @@ class InventoryServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.AdjustRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
                 _registered_method=True)
+        self.BatchSetStock = channel.unary_unary(
+                '/shop.v1.InventoryService/BatchSetStock',
+                request_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.BatchSetStockRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.BatchSetStockResponse.FromString,
+                _registered_method=True)
         self.Transfer = channel.unary_unary(
                 '/shop.v1.InventoryService/Transfer',
                 request_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.TransferRequest.SerializeToString,
@@ -163,6 +168,14 @@ class InventoryServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def BatchSetStock(self, request, context):
+        """Sets on_hand of many products, but not below the held units. Not atomic; safe to repeat. A
+        product's first stock causes no event.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Transfer(self, request, context):
         """Moves units between two warehouses atomically. FAILED_PRECONDITION with reason OUT_OF_STOCK.
         """
@@ -187,7 +200,7 @@ class InventoryServiceServicer(object):
 
     def ListStock(self, request, context):
         """Returns a page of stock records in unspecified order. The catalog's products that have never
-        had stock come last, as sold out.
+        had stock come last, as sold out, from a few seconds after their creation.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -243,6 +256,11 @@ def add_InventoryServiceServicer_to_server(servicer, server):
                     servicer.Adjust,
                     request_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.AdjustRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.SerializeToString,
+            ),
+            'BatchSetStock': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchSetStock,
+                    request_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.BatchSetStockRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.BatchSetStockResponse.SerializeToString,
             ),
             'Transfer': grpc.unary_unary_rpc_method_handler(
                     servicer.Transfer,
@@ -486,6 +504,33 @@ class InventoryService(object):
             '/shop.v1.InventoryService/Adjust',
             dynamo__protos_dot_shop_dot_inventory__pb2.AdjustRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BatchSetStock(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.InventoryService/BatchSetStock',
+            dynamo__protos_dot_shop_dot_inventory__pb2.BatchSetStockRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_inventory__pb2.BatchSetStockResponse.FromString,
             options,
             channel_credentials,
             insecure,

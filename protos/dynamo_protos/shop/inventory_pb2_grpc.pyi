@@ -61,6 +61,10 @@ class InventoryServiceStub:
     """Adds delivered units."""
     Adjust: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.AdjustRequest, _inventory_pb2.Stock]
     """Corrects on_hand, which cannot drop below the held units."""
+    BatchSetStock: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.BatchSetStockRequest, _inventory_pb2.BatchSetStockResponse]
+    """Sets on_hand of many products, but not below the held units. Not atomic; safe to repeat. A
+    product's first stock causes no event.
+    """
     Transfer: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.TransferRequest, _inventory_pb2.Stock]
     """Moves units between two warehouses atomically. FAILED_PRECONDITION with reason OUT_OF_STOCK."""
     SetQuota: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.SetQuotaRequest, _inventory_pb2.Stock]
@@ -71,7 +75,7 @@ class InventoryServiceStub:
     """Sets the on_hand at or below which the level is LOW."""
     ListStock: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.ListStockRequest, _inventory_pb2.ListStockResponse]
     """Returns a page of stock records in unspecified order. The catalog's products that have never
-    had stock come last, as sold out.
+    had stock come last, as sold out, from a few seconds after their creation.
     """
     Allocate: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.AllocateRequest, _inventory_pb2.AllocateResponse]
     """Takes a committed reservation's units from as few warehouses as it can. The first result is
@@ -103,6 +107,10 @@ class InventoryServiceAsyncStub(InventoryServiceStub):
     """Adds delivered units."""
     Adjust: _aio.UnaryUnaryMultiCallable[_inventory_pb2.AdjustRequest, _inventory_pb2.Stock]  # type: ignore[assignment]
     """Corrects on_hand, which cannot drop below the held units."""
+    BatchSetStock: _aio.UnaryUnaryMultiCallable[_inventory_pb2.BatchSetStockRequest, _inventory_pb2.BatchSetStockResponse]  # type: ignore[assignment]
+    """Sets on_hand of many products, but not below the held units. Not atomic; safe to repeat. A
+    product's first stock causes no event.
+    """
     Transfer: _aio.UnaryUnaryMultiCallable[_inventory_pb2.TransferRequest, _inventory_pb2.Stock]  # type: ignore[assignment]
     """Moves units between two warehouses atomically. FAILED_PRECONDITION with reason OUT_OF_STOCK."""
     SetQuota: _aio.UnaryUnaryMultiCallable[_inventory_pb2.SetQuotaRequest, _inventory_pb2.Stock]  # type: ignore[assignment]
@@ -113,7 +121,7 @@ class InventoryServiceAsyncStub(InventoryServiceStub):
     """Sets the on_hand at or below which the level is LOW."""
     ListStock: _aio.UnaryUnaryMultiCallable[_inventory_pb2.ListStockRequest, _inventory_pb2.ListStockResponse]  # type: ignore[assignment]
     """Returns a page of stock records in unspecified order. The catalog's products that have never
-    had stock come last, as sold out.
+    had stock come last, as sold out, from a few seconds after their creation.
     """
     Allocate: _aio.UnaryUnaryMultiCallable[_inventory_pb2.AllocateRequest, _inventory_pb2.AllocateResponse]  # type: ignore[assignment]
     """Takes a committed reservation's units from as few warehouses as it can. The first result is
@@ -192,6 +200,16 @@ class InventoryServiceServicer(metaclass=_abc_1.ABCMeta):
         """Corrects on_hand, which cannot drop below the held units."""
 
     @_abc_1.abstractmethod
+    def BatchSetStock(
+        self,
+        request: _inventory_pb2.BatchSetStockRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_inventory_pb2.BatchSetStockResponse, _abc.Awaitable[_inventory_pb2.BatchSetStockResponse]]:
+        """Sets on_hand of many products, but not below the held units. Not atomic; safe to repeat. A
+        product's first stock causes no event.
+        """
+
+    @_abc_1.abstractmethod
     def Transfer(
         self,
         request: _inventory_pb2.TransferRequest,
@@ -224,7 +242,7 @@ class InventoryServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_inventory_pb2.ListStockResponse, _abc.Awaitable[_inventory_pb2.ListStockResponse]]:
         """Returns a page of stock records in unspecified order. The catalog's products that have never
-        had stock come last, as sold out.
+        had stock come last, as sold out, from a few seconds after their creation.
         """
 
     @_abc_1.abstractmethod

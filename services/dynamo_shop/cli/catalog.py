@@ -5,6 +5,8 @@ import json
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Annotated, Literal
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -28,8 +30,11 @@ from dynamo_shop.tools.importer.contents import FileContents, ReadOptions
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.images import copy_images
 from dynamo_shop.tools.importer.loading import TIMEOUT_MS, ProductLoader
+from dynamo_shop.tools.importer.progress import Progress
 
 SHOWN_PROBLEMS = 100
+REREAD_BYTES = 100_000
+"""A smaller file is checked before the shop is asked for its currency, and may be read twice."""
 POLL_INTERVAL_S = 0.2
 
 
@@ -87,14 +92,23 @@ def import_products(
     if image_base and not image_base.startswith(("https://", "http://")):
         raise typer.BadParameter(f"{image_base!r} is not an https URL", param_hint="--image-base")
     options = ReadOptions(
-        weight_unit or "", tax or "", _parse_timezone(timezone), image_base, fetch_images
+        weight_unit or "",
+        tax or "",
+        _parse_timezone(timezone),
+        image_base,
+        fetch_images,
+        progress=Progress(partial(typer.echo, err=True)),
     )
+    needs_currency = not (currency or dry_run)
+    if needs_currency and file.is_file() and file.stat().st_size > REREAD_BYTES:
+        code, needs_currency = asyncio.run(_ask_shop(address)).shop_currency_code, False
+        options = replace(options, shop_currency=code)
     contents = read_product_file(file, currency, encoding, options)
-    if not (currency or dry_run) and contents.products and (skip_invalid or not contents.problems):
+    if needs_currency and contents.products and (skip_invalid or not contents.problems):
         code = asyncio.run(_ask_shop(address)).shop_currency_code
         if code != SAMPLE_CURRENCY:
             contents = read_product_file(file, None, encoding, replace(options, shop_currency=code))
-    for message in (*contents.notes, *contents.problems[:SHOWN_PROBLEMS]):
+    for message in (*contents.notes, *islice(contents.problems, SHOWN_PROBLEMS)):
         typer.echo(escape_controls(f"{file}: {message}"), err=True)
     if contents.problems and not skip_invalid:
         problem = f"invalid rows: {len(contents.problems):,}; nothing was imported"
@@ -106,7 +120,7 @@ def import_products(
             typer.echo("a dry run does not ask the shop for its currency; see --currency", err=True)
         _print_products(contents)
         return
-    counts = asyncio.run(_load(contents, address, stock, reset_stock, fetch_images))
+    counts = asyncio.run(_load(contents, address, stock, reset_stock, options))
     counts["invalid"] = len(contents.problems)
     names = ("created", "updated", "unchanged", "stocked", "invalid")
     typer.echo(", ".join(f"{counts[name]:,} {name}" for name in names))
@@ -116,7 +130,7 @@ def import_products(
         typer.echo(f"{len(contents.price_changes):,} will change price when a sale starts or ends")
     if counts["kept"]:
         typer.echo(f"{counts['kept']:,} kept their current stock; --reset-stock overwrites it")
-    if stock is None and (unknown := sum(each.stock is None for each in contents.products)):
+    if stock is None and (unknown := contents.without_stock):
         typer.echo(f"{unknown:,} have no stock in the file; --stock N makes new ones available")
 
 
@@ -157,16 +171,22 @@ def _print_products(contents: FileContents) -> None:
 
 
 async def _load(
-    contents: FileContents, address: str, stock: int | None, reset_stock: bool, fetch_images: bool
+    contents: FileContents, address: str, stock: int | None, reset_stock: bool, options: ReadOptions
 ) -> Counter[str]:
     _check_currencies((await _ask_shop(address)).known_currency_codes, contents)
     async with Peers(address) as peers:
-        if fetch_images:
+        if options.fetches_images:
             async with httpx.AsyncClient(timeout=TIMEOUT_MS / 1000) as http:
-                for failure in await copy_images(contents, peers, http):
+                for failure in await copy_images(contents, peers, http, options.progress):
                     typer.echo(escape_controls(failure), err=True)
         loader = ProductLoader(peers, default_stock=stock, reset_stock=reset_stock)
-        await loader.load(contents)
+        try:
+            await loader.load(contents, options.progress)
+        except BaseException:
+            done = sum(loader.counts[name] for name in ("created", "updated", "unchanged"))
+            stopped = f"stopped after {done:,} of {len(contents.products):,} products"
+            typer.echo(f"{stopped}; repeat the command to import the rest", err=True)
+            raise
         return loader.counts
 
 
@@ -184,8 +204,7 @@ async def _ask_shop(address: str) -> ListCurrenciesResponse:
 
 def _check_currencies(known: Sequence[str], contents: FileContents) -> None:
     """Fail early if the shop could not sell at the file's prices."""
-    used = {each.product.price.currency_code for each in contents.products}
-    if unknown := ", ".join(sorted(used - set(known))):
+    if unknown := ", ".join(sorted(contents.currency_codes - set(known))):
         remedy = f"use one of {', '.join(known)}"
         raise InvalidArgument("FILE", f"the shop has no exchange rate for {unknown}; {remedy}")
 

@@ -1,9 +1,9 @@
-"""Read and write many items of an LWW table that has one writer at a time."""
+"""Read and write many items of a table."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dynamo_client import DynamoError, Item, Table, Write
+from dynamo_client import DynamoError, Item, StrongItem, StrongTable, Table, Write
 from dynamo_shop.util.concurrency import split_batches
 from dynamo_shop.util.deadline import Deadline
 
@@ -11,7 +11,7 @@ BATCH_ITEMS, TIMEOUT_MS = 500, 5_000
 
 
 class ItemBatch:
-    """Items that share a sort key. A write supersedes the version that was read."""
+    """LWW items with one sort key and one writer. A write supersedes the version that was read."""
 
     def __init__(self, table: Table, sort_key: str) -> None:
         self._table, self._sort_key = table, sort_key
@@ -35,9 +35,7 @@ class ItemBatch:
         """Raises DynamoError, after which any of the items may have been written."""
         writes = [Write(key, values[key], self._contexts[key], self._sort_key) for key in values]
         for part in split_batches(writes, BATCH_ITEMS):
-            for result in await self._table.batch_put(part, timeout_ms=TIMEOUT_MS):
-                if isinstance(result, DynamoError):
-                    raise result
+            await write_batch(self._table, part, Deadline(TIMEOUT_MS))
 
 
 async def read_batch(
@@ -51,3 +49,25 @@ async def read_batch(
             raise result
         items[id] = result
     return items
+
+
+async def read_strong_batch(
+    table: StrongTable, ids: Sequence[str], deadline: Deadline
+) -> dict[str, StrongItem]:
+    """Read any number of strong items by id. Raises the first item's DynamoError."""
+    items = {}
+    for part in split_batches(ids, BATCH_ITEMS):
+        results = await table.batch_get(part, timeout_ms=deadline.left_ms())
+        for id, result in zip(part, results, strict=True):
+            if isinstance(result, DynamoError):
+                raise result
+            items[id] = result
+    return items
+
+
+async def write_batch(table: Table, writes: Sequence[Write], deadline: Deadline) -> None:
+    """Raises DynamoError, after which any of the items may have been written."""
+    for part in split_batches(writes, BATCH_ITEMS):
+        for result in await table.batch_put(part, timeout_ms=deadline.left_ms()):
+            if isinstance(result, DynamoError):
+                raise result

@@ -14,7 +14,7 @@ process remembers the new time. That saves a put and a delete.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, TypeAlias
@@ -22,8 +22,9 @@ from typing import NamedTuple, TypeAlias
 import structlog
 from cachetools import LRUCache
 
-from dynamo_client import DynamoError, Entry, PermissionDenied, Table
+from dynamo_client import DynamoError, Entry, PermissionDenied, Table, Write
 from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.store.batches import write_batch
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
@@ -102,12 +103,29 @@ class DurableTimers:
 
     async def set(self, id: str, due_ms: int, timeout_ms: float | None = None) -> None:
         """Schedule the handler for `id` at `due_ms`. Raises DynamoError."""
+        await self._ensure_start(due_ms)
+        await self._set(id, due_ms, self._wall_ms(), timeout_ms)
+
+    async def set_all(self, dues_ms: Mapping[str, int], deadline: Deadline) -> None:
+        """Like `set` for each id, in batches."""
+        if not dues_ms:
+            return
+        await self._ensure_start(first_ms := min(dues_ms.values()))
+        writes = []
+        for id, due_ms in dues_ms.items():
+            await self._mark(due_ms, deadline.left_ms())
+            writes.append(Write(self._slot(due_ms), self._wall_ms(), None, _sort_key(due_ms, id)))
+        try:
+            await write_batch(self._table, writes, deadline)
+        finally:
+            self._quiet_until_ms, self._is_idle = min(self._quiet_until_ms, first_ms), False
+
+    async def _ensure_start(self, due_ms: int) -> None:
         if not self._has_start:
             if (await self._read_start())[0] is None:
                 first_ms = min(due_ms, self._wall_ms())  # others may set earlier ones
                 await self._write_start(first_ms // SLOT_MS * SLOT_MS, True)
             self._has_start = True
-        await self._set(id, due_ms, self._wall_ms(), timeout_ms)
 
     async def watch(self, handler: TimerHandler, interval_s: float) -> None:
         """Poll until cancelled. Store errors are retried in the next poll."""

@@ -1,7 +1,7 @@
 """In-process TTL caches whose concurrent misses of one key share one load."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
 from typing import Generic, TypeVar
 
@@ -58,6 +58,14 @@ class Cache(Generic[K, V]):
     def invalidate(self, key: K) -> None:
         self._loads.pop(key, None)
         self._values.pop(key, None)
+
+    def select_cached(self, keys: Iterable[K]) -> set[K]:
+        return {key for key in keys if key in self._values}
+
+    def invalidate_all(self, keys: Sequence[K]) -> None:
+        """Like `invalidate` for each key, but much faster for those that are absent."""
+        for key in self.select_cached(keys) | (self._loads.keys() & keys):
+            self.invalidate(key)
 
     def clear(self) -> None:
         self._loads.clear()

@@ -1,7 +1,7 @@
 """Batches and bounded concurrency. Concurrent store requests share packets and disk syncs."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence, Sized
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -14,7 +14,7 @@ def split_batches(items: Sequence[T], size: int) -> list[Sequence[T]]:
 
 
 async def for_each(
-    items: Sequence[T], action: Callable[[T], Awaitable[object]], concurrency: int
+    items: Iterable[T], action: Callable[[T], Awaitable[object]], concurrency: int
 ) -> None:
     """Run `action` on each item, starting them in order.
 
@@ -27,12 +27,13 @@ async def for_each(
     async def work() -> None:
         try:
             for item in waiting:
-                if not failures:
-                    await action(item)
+                if failures:
+                    return
+                await action(item)
         except Exception as error:
             failures.append(error)
 
-    workers = min(concurrency, len(items))
+    workers = min(concurrency, len(items)) if isinstance(items, Sized) else concurrency
     await (asyncio.gather(*(work() for _ in range(workers))) if workers > 1 else work())
     if failures:
         raise failures[0]

@@ -17,6 +17,8 @@ import structlog
 from dynamo_client import CursorTooOld, InvalidRequest, Table
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import InvalidArgument, UnreadableValue
+from dynamo_shop.domain.money import as_message
+from dynamo_shop.services.catalog.logic import drop_details
 from dynamo_shop.services.catalog.merging import resolve_product
 from dynamo_shop.services.catalog.messages import to_proto
 from dynamo_shop.store.batches import read_batch
@@ -24,7 +26,9 @@ from dynamo_shop.util.deadline import Deadline
 
 RESPONSE_BYTES_MAX = 3 << 20
 SCAN_ITEMS = 500
-REREAD_ITEMS = 100
+CHANGED_KEYS = 2_000
+"""A backlog is polled until it has this many. Raising it makes cursors larger; lowering it repeats
+more products, because each owner reports a write."""
 WAIT_MS_MIN = 250
 """Time to read changes that are already waiting."""
 BEGIN_PATIENCE_MS = 1000
@@ -40,7 +44,7 @@ class _Position(NamedTuple):
     scan: bytes | None
     """Where the scan continues; None once it has ended."""
     deferred: list[str]
-    """Products that did not fit in earlier responses."""
+    """Products that have changed, but did not fit in earlier responses."""
 
 
 async def read_changes(
@@ -58,7 +62,10 @@ async def read_changes(
         position = None  # the quorum was lost during the first scan
     if position and (position.stream or position.scan is not None or position.deferred):
         try:
-            return _build_response(*await _advance(table, r, position, wait_ms, deadline))
+            items, after = await _advance(table, r, position, wait_ms, deadline)
+            response = _build_response(items, after, request)
+            response.behind = bool(position.deferred)
+            return response
         except CursorTooOld:
             pass
         except InvalidRequest:
@@ -70,7 +77,7 @@ async def read_changes(
         await changes.begin()
         stream = changes.cursor or b""
     position = _Position(stream, b"", [])
-    response = _build_response(*await _advance(table, r, position, wait_ms, deadline))
+    response = _build_response(*await _advance(table, r, position, wait_ms, deadline), request)
     response.restarted = True
     return response
 
@@ -78,48 +85,57 @@ async def read_changes(
 async def _advance(
     table: Table, r: int, position: _Position, wait_ms: float, deadline: Deadline
 ) -> tuple[Items, _Position]:
-    items: Items = {}
     r = 1 if position.stream is None else r
-    if position.deferred:
-        found = await read_batch(table, position.deferred[:REREAD_ITEMS], r, deadline)
-        items = {id: item.values for id, item in found.items()}
-        return items, position._replace(deferred=position.deferred[REREAD_ITEMS:])
-    if position.scan is not None:
+    if position.scan is not None and not position.deferred:
         entries = table.scan(
             limit=SCAN_ITEMS, after=position.scan or None, r=r, timeout_ms=deadline.left_ms()
         )
         items = {entry.key.decode(errors="replace"): entry.values async for entry in entries}
         return items, position._replace(scan=entries.cursor or None)
-    changes = table.watch(position.stream, patience_ms=deadline.left_ms())
+    if not position.deferred:
+        position = await _poll(table, position, wait_ms, deadline)
+    ids, rest = position.deferred[:SCAN_ITEMS], position.deferred[SCAN_ITEMS:]
+    found = await read_batch(table, ids, r, deadline) if ids else {}
+    return {id: item.values for id, item in found.items()}, position._replace(deferred=rest)
+
+
+async def _poll(table: Table, position: _Position, wait_ms: float, deadline: Deadline) -> _Position:
+    """Take only the keys, because a batch read costs a tenth of the stream's own reads."""
+    changes, ids = table.watch(position.stream, patience_ms=deadline.left_ms()), dict[str, None]()
     with suppress(TimeoutError):
         async with asyncio.timeout(wait_ms / 1000) as timeout:
-            await changes.more()
-            timeout.reschedule(asyncio.get_running_loop().time() + deadline.left_ms() / 1000)
-            # The cursor moves only when every change of a poll has been taken.
-            start = changes.cursor
-            while changes.cursor == start:
-                change = await anext(changes)
-                items[change.key.decode(errors="replace")] = change.values
-    return items, position._replace(stream=changes.cursor or position.stream)
+            while not ids or (changes.left and len(ids) < CHANGED_KEYS):
+                keys = await changes.take_keys()
+                if not ids:
+                    timeout.reschedule(asyncio.get_running_loop().time() + WAIT_MS_MIN / 1000)
+                ids |= dict.fromkeys(key.decode(errors="replace") for key, _ in keys)
+    return _Position(changes.cursor or position.stream, None, list(ids))
 
 
-def _build_response(items: Items, position: _Position) -> catalog_pb2.ListChangesResponse:
+def _build_response(
+    items: Items, position: _Position, request: catalog_pb2.ListChangesRequest
+) -> catalog_pb2.ListChangesResponse:
     response, size = catalog_pb2.ListChangesResponse(), 0
     for id, values in items.items():
         if size > RESPONSE_BYTES_MAX:
             position.deferred.append(id)
         else:
-            response.products.append(_render(id, values))
+            response.products.append(_render(id, values, request.only_prices))
             size += response.products[-1].ByteSize()
     response.cursor = msgpack.packb(position)
     response.backfilling = position.scan is not None or bool(position.deferred)
     return response
 
 
-def _render(id: str, values: Sequence[Any]) -> catalog_pb2.Product:
+def _render(id: str, values: Sequence[Any], only_price: bool) -> catalog_pb2.Product:
     """Report a deleted or unreadable product as removed, so that it cannot block the feed."""
     try:
+        if only_price and len(values) == 1:
+            values = [drop_details(values[0])]
         if product := resolve_product(values):
+            if only_price:
+                price = as_message(product.price)
+                return catalog_pb2.Product(product_id=id, price=price, removed=product.is_removed)
             return to_proto(product)
     except UnreadableValue as error:
         structlog.get_logger().warning("unreadable product", product_id=id, error=str(error))

@@ -202,6 +202,11 @@ def _details_from_value(value: Any) -> tuple[Any, ...]:
     )
 
 
+def drop_details(value: Any) -> Any:
+    """Return a stored product without its stamps and details, which is faster to decode."""
+    return value[: 1 + BASE_FIELDS] if isinstance(value, list) else value
+
+
 def from_value(value: Any) -> Product:
     """Decode a stored product, ignoring its timestamps."""
     try:

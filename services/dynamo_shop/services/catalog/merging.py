@@ -51,6 +51,8 @@ class StampedProduct(NamedTuple):
 
     def replace(self, update: Product, now_ms: int) -> "StampedProduct":
         """Replace the product, stamping only the fields that differ (all, if it is new)."""
+        if self is NOTHING:
+            return StampedProduct(update, (max(now_ms, 1),) * len(FIELDS))
         pairs = zip(FIELDS, self.product, update, strict=True)
         differing = [name for name, old, new in pairs if old != new]
         return self.apply_change(update, differing if self.product.name else FIELDS, now_ms)

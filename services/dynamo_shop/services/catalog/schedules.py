@@ -5,16 +5,17 @@ ordinary edit. A change applies only while the product has one of its schedule's
 price is a later decision by staff. Reads apply a change whose timer is late.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from dynamo_client import Write
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.money import Money, from_message
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.catalog.logic import NO_PRICE, Product
 from dynamo_shop.services.catalog.merging import FIELDS, StampedProduct
-from dynamo_shop.store.batches import read_batch
+from dynamo_shop.store.batches import read_batch, write_batch
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import LATE_MS, TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
@@ -114,27 +115,38 @@ class PriceSchedules:
             if schedule.changes and (price := schedule.find_due_price(products[id], now_ms))
         }
 
-    def forget(self, id: str) -> None:
-        self._cache.invalidate(id)
+    def forget(self, *ids: str) -> None:
+        self._cache.invalidate_all(ids)
 
     async def replace(
-        self, ids: Sequence[str], schedules: Mapping[str, PriceSchedule], deadline: Deadline
+        self,
+        ids: Sequence[str],
+        schedules: Mapping[str, PriceSchedule],
+        edited: Collection[str],
+        deadline: Deadline,
     ) -> None:
-        """Call before writing the products, so that a sale price never lacks its end."""
+        """Call before writing the `edited` products, so that a sale price never lacks its end.
+
+        Timers precede their schedule, so another product's equal schedule needs no write.
+        """
         items = await read_batch(self._table, ids, None, deadline)
         written_ms = self._wall_ms() + round(deadline.left_ms())
+        writes, dues_ms = [], dict[str, int]()
+        for id, schedule in schedules.items():
+            if id in edited or items[id].values != [_as_value(schedule)]:
+                writes.append(Write(id, _as_value(schedule), items[id].context))
+                dues_ms |= {f"{ms}/{id}": max(ms, written_ms) for ms, _ in schedule.changes}
 
-        async def replace_one(id: str) -> None:
-            if schedule := schedules.get(id):
-                for at_ms, _ in schedule.changes:
-                    due_ms = max(at_ms, written_ms)
-                    await self.timers.set(f"{at_ms}/{id}", due_ms, deadline.left_ms())
-                await self._table.put(id, _as_value(schedule), timeout_ms=deadline.left_ms())
-            elif items[id].values:
-                await self._table.delete(id, timeout_ms=deadline.left_ms())
-            self.forget(id)
+        async def delete(id: str) -> None:
+            await self._table.delete(id, timeout_ms=deadline.left_ms())
 
-        await for_each(ids, replace_one, WRITE_CONCURRENCY)
+        try:
+            await self.timers.set_all(dues_ms, deadline)
+            await write_batch(self._table, writes, deadline)
+            ended = [id for id in ids if items[id].values and id not in schedules]
+            await for_each(ended, delete, WRITE_CONCURRENCY)
+        finally:
+            self.forget(*ids)
 
     async def read(self, id: str, deadline: Deadline) -> PriceSchedule | None:
         item = await self._table.get(id, timeout_ms=deadline.left_ms())

@@ -37,14 +37,20 @@ from dynamo_shop.services.catalog.merging import (
 )
 from dynamo_shop.services.catalog.messages import from_proto, to_proto
 from dynamo_shop.services.catalog.reader import CACHE_TTL_S, CACHED_PRODUCTS_MAX, ProductReader
-from dynamo_shop.services.catalog.schedules import SCHEDULES, PriceSchedules, parse_schedules
-from dynamo_shop.store.batches import read_batch
+from dynamo_shop.services.catalog.schedules import (
+    SCHEDULES,
+    WRITE_CONCURRENCY,
+    PriceSchedules,
+    parse_schedules,
+)
+from dynamo_shop.store.batches import read_batch, write_batch
 from dynamo_shop.store.idempotency import choose_once
 from dynamo_shop.store.paging import scan_matching
 from dynamo_shop.store.read_models import ReadModel, Row
 from dynamo_shop.store.tables import KEYS, Tables, TableSpec
 from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.store.turns import take_turn
+from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
 PRODUCTS = TableSpec("shop_product", "siblings", {"r": 1})
@@ -219,7 +225,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
             # Do not index a write that will be rejected or has been superseded.
             may_differ = fields or request.idempotency_key
             after = (await self._preview(id, change, deadline)).product if may_differ else update
-            await self._index(after, deadline)
+            await self._index([after], deadline)
         return to_proto(await self._write(id, change, deadline))
 
     @write_rpc
@@ -253,23 +259,18 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         edits: list[tuple[Product, StampedProduct]] = []
         for id, item in items.items():
             before = merge_siblings(item.values)
-            mask = fields if before.product.is_on_sale else []
-            after = before.put(updates[id], mask, self._wall_ms())
+            if fields and before.product.is_on_sale:
+                after = before.put(updates[id], fields, self._wall_ms())
+            else:  # `_parse_batch` has checked it
+                after = before.replace(updates[id], self._wall_ms())
             if after.product != before.product:
                 writes.append(Write(id, after.as_value(), item.context))
                 edits.append((before.product, after))
         if priced:
-            await self.schedules.replace(list(priced), schedules, deadline)
+            edited = {new.product.product_id for _, new in edits}
+            await self.schedules.replace(list(priced), schedules, edited, deadline)
         if writes:
-            await asyncio.gather(*(self._index(new.product, deadline) for _, new in edits))
-            results = await self._table.batch_put(writes, timeout_ms=deadline.left_ms())
-            with after_first_write():
-                for (old, new), result in zip(edits, results, strict=True):
-                    if not isinstance(result, DynamoError):
-                        await self._finish_write(new.product.product_id, old, new, deadline)
-                for result in results:
-                    if isinstance(result, DynamoError):
-                        raise result
+            await self._write_batch(writes, edits, deadline)
         created = sum(not old.is_on_sale for old, _ in edits)
         return catalog_pb2.BatchPutProductsResponse(
             created=created, updated=len(edits) - created, unchanged=len(updates) - len(edits)
@@ -351,12 +352,33 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         await self._finish_write(id, before.product, after, deadline)
         return after.product
 
-    async def _index(self, product: Product, deadline: Deadline) -> None:
-        """Add index entries. This precedes the write; readers skip entries that do not match."""
-        for table, key in _list_index_entries(product):
-            await self._tables.table(table).put(
-                key, None, sort_key=product.product_id, timeout_ms=deadline.left_ms()
+    async def _write_batch(
+        self, writes: list[Write], edits: list[tuple[Product, StampedProduct]], deadline: Deadline
+    ) -> None:
+        await self._index([new.product for _, new in edits], deadline)
+        results = await self._table.batch_put(writes, timeout_ms=deadline.left_ms())
+        pairs = zip(edits, results, strict=True)
+        done = [edit for edit, result in pairs if not isinstance(result, DynamoError)]
+        # New products stay out of the cache: a read that misses asks more replicas.
+        self._reader.forget([new.product.product_id for old, new in done if not old.name])
+        with after_first_write():
+            await for_each(
+                [(old, new) for old, new in done if old.name],
+                lambda edit: self._finish_write(edit[0].product_id, *edit, deadline),
+                WRITE_CONCURRENCY,
             )
+            for result in results:
+                if isinstance(result, DynamoError):
+                    raise result
+
+    async def _index(self, products: Sequence[Product], deadline: Deadline) -> None:
+        """Add index entries. This precedes the write; readers skip entries that do not match."""
+        writes: dict[str, list[Write]] = {}
+        for product in products:
+            for table, key in _list_index_entries(product):
+                writes.setdefault(table, []).append(Write(key, None, None, product.product_id))
+        for table, entries in writes.items():
+            await write_batch(self._tables.table(table), entries, deadline)
 
     async def _finish_write(
         self, id: str, before: Product, after: StampedProduct, deadline: Deadline

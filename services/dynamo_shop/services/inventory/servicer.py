@@ -12,8 +12,10 @@ from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.references import check_warehouse, is_unknown_product
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.inventory.allocations import NOT_COMMITTED
+from dynamo_shop.services.inventory.counts import StockCounts
+from dynamo_shop.services.inventory.indexer import ShortageIndexer
 from dynamo_shop.services.inventory.levels import LevelEvents, render_stock
-from dynamo_shop.services.inventory.listing import list_stock
+from dynamo_shop.services.inventory.listing import list_indexed, list_stock, needs_scan
 from dynamo_shop.services.inventory.logic import (
     TTL_MS_MIN,
     WAREHOUSES_MAX,
@@ -26,6 +28,7 @@ from dynamo_shop.services.inventory.logic import (
 )
 from dynamo_shop.services.inventory.reservations import RESERVATIONS, STOCKS, Reservations
 from dynamo_shop.services.inventory.routing import take_units
+from dynamo_shop.services.inventory.shortages import INDEX, ShortageIndex
 from dynamo_shop.store.idempotency import get_first_call_ms
 from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.store.tables import KEYS
@@ -34,6 +37,7 @@ from dynamo_shop.util.deadline import Deadline
 
 PRODUCTS_MAX = 50
 """Products per GetAvailability call."""
+SET_BATCH_MAX = 200
 PAGE_DEFAULT, PAGE_MAX = 50, 200
 TIMER_POLL_S = 2.0
 """Raising it delays the release of expired holds."""
@@ -53,6 +57,8 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         self._stocks = host.tables.strong(STOCKS.name)
         self._levels = LevelEvents(host, self._stocks)
         self._reservations = Reservations(host, self._levels)
+        self._counts = StockCounts(host, self._reservations, self._levels)
+        self._index, self._indexer = ShortageIndex(host.tables), ShortageIndexer(host)
         self._keys = host.tables.strong(KEYS.name)
 
     @read_rpc
@@ -76,7 +82,12 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         self, request: inventory_pb2.ListStockRequest, timeout_ms: float
     ) -> inventory_pb2.ListStockResponse:
         limit, now_ms = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX), self._wall_ms()
-        found, token = await list_stock(self._stocks, self._peers, request, limit, timeout_ms)
+        deadline, pending = Deadline(timeout_ms), self._levels.list_pending()
+        if needs_scan(request) or not await self._indexer.is_complete(deadline):
+            listing = list_stock(self._stocks, self._peers, request, limit, deadline.left_ms())
+        else:
+            listing = list_indexed(self._stocks, self._index, pending, request, limit, deadline)
+        found, token = await listing
         stocks = [render_stock(id, stock, now_ms) for id, stock in found.items()]
         return inventory_pb2.ListStockResponse(stocks=stocks, next_page_token=token)
 
@@ -159,6 +170,21 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         )
 
     @write_rpc
+    async def BatchSetStock(
+        self, request: inventory_pb2.BatchSetStockRequest, timeout_ms: float
+    ) -> inventory_pb2.BatchSetStockResponse:
+        units, reset_id = dict(request.units), _parse_optional_id("reset_id", request.reset_id)
+        if not 1 <= len(units) <= SET_BATCH_MAX:
+            raise LimitExceeded(
+                f"pass the units of 1 to {SET_BATCH_MAX} products, got {len(units)}"
+            )
+        for product_id, count in units.items():
+            check_id("units", product_id)
+            check_quantity("units", count, 0)
+        counts = await self._counts.set_all(units, reset_id, Deadline(timeout_ms))
+        return inventory_pb2.BatchSetStockResponse(stocked=counts["stocked"], kept=counts["kept"])
+
+    @write_rpc
     async def Transfer(
         self, request: inventory_pb2.TransferRequest, timeout_ms: float
     ) -> inventory_pb2.Stock:
@@ -223,11 +249,13 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         )
 
     async def work(self) -> None:
-        """Release expired holds, delete old reservations and publish stock events."""
+        """Release expired holds, delete old reservations, publish events and maintain the index."""
         reservations = self._reservations
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(reservations.timers.watch(reservations.on_timer, TIMER_POLL_S))
             tasks.create_task(self._levels.run())
+            tasks.create_task(self._indexer.follow_catalog())
+            tasks.create_task(self._indexer.follow_events())
 
     async def _check_product(self, id: str, deadline: Deadline) -> None:
         """Stock that exists can be managed even if the catalog does not list it yet."""
@@ -326,7 +354,7 @@ SERVICE = Service(
     grpc_names=("shop.v1.InventoryService",),
     make=InventoryService,
     register=inventory_pb2_grpc.add_InventoryServiceServicer_to_server,
-    tables=(STOCKS, RESERVATIONS, declare_timers("reservation", "stock-level"), KEYS),
+    tables=(STOCKS, INDEX, RESERVATIONS, declare_timers("reservation", "stock-level"), KEYS),
     work=InventoryService.work,
     uses=("catalog", "events", "warehouse"),
 )

@@ -46,7 +46,7 @@ class ReserveAttempt:
 
 
 class LevelObserver(Protocol):
-    """Is told about writes that change a product's level."""
+    """Is told about writes that create a product's record or change its level."""
 
     async def prepare(self, product_id: str, deadline: Deadline) -> None:
         """Called before the write, which is abandoned if this fails."""
@@ -163,7 +163,8 @@ class StockTable:
         seen = self._cache.get(key) or await self.read(key, deadline)
         while True:
             stock = fn([seen])
-            observer = self._observer if stock.level is not seen.stock.level else None
+            is_new_level = not seen.version or stock.level is not seen.stock.level
+            observer = self._observer if is_new_level else None
             if observer:
                 await observer.prepare(key, deadline)
             value, left_ms = stock_as_value(stock), deadline.left_ms()

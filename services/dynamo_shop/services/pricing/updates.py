@@ -14,7 +14,7 @@ from dynamo_shop.runtime.events import ORDERS, consume_batches, read_order_chang
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.pricing.demand import SALES, Demands, count_sold, record_sales
-from dynamo_shop.services.pricing.history import BATCH_SIZE, PriceHistories
+from dynamo_shop.services.pricing.history import PriceHistories
 from dynamo_shop.store.policies import Policy
 
 UPDATE_INTERVAL_S = 30.0
@@ -87,12 +87,14 @@ class PriceUpdater:
     async def _record_changes(self, cursor: bytes) -> bytes:
         """Record what the feed has after `cursor`, and return the next cursor."""
         while True:
-            request = catalog_pb2.ListChangesRequest(cursor=cursor, wait_ms=WAIT_MS)
+            request = catalog_pb2.ListChangesRequest(
+                cursor=cursor, wait_ms=WAIT_MS, only_prices=True
+            )
             changes = await call_peer(self._catalog.ListChanges, request, 2 * WAIT_MS)
             cursor = changes.cursor
             if changes.products:
                 demands = await self._demands.get(TIMEOUT_MS)
                 await self._history.record(changes.products, demands, self._host.wall_ms())
                 await self._history.save_cursor(cursor)
-            if not changes.backfilling and len(changes.products) < BATCH_SIZE:
+            if not changes.backfilling and not changes.behind:
                 return cursor

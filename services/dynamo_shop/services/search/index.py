@@ -32,7 +32,9 @@ class ProductIndex:
             self._index.register_tokenizer(name, analyzer)
         self._index.config_reader("manual")
         self._writer = self._index.writer(WRITER_BYTES, 1)
-        self._is_dirty = False
+        self._is_cleared = False
+        self._changed: set[int] = set()
+        """The keys written since the last commit, unless the index was cleared."""
         self.reader = IndexReader(self._index.schema, self._index.searcher())
         """The latest commit. It is replaced, never modified."""
 
@@ -43,28 +45,31 @@ class ProductIndex:
 
     def clear(self) -> None:
         self._writer.delete_documents_by_query(tantivy.Query.all_query())
-        self._is_dirty = True
+        self._is_cleared = True
 
     def apply(self, changes: Iterable[tuple[catalog_pb2.Product, float]]) -> None:
         """Add, replace or remove products, given with their comparable prices."""
         for product, price in changes:
             key = hash_key(product.product_id)
-            if not self._is_dirty:  # the feed repeats changes, and a commit empties the caches
-                wanted = None if product.removed else product
-                if self.reader.find_product(key) == wanted:
+            may_exist = self._is_cleared or key in self._changed
+            if not may_exist:  # the feed repeats changes, and a commit empties the caches
+                indexed = self.reader.find_product(key)
+                if indexed == (None if product.removed else product):
                     continue
-            self._is_dirty = True
-            self._writer.delete_documents_by_term("key", key)
+                self._changed.add(key)
+                may_exist = indexed is not None
+            if may_exist:
+                self._writer.delete_documents_by_term("key", key)
             if not product.removed:
                 self._writer.add_document(build_document(product, price))
 
     def commit(self, cursor: bytes) -> None:
         """Publish the applied changes to a new `reader`, all at once."""
-        if self._is_dirty:
+        if self._is_cleared or self._changed:
             self._writer.commit()
             self._index.reload()
             self.reader = IndexReader(self._index.schema, self._index.searcher())
-            self._is_dirty = False
+            self._is_cleared, self._changed = False, set()
         if self._cursor_file:
             temporary = self._cursor_file.with_suffix(".new")
             temporary.write_bytes(cursor)

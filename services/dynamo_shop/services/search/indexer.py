@@ -110,11 +110,11 @@ class Indexer:
             await asyncio.to_thread(index.clear)
         await asyncio.to_thread(index.apply, changes)
         self._cursor = response.cursor
-        if self._is_building and response.backfilling:
+        if response.backfilling:
             return
         await asyncio.to_thread(index.commit, response.cursor)
         self.reader, self._is_building = index.reader, False
-        if len(response.products) < 100:  # more suggests a backlog
+        if not response.behind:
             await asyncio.sleep(COMMIT_INTERVAL_S)
 
     async def _digest_catalog(self, deadline: Deadline) -> int:

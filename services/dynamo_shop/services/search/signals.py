@@ -14,6 +14,7 @@ import heapq
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from dynamo_client import Entry
 from dynamo_protos.shop import clickstream_pb2, events_pb2, inventory_pb2, order_pb2, order_pb2_grpc
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.domain.orders import is_cancelled
@@ -84,19 +85,27 @@ class SignalStore:
         return Signals(self._sales, self._views, self.sold_out, history, now_ms, weights)
 
     async def mirror_table(self) -> None:
-        async for change in self._table.watch(existing=True):
-            key = hash_key(change.key.decode())
-            match change.sort_key, change.values:
-                case b"sales", [[_, orders, at_ms]]:
-                    self._sales[key], self._best_sellers = RecentCount(orders, at_ms), None
-                case b"views", [[_, views, at_ms]]:
-                    self._views[key] = RecentCount(views, at_ms)
-                case b"stock", [[_, True]]:
-                    self.sold_out.add(key)
-                case b"stock", _:
-                    self.sold_out.discard(key)
-                case b"", [dict(learned)] if change.key == WEIGHTS_KEY.encode():
-                    self._learned_weights = Factors(*map(learned.get, Factors._fields, WEIGHTS))
+        """A scan reads the existing items at a fifth of the stream's cost."""
+        changes = self._table.watch()
+        await changes.begin()
+        async for entry in self._table.scan(timeout_ms=TIMEOUT_MS):
+            self._mirror(entry)
+        async for change in changes:
+            self._mirror(change)
+
+    def _mirror(self, entry: Entry) -> None:
+        key = hash_key(entry.key.decode())
+        match entry.sort_key, entry.values:
+            case b"sales", [[_, orders, at_ms]]:
+                self._sales[key], self._best_sellers = RecentCount(orders, at_ms), None
+            case b"views", [[_, views, at_ms]]:
+                self._views[key] = RecentCount(views, at_ms)
+            case b"stock", [[_, True]]:
+                self.sold_out.add(key)
+            case b"stock", _:
+                self.sold_out.discard(key)
+            case b"", [dict(learned)] if entry.key == WEIGHTS_KEY.encode():
+                self._learned_weights = Factors(*map(learned.get, Factors._fields, WEIGHTS))
 
     async def consume_orders(self) -> None:
         kinds = ("order.confirmed", "order.cancelled")

@@ -6,6 +6,8 @@ from typing import NamedTuple
 
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.money import Money
+from dynamo_shop.tools.importer.progress import Progress
+from dynamo_shop.tools.importer.spools import Spool, SpooledDict
 
 
 @dataclass(frozen=True)
@@ -24,6 +26,7 @@ class ReadOptions:
     """Decides which sales are running. None means the clock's time."""
     shop_currency: str = ""
     """Of prices that name none, unless the user chose one. Empty until the shop has been asked."""
+    progress: Progress = field(default_factory=Progress)
 
 
 class StockedProduct(NamedTuple):
@@ -36,16 +39,24 @@ class StockedProduct(NamedTuple):
 class FileContents:
     fields: list[str]
     """The product fields that the file sets. Existing products keep their other fields."""
-    products: list[StockedProduct] = field(default_factory=list)
-    price_changes: dict[str, tuple[tuple[int, Money], ...]] = field(default_factory=dict)
+    products: Spool[StockedProduct] = field(default_factory=Spool)
+    price_changes: SpooledDict[tuple[tuple[int, Money], ...]] = field(default_factory=SpooledDict)
     """By product id, the future starts and ends of sales: the time in Unix ms and the new price."""
-    stock_pools: list[list[str]] = field(default_factory=list)
-    """Ids of variants whose stocks are shares of one count."""
-    galleries: dict[str, list[str]] = field(default_factory=dict)
+    stock_pools: SpooledDict[list[int]] = field(default_factory=SpooledDict)
+    """The indexes in `products` of variants whose stocks are shares of one count."""
+    galleries: SpooledDict[list[str]] = field(default_factory=SpooledDict)
     """By product id, the URLs of all its images, in display order."""
-    withdrawn: list[str] = field(default_factory=list)
+    withdrawn: Spool[str] = field(default_factory=Spool)
     """Ids of products that the file has but does not sell, such as drafts."""
-    problems: list[str] = field(default_factory=list)
+    problems: Spool[str] = field(default_factory=Spool)
     """One per invalid row, with its line and column."""
     notes: list[str] = field(default_factory=list)
     """Assumptions that the user should know about."""
+    currency_codes: set[str] = field(default_factory=set)
+    without_stock: int = 0
+    """The number of products for which the file has no stock."""
+
+    def add(self, stocked: StockedProduct) -> None:
+        self.products.append(stocked)
+        self.currency_codes.add(stocked.product.price.currency_code)
+        self.without_stock += stocked.stock is None

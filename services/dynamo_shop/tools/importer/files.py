@@ -1,5 +1,7 @@
 """Open a product file and choose its reader."""
 
+import sqlite3
+from dataclasses import replace
 from pathlib import Path
 
 from dynamo.inputs.errors import InputError
@@ -16,6 +18,7 @@ def read_product_file(
     file: Path, currency: str | None, encoding: str | None, options: ReadOptions | None = None
 ) -> FileContents:
     """Read the whole file without touching the shop. Raises InvalidArgument or OSError."""
+    options = options or ReadOptions()
     try:
         with open_source(file, encoding) as source:
             if xml_feeds.is_xml(source):
@@ -23,12 +26,16 @@ def read_product_file(
             else:
                 padded = PaddedSource(source.name, source.format, source.stream, source.encoding)
                 table = read_table(padded, *invoices.HEADERS, *columns.HEADERS)
+            table = replace(table, rows=options.progress.track("rows read", table.rows))
             if any(map(table.has, invoices.HEADERS)):
                 return invoices.derive_products(table, currency)
-            return merchant.read_products(limit_rows(table), currency, options or ReadOptions())
+            return merchant.read_products(limit_rows(table), currency, options)
     except MissingColumns as error:
         found = error.problem.partition(", but ")[2]
         message = f"{file}: expected a header with the columns name and price, but {found}"
         raise InvalidArgument("FILE", message) from error
     except InputError as error:
         raise InvalidArgument("FILE", str(error)) from error
+    except sqlite3.OperationalError as error:
+        problem = f"cannot keep {file} in temporary files: {error}"
+        raise InvalidArgument("FILE", f"{problem}; set TMPDIR to a disk with more room") from error

@@ -13,8 +13,10 @@ from dynamo_shop.domain.products.photos import remove_location
 from dynamo_shop.runtime.peers import Peers, call_with_retries
 from dynamo_shop.services.media.logic import HEAD_BYTES, detect_content_type
 from dynamo_shop.services.media.servicer import CHUNK_BYTES_MAX
-from dynamo_shop.tools.importer.contents import FileContents
+from dynamo_shop.tools.importer.contents import FileContents, StockedProduct
 from dynamo_shop.tools.importer.loading import TIMEOUT_MS
+from dynamo_shop.tools.importer.progress import Progress
+from dynamo_shop.tools.importer.spools import Spool, SpooledDict
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
@@ -25,14 +27,15 @@ REDIRECTS_MAX = 20
 _PLAIN = {"accept-encoding": "identity"}
 
 
-async def copy_images(contents: FileContents, peers: Peers, http: httpx.AsyncClient) -> list[str]:
+async def copy_images(
+    contents: FileContents, peers: Peers, http: httpx.AsyncClient, progress: Progress | None = None
+) -> Spool[str]:
     """Set the media of each product whose images all download, and return the failures.
 
     Raises PeerFailed or Indeterminate.
     """
     media = peers.stub("media", media_pb2_grpc.MediaServiceStub)
-    media_ids: dict[str, str] = {}
-    errors: dict[str, str] = {}
+    media_ids, errors, urls = SpooledDict[str](), SpooledDict[str](), SpooledDict[None]()
 
     async def copy(url: str) -> None:
         try:
@@ -54,10 +57,12 @@ async def copy_images(contents: FileContents, peers: Peers, http: httpx.AsyncCli
             request.chunk_ids.append(stored.chunk_id)
         media_ids[url] = (await call_with_retries(media.PutMedia, request, deadline)).media_id
 
-    urls = dict.fromkeys(url for gallery in contents.galleries.values() for url in gallery)
-    await for_each(list(urls), copy, CONCURRENT_DOWNLOADS)
-    failures = []
-    for product, _ in contents.products:
+    urls.update((url, None) for gallery in contents.galleries.values() for url in gallery)
+    tracked = (progress or Progress()).track("images fetched", urls, len(urls))
+    await for_each(tracked, copy, CONCURRENT_DOWNLOADS)
+    failures = Spool[str]()
+    for at in range(len(contents.products)):
+        product, stock = contents.products[at]
         gallery = contents.galleries.get(product.product_id, [])
         if failed := [url for url in gallery if url in errors]:
             failures.append(
@@ -66,6 +71,7 @@ async def copy_images(contents: FileContents, peers: Peers, http: httpx.AsyncCli
             continue
         for media_id in dict.fromkeys(media_ids[url] for url in gallery):
             product.media.add(media_id=media_id, role="image", alt_text=product.name)
+        contents.products[at] = StockedProduct(product, stock)
     return failures
 
 

@@ -18,7 +18,7 @@ from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.tools.importer.cells import LARGEST, parse_id
 from dynamo_shop.tools.importer.columns import as_text
 from dynamo_shop.tools.importer.contents import FileContents, StockedProduct
-from dynamo_shop.tools.importer.limits import check_size
+from dynamo_shop.tools.importer.limits import check_held
 
 HEADERS = [
     ("InvoiceNo", "StockCode", "Description", "Quantity", "UnitPrice"),
@@ -69,7 +69,8 @@ def derive_products(table: InputTable, currency: str | None) -> FileContents:
     read_price = lru_cache(10_000)(partial(parse_decimal, separator=table.separator))
     chars = 0
     for line, (code, name, quantity, price) in table.select(header[1:]):
-        check_size(table.name, line, len(sales) + len(contents.problems), chars)
+        rows = len(sales) + len(contents.problems)
+        check_held(table.name, line, rows, chars, "a catalog from invoice lines")
         column = header[3]
         try:
             units, column = read_units(quantity), header[4]
@@ -89,7 +90,8 @@ def derive_products(table: InputTable, currency: str | None) -> FileContents:
         if is_sale:
             each.prices[str(amount)] += 1
             each.units += units
-    contents.products = [_build(code, each, currency or "GBP") for code, each in sales.items()]
+    for code, each in sales.items():
+        contents.add(_build(code, each, currency or "GBP"))
     contents.notes.append("deriving products, prices and stock from invoice lines")
     return contents
 

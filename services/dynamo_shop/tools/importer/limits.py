@@ -1,4 +1,4 @@
-"""Bounds on a product file, which is checked as a whole and so is held in memory."""
+"""Bounds on a product file, which is checked as a whole in temporary files."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -7,7 +7,9 @@ from dynamo.inputs.errors import InputError
 from dynamo.inputs.sizes import measure_text
 from dynamo.inputs.tables import InputTable, NumberedRow
 
-ROWS_MAX, CHARS_MAX = 200_000, 128 << 20
+ROWS_MAX, CHARS_MAX = 2_000_000, 4096 << 20
+HELD_ROWS_MAX, HELD_CHARS_MAX = 200_000, 128 << 20
+"""Of the parts that must be in memory at once."""
 CELL_CHARS_MAX = 4 << 20
 
 
@@ -16,6 +18,13 @@ def check_size(file: str, line: int, rows: int, chars: int) -> None:
     if rows > ROWS_MAX or chars > CHARS_MAX:
         limit = f"{ROWS_MAX:,} rows and {CHARS_MAX >> 20} Mi characters"
         raise InputError(file, line, f"a product file can have {limit}; split it")
+
+
+def check_held(file: str, line: int, rows: int, chars: int, what: str) -> None:
+    """Like `check_size`, for a part of the file that is held in memory."""
+    if rows > HELD_ROWS_MAX or chars > HELD_CHARS_MAX:
+        limit = f"{HELD_ROWS_MAX:,} rows and {HELD_CHARS_MAX >> 20} Mi characters"
+        raise InputError(file, line, f"{what} can have {limit}; split it")
 
 
 def limit_rows(table: InputTable) -> InputTable:

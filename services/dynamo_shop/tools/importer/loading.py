@@ -6,8 +6,8 @@ interrupted import can therefore be repeated, and a repeat does not restock what
 
 import secrets
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 
 from dynamo_protos.shop import (
     catalog_pb2,
@@ -17,16 +17,21 @@ from dynamo_protos.shop import (
     warehouse_pb2,
     warehouse_pb2_grpc,
 )
-from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
 from dynamo_shop.domain.money import as_message
 from dynamo_shop.runtime.peers import Peers, call_with_retries, ignore_reasons
 from dynamo_shop.tools.importer.contents import FileContents, StockedProduct
+from dynamo_shop.tools.importer.progress import Progress
+from dynamo_shop.tools.importer.spools import SpooledDict
 from dynamo_shop.util.concurrency import for_each, split_batches
 from dynamo_shop.util.deadline import Deadline
 
-BATCH = 50
-"""The limit of GetAvailability; this many of the largest products also fit in one message."""
+BATCH, BATCH_BYTES = 200, 1 << 20
+"""A write ends at this many products, which is the services' limit, or at this size."""
+READ_BATCH = 50
+"""The limit of GetAvailability and BatchGetProducts."""
 CONCURRENT_BATCHES = 2
+"""Raising it makes shoppers wait behind more of the import."""
 TIMEOUT_MS = 60_000
 
 
@@ -40,9 +45,12 @@ class ProductLoader:
         """Products that were `created`, `updated`, `unchanged`, `removed` and `stocked`, and those
         whose stock was `kept` although the file's differs."""
 
-    async def load(self, contents: FileContents) -> None:
+    async def load(self, contents: FileContents, progress: Progress | None = None) -> None:
         """Raises PeerFailed or Indeterminate."""
-        contents = await self._limit_shared_stock(contents)
+        shares, progress = await self._limit_shared_stock(contents), progress or Progress()
+        products = progress.track("products imported", contents.products, len(contents.products))
+        if shares:
+            products = (StockedProduct(p, shares.get(p.product_id, stock)) for p, stock in products)
 
         async def load_batch(batch: Sequence[StockedProduct]) -> None:
             deadline = Deadline(TIMEOUT_MS)
@@ -59,30 +67,34 @@ class ProductLoader:
             done = await call_with_retries(self._catalog.BatchPutProducts, request, deadline)
             self.counts.update(created=done.created, updated=done.updated, unchanged=done.unchanged)
 
-        # A product that comes without media keeps those that staff have uploaded.
-        for has_media in (True, False):
-            products = [each for each in contents.products if bool(each.product.media) == has_media]
-            await for_each(split_batches(products, BATCH), load_batch, CONCURRENT_BATCHES)
-        await for_each(split_batches(contents.withdrawn, BATCH), self._remove, CONCURRENT_BATCHES)
+        await for_each(_split_products(products), load_batch, CONCURRENT_BATCHES)
+        ids = progress.track("unsold products checked", contents.withdrawn, len(contents.withdrawn))
+        batches = iter(lambda: list(islice(ids, READ_BATCH)), [])
+        await for_each(batches, self._remove, CONCURRENT_BATCHES)
 
-    async def _limit_shared_stock(self, contents: FileContents) -> FileContents:
+    async def _limit_shared_stock(self, contents: FileContents) -> Mapping[str, int]:
         """Give a new variant only the shared units that earlier imports left to no other."""
-        if self._reset_stock or not contents.stock_pools:
-            return contents
-        shares, given = {p.product_id: stock for p, stock in contents.products}, dict[str, int]()
-        for ids in split_batches([id for pool in contents.stock_pools for id in pool], BATCH):
-            request = inventory_pb2.GetAvailabilityRequest(product_ids=ids)
-            found = await call_with_retries(
-                self._inventory.GetAvailability, request, Deadline(TIMEOUT_MS)
-            )
-            given |= {each.product_id: each.on_hand + each.sold for each in found.stocks}
-        for pool in contents.stock_pools:
-            left = max(0, sum((shares[id] or 0) - given[id] for id in pool))
-            for id in pool:
-                if (share := shares[id]) and not given[id]:
-                    shares[id], left = min(share, left), max(0, left - share)
-        products = [StockedProduct(each, shares[each.product_id]) for each, _ in contents.products]
-        return replace(contents, products=products)
+        limited = SpooledDict[int]()
+
+        async def limit(pools: list[list[int]]) -> None:
+            products, given = {at: contents.products[at] for pool in pools for at in pool}, {}
+            for ids in split_batches([p.product_id for p, _ in products.values()], READ_BATCH):
+                request = inventory_pb2.GetAvailabilityRequest(product_ids=ids)
+                found = await call_with_retries(
+                    self._inventory.GetAvailability, request, Deadline(TIMEOUT_MS)
+                )
+                given.update({each.product_id: each.on_hand + each.sold for each in found.stocks})
+            for pool in pools:
+                shares = {products[at].product.product_id: products[at].stock or 0 for at in pool}
+                left = max(0, sum(share - given[id] for id, share in shares.items()))
+                for id, share in shares.items():
+                    if share and not given[id]:
+                        limited[id], left = min(share, left), max(0, left - share)
+
+        waiting = iter(contents.stock_pools.values())
+        while not self._reset_stock and (pools := list(islice(waiting, READ_BATCH))):
+            await limit(pools)
+        return limited
 
     async def _remove(self, ids: Sequence[str]) -> None:
         """Their stock stays, and an import that publishes them again restores them."""
@@ -91,10 +103,13 @@ class ProductLoader:
             catalog_pb2.BatchGetProductsRequest(product_ids=ids),
         )
         found = await call_with_retries(self._catalog.BatchGetProducts, request, deadline)
-        for product in found.products:
+
+        async def remove(product: catalog_pb2.Product) -> None:
             removal = catalog_pb2.DeleteProductRequest(product_id=product.product_id)
             await call_with_retries(self._catalog.DeleteProduct, removal, deadline)
             self.counts["removed"] += 1
+
+        await for_each(found.products, remove, READ_BATCH)
 
     async def _set_stock(self, batch: Sequence[StockedProduct], deadline: Deadline) -> None:
         targets = {
@@ -102,38 +117,33 @@ class ProductLoader:
             for product, stock in batch
             if (units := self._default_stock if stock is None else stock) is not None
         }
-
-        if self._reset_stock and targets:  # a count includes the sold units that are not packed
+        if not targets:
+            return
+        if self._reset_stock:  # a count includes the sold units that are not packed
             with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
                 count = warehouse_pb2.CountUnpackedRequest(product_ids=list(targets))
                 sold = await call_with_retries(self._warehouse.CountUnpacked, count, deadline)
-                targets = {id: units - sold.units[id] for id, units in targets.items()}
+                targets = {id: max(0, units - sold.units[id]) for id, units in targets.items()}
+        reset_id = secrets.token_hex(16) if self._reset_stock else ""
+        request = inventory_pb2.BatchSetStockRequest(units=targets, reset_id=reset_id)
+        try:
+            done = await call_with_retries(self._inventory.BatchSetStock, request, deadline)
+        except PeerFailed as error:
+            if error.code != "UNIMPLEMENTED":
+                raise
+            problem = "the shop has no inventory service of release 0.6.0 or later"
+            raise InvalidArgument("--address", f"{problem}; start or upgrade it") from None
+        self.counts.update(stocked=done.stocked, kept=done.kept)
 
-        async def read(ids: Sequence[str]) -> Sequence[inventory_pb2.Stock]:
-            request = inventory_pb2.GetAvailabilityRequest(product_ids=ids)
-            found = await call_with_retries(self._inventory.GetAvailability, request, deadline)
-            return list(found.stocks)
 
-        async def adjust(stock: inventory_pb2.Stock) -> None:
-            target, is_new = targets[stock.product_id], not stock.on_hand and not stock.sold
-            if not (difference := max(target, stock.held) - stock.on_hand):
-                return
-            if is_new or self._reset_stock:
-                # A fixed id keeps two concurrent imports from both adding the first stock.
-                id = secrets.token_hex(16) if self._reset_stock else f"import-{target}"
-                request = inventory_pb2.AdjustRequest(
-                    product_id=stock.product_id, difference=difference, request_id=id
-                )
-                if self._reset_stock:
-                    request.expected_on_hand = stock.on_hand
-                try:
-                    await call_with_retries(self._inventory.Adjust, request, deadline)
-                except PeerFailed as error:
-                    if error.reason != "STOCK_CHANGED":
-                        raise
-                    await adjust(*await read([stock.product_id]))
-                    return
-            self.counts["stocked" if is_new or self._reset_stock else "kept"] += 1
-
-        if targets:
-            await for_each(await read(list(targets)), adjust, BATCH)
+def _split_products(products: Iterable[StockedProduct]) -> Iterator[list[StockedProduct]]:
+    """Products without media get their own batches, and so keep what staff have uploaded."""
+    batches, sizes = dict[bool, list[StockedProduct]](), Counter[bool]()
+    for each in products:
+        has_media = bool(each.product.media)
+        batches.setdefault(has_media, []).append(each)
+        sizes[has_media] += each.product.ByteSize()
+        if len(batches[has_media]) == BATCH or sizes[has_media] >= BATCH_BYTES:
+            del sizes[has_media]
+            yield batches.pop(has_media)
+    yield from batches.values()

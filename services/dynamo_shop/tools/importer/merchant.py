@@ -15,9 +15,11 @@ from dynamo_shop.services.catalog.messages import from_proto
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.columns import Columns
 from dynamo_shop.tools.importer.contents import FileContents, ReadOptions, StockedProduct
-from dynamo_shop.tools.importer.platforms import generic, magento, prestashop, shopify, woocommerce
+from dynamo_shop.tools.importer.families import RowFamilies
+from dynamo_shop.tools.importer.platforms import woocommerce
 from dynamo_shop.tools.importer.prices import PriceParser, Prices
 from dynamo_shop.tools.importer.rows import BadRow, Row
+from dynamo_shop.tools.importer.spools import Spool, SpooledDict
 
 SHOWN_LINES = 10
 _SOURCES = {
@@ -47,89 +49,83 @@ def read_products(table: InputTable, currency: str | None, options: ReadOptions)
         columns = Columns(table.columns, options)
     except ValueError as error:
         raise InputError(table.name, None, str(error)) from None
-    rows = [Row(line, columns.read(row)) for line, row in table.rows]
-    if not columns.platform and "type" in columns.titles:
-        types = {kind for row in rows for kind in woocommerce.read_types(row)[:1]}
-        if types & {*woocommerce.TYPES} and (types <= {*woocommerce.TYPES} or "variable" in types):
-            columns.platform = "woocommerce"
+    rows, types = RowFamilies(table.name, columns), set[str]()
+    for line, read in table.rows:
+        rows.add(row := Row(line, columns.read(read)))
+        if not columns.platform and "type" in row.cells:
+            kinds = woocommerce.read_types(row)[:1]
+            types.update(kind if kind in woocommerce.TYPES else "other" for kind in kinds)
+    if "variable" in types or (types and "other" not in types):
+        columns.platform = "woocommerce"
     return _ProductBuilder(columns, rows, table.separator, currency, options).build()
-
-
-def _resolve_rows(columns: Columns, rows: list[Row]) -> list[Row]:
-    for row in rows:
-        for field in ("picture", "more pictures"):
-            row.pictures += cells.parse_pictures(row.cells.get(field, ""))
-    match columns.platform:
-        case "shopify":
-            return shopify.resolve_rows(rows, "tracker" in columns.titles)
-        case "woocommerce":
-            return woocommerce.resolve_rows(rows)
-        case "magento":
-            return magento.resolve_rows(rows)
-        case "prestashop":
-            return prestashop.resolve_rows(rows)
-    return generic.resolve_rows(rows)
 
 
 class _ProductBuilder:
     def __init__(
         self,
         columns: Columns,
-        rows: list[Row],
+        rows: RowFamilies,
         separator: str,
         currency: str | None,
         options: ReadOptions,
     ) -> None:
         self._columns, self._separator, self._currency = columns, separator, currency
         self._options = options
-        self._prices = PriceParser(columns, rows, separator, options)
-        self._rows = _resolve_rows(columns, rows)
-        self._group_sizes = Counter(row.cells.get("group") for row in self._rows)
+        self._prices = PriceParser(columns, rows.list_cells(), separator, options)
+        self._rows = rows
         self._name_field = "name" if "name" in columns.titles else "description"
-        self._noted: defaultdict[str, dict[int, None]] = defaultdict(dict)
-        """The lines to which each note applies."""
+        self._noted: defaultdict[str, list[int]] = defaultdict(list)
+        """The first lines to which each note applies, and the last one."""
+        self._note_counts = Counter[str]()
 
     def build(self) -> FileContents:
         titles = self._columns.titles
         fields = [name for name, sources in _SOURCES.items() if titles.keys() & sources]
         contents = FileContents(["name", "price", *fields])
-        seen: dict[str, tuple[int, StockedProduct, Prices]] = {}
-        pools: defaultdict[str, list[int]] = defaultdict(list)
-        withdrawn: list[str] = []
-        invalid: set[str] = set()
-        for row in self._rows:
+        seen = SpooledDict[tuple[int, int]]()  # the line and the index of each id
+        withdrawn, invalid, problems = (SpooledDict[None]() for _ in range(3))
+        for row in self._options.progress.track("products checked", self._rows.resolve()):
             if row.left_out:
                 self._note(f"left out ({row.left_out})", row)
-                withdrawn += self._list_ids(row)
+                withdrawn.update(dict.fromkeys(self._list_ids(row)))
                 continue
             try:
                 parsed, prices = self._parse(row)
                 id = parsed.product.product_id
-                if id not in seen:
-                    seen[id] = (row.line, parsed, prices)
-                    pools[row.stock_pool].append(len(contents.products))
-                    contents.products.append(parsed)
-                    contents.galleries[id] = self._list_pictures(row)
-                    withdrawn += self._list_ids(row)
-                elif seen[id][1:] != (parsed, prices):
-                    raise BadRow("sku", f"line {seen[id][0]} also has the id {id!r}; change one")
-                if prices.changes:
-                    contents.price_changes[id] = prices.changes
+                if (first := seen.get(id)) is None:
+                    seen[id] = row.line, len(contents.products)
+                    self._add(contents, row, parsed, prices)
+                    if row.id_suffix:
+                        withdrawn.update(dict.fromkeys(self._list_ids(row)))
+                    continue
+                changes = contents.price_changes.get(id, ())
+                if (contents.products[first[1]], changes) != (parsed, prices.changes):
+                    raise BadRow("sku", f"line {first[0]} also has the id {id!r}; change one")
             except BadRow as error:
                 field, problem = error.args
-                contents.problems.append(f"line {row.line}, {titles.get(field, field)}: {problem}")
-                invalid.update(self._list_ids(row))
-        for pool, indexes in pools.items():
-            if pool:
-                _divide_stock(contents.products, indexes)
-                contents.stock_pools.append(
-                    [contents.products[at].product.product_id for at in indexes]
-                )
-        contents.problems = list(dict.fromkeys(contents.problems))
-        kept = seen.keys() | invalid
-        contents.withdrawn = [id for id in dict.fromkeys(withdrawn) if id not in kept]
+                problems[f"line {row.line}, {titles.get(field, field)}: {problem}"] = None
+                invalid.update(dict.fromkeys(self._list_ids(row)))
+        for indexes in contents.stock_pools.values():
+            _divide_stock(contents.products, indexes)
+        for problem in problems:
+            contents.problems.append(problem)
+        for id in withdrawn:
+            if id not in seen and id not in invalid:
+                contents.withdrawn.append(id)
         contents.notes = self._write_notes(contents)
         return contents
+
+    def _add(
+        self, contents: FileContents, row: Row, parsed: StockedProduct, prices: Prices
+    ) -> None:
+        id, pools = parsed.product.product_id, contents.stock_pools
+        if row.stock_pool:
+            pools[row.stock_pool] = [*pools.get(row.stock_pool, ()), len(contents.products)]
+        if row.pictures:
+            contents.galleries[id] = self._list_pictures(row)
+        if prices.changes:
+            contents.price_changes[id] = prices.changes
+        contents.add(parsed)
 
     def _parse(self, row: Row) -> tuple[StockedProduct, Prices]:
         """Raises BadRow."""
@@ -137,11 +133,10 @@ class _ProductBuilder:
             raise row.problem
         if not (name := self._read_name(row)):
             raise BadRow(self._name_field, "the name is empty")
-        is_variant = "group" in row.cells and self._group_sizes[row.cells["group"]] > 1
         id, prices = self._derive_id(row), self._prices.parse(row, self._currency)
         product = catalog_pb2.Product(
             product_id=id,
-            name=_name_variant(name, list(row.options.values()) if is_variant else []),
+            name=_name_variant(name, list(row.options.values()) if row.is_variant else []),
             description=cells.strip_markup(row.cells.get("description", "")),
             picture=next(iter(self._list_pictures(row)), ""),
             price=as_message(prices.current),
@@ -151,7 +146,7 @@ class _ProductBuilder:
             brand=row.cells.get("brand", ""),
             attributes=row.attributes | row.options,
             weight_grams=self._parse_weight(row),
-            group_id=(row.parse("group", cells.parse_id) or "") if is_variant else "",
+            group_id=(row.parse("group", cells.parse_id) or "") if row.is_variant else "",
         )
         try:
             check_product(from_proto(product))
@@ -199,13 +194,16 @@ class _ProductBuilder:
         return urls
 
     def _note(self, note: str, row: Row) -> None:
-        self._noted[note][row.line] = None
+        if (lines := self._noted[note])[-1:] != [row.line]:
+            lines[SHOWN_LINES:] = [row.line]
+            self._note_counts[note] += 1
 
     def _write_notes(self, contents: FileContents) -> list[str]:
         notes = list(self._columns.notes)
         for note, lines in self._noted.items():
-            shown = ", ".join(map(str, list(lines)[:SHOWN_LINES]))
-            more = f" and {len(lines) - SHOWN_LINES:,} more" if len(lines) > SHOWN_LINES else ""
+            shown = ", ".join(map(str, lines[:SHOWN_LINES]))
+            hidden = self._note_counts[note] - SHOWN_LINES
+            more = f" and {hidden:,} more" if hidden > 0 else ""
             notes.append(f"line{'s' * (len(lines) > 1)} {shown}{more}: {note}")
         if self._prices.has_assumed_currency:
             code = self._options.shop_currency or "USD"
@@ -215,7 +213,7 @@ class _ProductBuilder:
         return notes
 
 
-def _divide_stock(products: list[StockedProduct], indexes: Sequence[int]) -> None:
+def _divide_stock(products: Spool[StockedProduct], indexes: Sequence[int]) -> None:
     """Split shared units evenly, so that the variants together never sell more than exist."""
     if (units := products[indexes[0]].stock) is not None:
         share, rest = divmod(units, len(indexes))

@@ -1,7 +1,7 @@
 """Read a row's regular price and its sale. A price that has two readings is a BadRow."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
@@ -29,11 +29,16 @@ class Prices(NamedTuple):
 
 class PriceParser:
     def __init__(
-        self, columns: Columns, rows: Sequence[Row], separator: str, options: ReadOptions
+        self,
+        columns: Columns,
+        rows: Iterable[Mapping[str, str]],
+        separator: str,
+        options: ReadOptions,
     ) -> None:
         self._columns, self._separator, self._options = columns, separator, options
         self._now = options.now or datetime.now(UTC)
-        self._day_first = detect_day_first(row.cells.get(name) for row in rows for name in _DATES)
+        dated = rows if columns.titles.keys() & _DATES else ()
+        self._day_first = detect_day_first(row.get(name) for row in dated for name in _DATES)
         self.has_assumed_currency = False
 
     def parse(self, row: Row, currency: str | None) -> Prices:

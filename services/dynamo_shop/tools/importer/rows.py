@@ -1,6 +1,5 @@
 """A row of a merchant's file, on its way from the platform's conventions to a product."""
 
-import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TypeVar
@@ -32,6 +31,9 @@ class Row:
     left_out: str = ""
     """Why the product is not sold, such as `unpublished`."""
     problem: BadRow | None = None
+    place: int = 0
+    """The row's index in the file. A feed may have many rows on one line."""
+    is_variant: bool = False
 
     def parse(self, name: str, parse: Callable[..., T], *arguments: object) -> T | None:
         """Return None for an empty cell. Raises BadRow."""
@@ -57,7 +59,7 @@ class Row:
         return {
             self.cells[key].lower(): self.cells.get(key.removesuffix("name") + "value", "")
             for key in sorted(self.cells)
-            if re.fullmatch(r"option \d+ name", key)
+            if key.startswith("option ") and key.endswith(" name")
         }
 
     def inherit(self, parent: "Row", names: Iterable[str]) -> None:

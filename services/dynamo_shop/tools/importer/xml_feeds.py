@@ -8,7 +8,8 @@ from dynamo.inputs.errors import InputError
 from dynamo.inputs.sizes import GapMeter, measure_text
 from dynamo.inputs.source import Source
 from dynamo.inputs.tables import InputTable
-from dynamo_shop.tools.importer.limits import CELL_CHARS_MAX, check_size
+from dynamo_shop.tools.importer.limits import CELL_CHARS_MAX, check_held, check_size
+from dynamo_shop.tools.importer.spools import Spool
 
 DEPTH_MAX, NAMES_MAX, ITEM_ELEMENTS_MAX = 32, 1000, 10_000
 """The levels of a feed, its distinct element and attribute names, and the elements of one item."""
@@ -54,7 +55,9 @@ class _FeedReader:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self.items: list[tuple[int, dict[str, str]]] = []
+        self.items = Spool[tuple[int, dict[str, str]]]()
+        self._item: dict[str, str] = {}
+        self._item_line = self._chars_before_item = 0
         self._depth = 0
         """1 within an item, 2 within one of its children."""
         self._text: list[str] = []
@@ -87,10 +90,10 @@ class _FeedReader:
             self._fail(f"the feed has over {NAMES_MAX:,} different names of elements")
         self._gap.skip(0, line)
         if not self._depth and tag in _ITEMS:
-            self.items.append((line, {}))
+            self._item, self._item_line, self._chars_before_item = {}, line, self._chars
             self._gap.reset()
         self._chars += _ELEMENT_CHARS * bool(self._depth)
-        check_size(self._name, line, len(self.items), self._chars)
+        check_size(self._name, line, len(self.items) + (tag in _ITEMS), self._chars)
         if self._depth or tag in _ITEMS:
             self._depth += 1
 
@@ -99,14 +102,12 @@ class _FeedReader:
             self._text.append(text)
             self._chars += measure_text(text)
             check_size(self._name, self.parser.CurrentLineNumber, 0, self._chars)
+            held = self._chars - self._chars_before_item
+            check_held(self._name, self._item_line, 0, held, "an item")
 
     def _end(self, tag: str) -> None:
         if self._depth == 2:
-            name, text, item = (
-                tag.rpartition(":")[2],
-                "".join(self._text).strip(),
-                self.items[-1][1],
-            )
+            name, text, item = (tag.rpartition(":")[2], "".join(self._text).strip(), self._item)
             self._text = []
             if item.get(name) and name in _LISTS:
                 item[name] += f"|{text}"
@@ -114,6 +115,8 @@ class _FeedReader:
                 self._fail(f"the item has a second <{tag}>; remove one")
             elif text and (":" in tag or name not in item):  # Atom has an <id> beside <g:id>
                 item[name] = text
+        elif self._depth == 1:
+            self.items.append((self._item_line, self._item))
         self._depth, self._level = max(self._depth - 1, 0), self._level - 1
 
     def _fail(self, problem: str) -> NoReturn:

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import money, product
+from shop_catalog import hold_in_lists, money, product
 from shop_server import FakeTables, running_shop
 from typer.testing import CliRunner
 
@@ -23,7 +23,7 @@ from dynamo_shop.tools.importer.loading import ProductLoader
 def read(folder: Path, content: str | bytes, currency: str | None = None) -> FileContents:
     file = folder / "products.csv"
     file.write_bytes(content.encode() if isinstance(content, str) else content)
-    return read_product_file(file, currency, None)
+    return hold_in_lists(read_product_file(file, currency, None))
 
 
 @pytest.mark.parametrize(

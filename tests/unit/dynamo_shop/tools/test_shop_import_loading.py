@@ -173,7 +173,7 @@ async def test_images_are_copied_and_a_failure_keeps_the_old_ones(shop: Importin
         await ProductLoader(shop.peers, default_stock=None, reset_stock=False).load(contents)
         mug = await shop.catalog.GetProduct(catalog_pb2.GetProductRequest(product_id="mug"))
         assert [each.media_id for each in mug.media] == media_ids
-        return failures
+        return list(failures)
 
     assert await load() == []
     files["/b.gif"] = b"<html>Log in</html>"

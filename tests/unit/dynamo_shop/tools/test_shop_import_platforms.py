@@ -7,6 +7,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
+from shop_catalog import hold_in_lists
 from typer.testing import CliRunner
 
 from dynamo_shop.cli.commands import app
@@ -22,7 +23,7 @@ NOW = datetime(2030, 6, 15, 12, tzinfo=UTC)
 def read(tmp_path: Path) -> Any:
     def read_lines(*lines: str, **options: Any) -> FileContents:
         (file := tmp_path / "products.csv").write_text("\n".join(lines), encoding="utf-8")
-        return read_product_file(file, None, None, ReadOptions(now=NOW, **options))
+        return hold_in_lists(read_product_file(file, None, None, ReadOptions(now=NOW, **options)))
 
     return read_lines
 

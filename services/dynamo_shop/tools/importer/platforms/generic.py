@@ -21,9 +21,9 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
         if first is not row and row.cells.keys() <= {"group", "picture", "picture position"}:
             first.pictures += row.pictures
             continue
-        row.cells = {
-            k: text for k, text in first.cells.items() if _INHERITED.fullmatch(k)
-        } | row.cells
+        if first is not row:
+            inherited = {k: text for k, text in first.cells.items() if _INHERITED.fullmatch(k)}
+            row.cells = inherited | row.cells
         if row.read_word("status") in _UNPUBLISHED or row.read_flag("published") is False:
             row.left_out = "unpublished"
         elif row.read_word("visibility") == "hidden":

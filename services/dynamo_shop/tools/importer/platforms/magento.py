@@ -8,6 +8,13 @@ _INHERITED = ("description", "categories", "brand")
 _UNSUPPORTED = {"bundle": "bundles", "grouped": "grouped", "giftcard": "gift cards"}
 
 
+def list_links(row: Row) -> list[str]:
+    """Return the row's SKU and group, and the SKUs of its variants."""
+    variations = filter(None, row.cells.get("variations", "").split("|"))
+    skus = [_parse_pairs(each).get("sku", "") for each in variations]
+    return [row.cells.get("sku", ""), *filter(None, [row.cells.get("group")]), *skus]
+
+
 def resolve_rows(rows: list[Row]) -> list[Row]:
     """A row with a store view only overrides the default row of its SKU, and is skipped."""
     defaults = {row.cells.get("sku") for row in rows if "store view" not in row.cells}

@@ -1,7 +1,5 @@
 """Shopify's export: a handle's first row describes the product, and further rows add variants."""
 
-from collections import Counter
-
 from dynamo_shop.tools.importer.platforms import generic
 from dynamo_shop.tools.importer.rows import Row
 
@@ -16,7 +14,6 @@ def resolve_rows(rows: list[Row], has_tracker_column: bool) -> list[Row]:
     gift_cards = {_handle_of(row) for row in rows if row.read_flag("gift card")}
     unlisted = {_handle_of(row) for row in rows if row.read_word("status") == "unlisted"}
     resolved = generic.resolve_rows(rows)
-    skus = Counter(row.cells.get("sku") for row in resolved if not row.left_out)
     for row in resolved:
         handle = _handle_of(row)
         own = [row.cells["variant picture"]] if "variant picture" in row.cells else []
@@ -28,7 +25,6 @@ def resolve_rows(rows: list[Row], has_tracker_column: bool) -> list[Row]:
         if has_tracker_column and "tracker" not in row.cells:
             row.cells.pop("stock", None)
         if "sku" in row.cells:
-            row.shares_sku = skus[row.cells["sku"]] > 1
             row.id_suffix = " ".join([row.cells.get("group", ""), *row.options.values()])
     return resolved
 

@@ -18,6 +18,17 @@ def read_types(row: Row) -> list[str]:
     return _split(row.read_word("type"))
 
 
+def list_links(row: Row) -> list[str]:
+    """Return the name of the row's parent, and those by which variations may refer to the row."""
+    names = [row.cells["group"]] if "group" in row.cells else []
+    if "type" in row.cells and "variable" in read_types(row):
+        names.append(row.cells.get("sku") or row.cells.get("id", ""))
+        names += [f"id:{row.cells['id']}"] if "id" in row.cells else []
+    elif not names and "variation" in row.read_word("type"):
+        names.append("")  # its parent is one that has neither a SKU nor an id
+    return [name.lstrip("'") for name in names]
+
+
 def resolve_rows(rows: list[Row]) -> list[Row]:
     parents: dict[str, Row] = {}
     for row in rows:

@@ -1,0 +1,97 @@
+"""Build the index of shortages once, and keep it in step with the catalog.
+
+    shop_stock_index   "feed cursor"  -> position in the catalog's feed, once the index is complete
+
+Every step is idempotent, so several processes may run it.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from dynamo_client import DynamoError
+from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, events_pb2
+from dynamo_shop.domain.errors import PeerFailed, ShopError
+from dynamo_shop.runtime.events import consume_batches
+from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.runtime.service import ServiceHost
+from dynamo_shop.services.inventory.levels import TOPIC
+from dynamo_shop.services.inventory.reservations import STOCKS
+from dynamo_shop.services.inventory.shortages import INDEX, ShortageIndex
+from dynamo_shop.store.batches import BATCH_ITEMS, read_strong_batch
+from dynamo_shop.store.paging import scan_page
+from dynamo_shop.util.deadline import Deadline
+
+WAIT_MS, TIMEOUT_MS = 20_000, 45_000
+FEED_PAUSE_S = 1.0
+"""Raising it makes batches larger, and lists a new product without stock later."""
+_CURSOR_KEY = "feed cursor"
+
+
+class ShortageIndexer:
+    def __init__(self, host: ServiceHost) -> None:
+        self._host, self._index = host, ShortageIndex(host.tables)
+        self._table, self._stocks = map(host.tables.strong, (INDEX.name, STOCKS.name))
+        self._catalog = host.peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
+        self._scan_token = b""
+        self._cursor: bytes | None = None
+        """None until the existing stock records are indexed."""
+        self._saved: bytes | None = None
+
+    async def is_complete(self, deadline: Deadline) -> bool:
+        return (await self._table.get(_CURSOR_KEY, timeout_ms=deadline.left_ms())).found
+
+    async def follow_catalog(self) -> None:
+        """Run until cancelled. After an error it continues where it was."""
+        while self._saved is None or not self._host.peers.missing("catalog"):
+            with suppress(ShopError, DynamoError):
+                if self._cursor is None:
+                    self._saved = (await self._table.get(_CURSOR_KEY, timeout_ms=TIMEOUT_MS)).get()
+                    if self._saved is None:
+                        await self._index_records()
+                    self._cursor = self._saved or b""
+                await self._index_products()
+            await asyncio.sleep(FEED_PAUSE_S)
+
+    async def follow_events(self) -> None:
+        """Index the changes of releases up to 0.5.0, during an upgrade or after a rollback."""
+
+        async def update(events: Sequence[events_pb2.Event]) -> None:
+            ids = sorted({event.key for event in events})
+            await self._index.update(ids, Deadline(TIMEOUT_MS), is_changed=False)
+
+        await consume_batches(self._host, TOPIC, "inventory", update)
+
+    async def _index_records(self) -> None:
+        while True:
+            page, token = await scan_page(self._stocks, BATCH_ITEMS, self._scan_token, TIMEOUT_MS)
+            ids = [entry.key.decode() for entry in page]
+            await self._index.update(ids, Deadline(TIMEOUT_MS), is_changed=False)
+            self._scan_token = token
+            if not token:
+                return
+
+    async def _index_products(self) -> None:
+        has_changes, has_more = False, not self._host.peers.missing("catalog")
+        while has_more:
+            changes, deadline = await self._fetch_changes(), Deadline(TIMEOUT_MS)
+            is_sold = {each.product_id: not each.removed for each in changes.products}
+            items = await read_strong_batch(self._stocks, list(is_sold), deadline)
+            wanted = {id: is_sold[id] for id, item in items.items() if not item.found}
+            await self._index.set_unstocked(wanted, deadline)
+            self._cursor, has_more = changes.cursor, changes.backfilling or changes.behind
+            has_changes |= bool(is_sold)
+        if has_changes or self._saved is None:
+            await self._table.put(_CURSOR_KEY, self._cursor, timeout_ms=TIMEOUT_MS)
+            self._saved = self._cursor
+
+    async def _fetch_changes(self) -> catalog_pb2.ListChangesResponse:
+        request = catalog_pb2.ListChangesRequest(
+            cursor=self._cursor or b"", wait_ms=WAIT_MS, only_prices=True
+        )
+        try:
+            return await call_peer(self._catalog.ListChanges, request, TIMEOUT_MS)
+        except PeerFailed as error:
+            if error.code == "INVALID_ARGUMENT":  # another cluster's cursor
+                self._cursor = b""
+            raise

@@ -1,0 +1,105 @@
+"""Measure how the shop's costs depend on the size of its catalog: `python tools/catalog_scale`.
+
+It imports one file into a release and into this code, and opens the release's directory with this
+code. One shop then grows to both sizes, for its pages, idle CPU, memory, restart and a purchase in
+Chromium. Exit status: 0 all goals met, 1 a goal was missed.
+"""
+
+import argparse
+import asyncio
+import json
+import os
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+sys.path.append(str(Path(__file__).parents[2] / "tests" / "support"))
+
+from scale_journey import buy_product, prepare_pages
+from scale_pages import measure_pages
+from scale_shop import MeasuredShop
+
+from dynamo_bench.harness.cluster import PYTHON
+from dynamo_bench.harness.machine import machine_facts
+from dynamo_bench.harness.releases import open_release
+from dynamo_bench.shop.process import ShopProcess
+
+IMPORT_GOAL, GROWTH_GOAL = 0.2, 2.0
+
+
+def show(name: str, figures: Any) -> None:
+    print(f"{name}: {json.dumps(figures)}", flush=True)
+
+
+def compare(name: str, first: float, second: float, goal: float) -> bool:
+    is_met = second <= goal * first
+    verdict = "met" if is_met else f"MISSED {goal:g}"
+    print(f"{name:62} {first:8.2f} {second:8.2f} {second / first:6.2f}x {verdict}", flush=True)
+    return is_met
+
+
+async def measure_release(revision: str, products: int, scratch: Path) -> float:
+    """Return the CPU seconds of its import, and check its directory under this code."""
+    with open_release(revision, scratch) as python:
+        async with ShopProcess(directory=scratch, python=python) as process:
+            shop = MeasuredShop(process, python, scratch)
+            show(f"import of {products:,} by {revision}", imported := await shop.grow(products))
+            order_id = await asyncio.to_thread(buy_product, process, products)
+            before = await shop.read_state(order_id)
+            await process.stop()
+            await process.start(PYTHON)
+            if await shop.read_state(order_id) != before:
+                raise SystemExit(f"the directory of {revision} opened with other data")
+            await shop.check_results()
+            print(f"the directory of {revision} opened with the same catalog, stock and order")
+    return imported["cpu_s"]
+
+
+async def measure(options: argparse.Namespace, scratch: Path) -> bool:
+    small, large = options.products
+    release_s = await measure_release(options.release, small, scratch) if options.release else 0
+    verdicts, costs, paths = [], list[dict[str, float]](), dict[str, str]()
+    async with ShopProcess(directory=scratch) as process:
+        shop = MeasuredShop(process, PYTHON, scratch)
+        for size in (small, large):
+            imported = await shop.grow(size, with_shopper=size == large)
+            show(f"import up to {size:,}", imported)
+            if release_s and size == small:
+                verdicts.append(compare("import, CPU s", release_s, imported["cpu_s"], IMPORT_GOAL))
+            verdicts.append(not imported.get("failed_pages"))
+            await shop.check_results()
+            order_id = await asyncio.to_thread(buy_product, process, size)
+            print(f"Chromium found and bought one of {size:,} products")
+            if not paths:
+                paths, cookies = await asyncio.to_thread(prepare_pages, process, order_id)
+            figures = await measure_pages(shop, paths, cookies)
+            figures["idle, % of a core"] = await shop.measure_idle(options.idle_seconds)
+            show(f"MiB at {size:,}", shop.measure_memory())
+            figures |= await shop.measure_restart()
+            show(f"MiB at {size:,} after the restart", shop.measure_memory())
+            costs.append(figures)
+    print(f"{'pages in CPU ms of all processes':62} {small:8,} {large:8,}")
+    verdicts += [compare(name, costs[0][name], costs[1][name], GROWTH_GOAL) for name in costs[0]]
+    show("machine", machine_facts())
+    return all(verdicts)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--products", type=int, nargs=2, default=(20_000, 200_000), metavar="N")
+    parser.add_argument("--release", default="40745a7", help="a git revision; '' skips it")
+    parser.add_argument("--idle-seconds", type=float, default=30)
+    options = parser.parse_args()
+    if not 1000 <= options.products[0] < options.products[1] or options.idle_seconds <= 0:
+        parser.error("give two ascending sizes of at least 1000, and a positive idle time")
+    if not (shutil.which("chromium") and shutil.which("chromedriver")):
+        parser.error("chromium or chromedriver is not on PATH; install both")
+    os.environ["DYNAMO_RATE_LIMIT"] = "100000/minute"
+    with tempfile.TemporaryDirectory(prefix="dynamo-catalog-") as scratch:
+        sys.exit(0 if asyncio.run(measure(options, Path(scratch))) else 1)
+
+
+if __name__ == "__main__":
+    main()
