@@ -22,7 +22,7 @@ from dynamo_shop.runtime.transport.rpcs import find_rpc
 from dynamo_shop.util.deadline import Deadline
 
 TIMEOUT_S, POLL_S = 600, 0.5
-QUIET_SHARE, QUIET_S = 0.1, 3.0
+QUIET_SHARE, QUIET_S = 0.2, 3.0
 """An import's work has ended when the shop uses less than this share of a core for this long."""
 
 
@@ -39,7 +39,7 @@ class MeasuredShop:
         return httpx.AsyncClient(base_url=url, timeout=60, trust_env=False)
 
     async def grow(self, products: int, with_shopper: bool = False) -> dict[str, float]:
-        """Import the missing products. The CPU time counts until search has them and all is quiet."""
+        """Import the missing products. CPU time counts until search has them and all is quiet."""
         write_products(self._file, numbers := range(self._products, products))
         await _wait_until(self._is_quiet)
         self._products, pids, started_s = products, self.list_pids(), time.monotonic()
@@ -126,8 +126,7 @@ class MeasuredShop:
         async with self.open_client() as client:
             while importer.returncode is None:
                 with suppress(OSError, IndexError):  # it has just ended
-                    status = Path(f"/proc/{importer.pid}/status").read_text()
-                    figures["importer_mib"] = int(re.findall(r"VmHWM:\s+(\d+)", status)[0]) / 1024
+                    figures["importer_mib"] = _read_peak_mib(importer.pid)
                 if with_shopper:
                     paths = ("/", f"/product/p{len(pages) % 1000}", "/search?category=category2")
                     pages.append(await client.get(paths[len(pages) % len(paths)]))
@@ -163,3 +162,7 @@ async def _wait_until(check: Callable[[], Awaitable[bool]]) -> None:
 def _read_children_cpu_s() -> float:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
+
+
+def _read_peak_mib(pid: int) -> float:
+    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024

@@ -65,7 +65,7 @@ class ShopProcess:
             await asyncio.to_thread(shutil.rmtree, self._path, ignore_errors=True)
 
     async def start(self, python: Sequence[str] = ()) -> None:
-        """Start on the shop's directory, from now on with `python` if given. Raises CannotMeasure."""
+        """Start on the same data, from now on with `python` if given. Raises CannotMeasure."""
         if python:
             self._command = [*python, "-m", "dynamo_shop"]
         for _ in range(ATTEMPTS):

@@ -331,7 +331,7 @@ class BatchPutProductsRequest(_message.Message):
     """
     @_builtins.property
     def products(self) -> _containers.RepeatedCompositeFieldContainer[Global___Product]:
-        """1 to 200, each once."""
+        """1 to 500, each once."""
 
     @_builtins.property
     def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -473,7 +473,8 @@ class ListChangesRequest(_message.Message):
     CURSOR_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
     ALLOW_ONE_REPLICA_FIELD_NUMBER: _builtins.int
-    ONLY_PRICES_FIELD_NUMBER: _builtins.int
+    ONLY_IDS_FIELD_NUMBER: _builtins.int
+    ONLY_REPRICED_FIELD_NUMBER: _builtins.int
     cursor: _builtins.bytes
     """The previous response's cursor, valid in any process. Empty starts with all products."""
     wait_ms: _builtins.int
@@ -482,19 +483,22 @@ class ListChangesRequest(_message.Message):
     """Without a quorum, start with the products of one replica, which may be stale. The feed then
     fails until there is a quorum, and starts over.
     """
-    only_prices: _builtins.bool
-    """The caller needs only product_id, price and removed."""
+    only_ids: _builtins.bool
+    """The caller needs only product_id and removed."""
+    only_repriced: _builtins.bool
+    """The caller does not need products that still have their first price."""
     def __init__(
         self,
         *,
         cursor: _builtins.bytes = ...,
         wait_ms: _builtins.int = ...,
         allow_one_replica: _builtins.bool = ...,
-        only_prices: _builtins.bool = ...,
+        only_ids: _builtins.bool = ...,
+        only_repriced: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_one_replica", b"allow_one_replica", "cursor", b"cursor", "only_prices", b"only_prices", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_one_replica", b"allow_one_replica", "cursor", b"cursor", "only_ids", b"only_ids", "only_repriced", b"only_repriced", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -509,6 +513,7 @@ class ListChangesResponse(_message.Message):
     RESTARTED_FIELD_NUMBER: _builtins.int
     BACKFILLING_FIELD_NUMBER: _builtins.int
     BEHIND_FIELD_NUMBER: _builtins.int
+    OMITTED_FIELD_NUMBER: _builtins.int
     cursor: _builtins.bytes
     """Save it after applying the products."""
     restarted: _builtins.bool
@@ -518,7 +523,9 @@ class ListChangesResponse(_message.Message):
     backfilling: _builtins.bool
     """More products follow without waiting. After a restart, false marks the end of the existing ones."""
     behind: _builtins.bool
-    """The changes up to here were part of a backlog, so ask again without a pause."""
+    """Further changes are waiting, so do not pause when `backfilling` next is false."""
+    omitted: _builtins.int
+    """The number of products that only_repriced left out."""
     @_builtins.property
     def products(self) -> _containers.RepeatedCompositeFieldContainer[Global___Product]:
         """Current versions, including removed products."""
@@ -531,10 +538,11 @@ class ListChangesResponse(_message.Message):
         restarted: _builtins.bool = ...,
         backfilling: _builtins.bool = ...,
         behind: _builtins.bool = ...,
+        omitted: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backfilling", b"backfilling", "behind", b"behind", "cursor", b"cursor", "products", b"products", "restarted", b"restarted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backfilling", b"backfilling", "behind", b"behind", "cursor", b"cursor", "omitted", b"omitted", "products", b"products", "restarted", b"restarted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -44,6 +44,11 @@ class CatalogServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.StoredProduct.FromString,
                 _registered_method=True)
+        self.GetFirstPrice = channel.unary_unary(
+                '/shop.v1.CatalogService/GetFirstPrice',
+                request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.ScheduledPrice.FromString,
+                _registered_method=True)
         self.BatchGetProducts = channel.unary_unary(
                 '/shop.v1.CatalogService/BatchGetProducts',
                 request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetProductsRequest.SerializeToString,
@@ -103,6 +108,14 @@ class CatalogServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetFirstPrice(self, request, context):
+        """Returns the time and the price of a product's creation. NOT_FOUND if the product is unknown, or
+        if a release before 0.6.0 replaced that price.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def BatchGetProducts(self, request, context):
         """Returns up to 50 products in request order, and lists the missing ones.
         """
@@ -140,7 +153,7 @@ class CatalogServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def BatchPutProducts(self, request, context):
-        """Creates or updates up to 200 products, skipping those that would not change. An invalid product
+        """Creates or updates up to 500 products, skipping those that would not change. An invalid product
         fails the call before anything is written. Safe to repeat.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -173,6 +186,11 @@ def add_CatalogServiceServicer_to_server(servicer, server):
                     servicer.GetStoredProduct,
                     request_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.StoredProduct.SerializeToString,
+            ),
+            'GetFirstPrice': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetFirstPrice,
+                    request_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.ScheduledPrice.SerializeToString,
             ),
             'BatchGetProducts': grpc.unary_unary_rpc_method_handler(
                     servicer.BatchGetProducts,
@@ -269,6 +287,33 @@ class CatalogService(object):
             '/shop.v1.CatalogService/GetStoredProduct',
             dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_catalog__pb2.StoredProduct.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetFirstPrice(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CatalogService/GetFirstPrice',
+            dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_catalog__pb2.ScheduledPrice.FromString,
             options,
             channel_credentials,
             insecure,

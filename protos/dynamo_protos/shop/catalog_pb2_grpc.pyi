@@ -39,6 +39,10 @@ class CatalogServiceStub:
     """NOT_FOUND if the product is unknown, or removed and `even_removed` is false."""
     GetStoredProduct: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.GetStoredProductRequest, _catalog_pb2.StoredProduct]
     """For editors: reads past the cache, and includes a removed product. NOT_FOUND if it is unknown."""
+    GetFirstPrice: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.GetStoredProductRequest, _catalog_pb2.ScheduledPrice]
+    """Returns the time and the price of a product's creation. NOT_FOUND if the product is unknown, or
+    if a release before 0.6.0 replaced that price.
+    """
     BatchGetProducts: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.BatchGetProductsRequest, _catalog_pb2.BatchGetProductsResponse]
     """Returns up to 50 products in request order, and lists the missing ones."""
     ListFeatured: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.ListFeaturedRequest, _catalog_pb2.ListFeaturedResponse]
@@ -52,7 +56,7 @@ class CatalogServiceStub:
     DeleteProduct: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.DeleteProductRequest, _catalog_pb2.DeleteProductResponse]
     """Marks a product as removed, even an unknown one. Only a full PutProduct restores it."""
     BatchPutProducts: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.BatchPutProductsRequest, _catalog_pb2.BatchPutProductsResponse]
-    """Creates or updates up to 200 products, skipping those that would not change. An invalid product
+    """Creates or updates up to 500 products, skipping those that would not change. An invalid product
     fails the call before anything is written. Safe to repeat.
     """
     ListVariants: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.ListVariantsRequest, _catalog_pb2.ListVariantsResponse]
@@ -67,6 +71,10 @@ class CatalogServiceAsyncStub(CatalogServiceStub):
     """NOT_FOUND if the product is unknown, or removed and `even_removed` is false."""
     GetStoredProduct: _aio.UnaryUnaryMultiCallable[_catalog_pb2.GetStoredProductRequest, _catalog_pb2.StoredProduct]  # type: ignore[assignment]
     """For editors: reads past the cache, and includes a removed product. NOT_FOUND if it is unknown."""
+    GetFirstPrice: _aio.UnaryUnaryMultiCallable[_catalog_pb2.GetStoredProductRequest, _catalog_pb2.ScheduledPrice]  # type: ignore[assignment]
+    """Returns the time and the price of a product's creation. NOT_FOUND if the product is unknown, or
+    if a release before 0.6.0 replaced that price.
+    """
     BatchGetProducts: _aio.UnaryUnaryMultiCallable[_catalog_pb2.BatchGetProductsRequest, _catalog_pb2.BatchGetProductsResponse]  # type: ignore[assignment]
     """Returns up to 50 products in request order, and lists the missing ones."""
     ListFeatured: _aio.UnaryUnaryMultiCallable[_catalog_pb2.ListFeaturedRequest, _catalog_pb2.ListFeaturedResponse]  # type: ignore[assignment]
@@ -80,7 +88,7 @@ class CatalogServiceAsyncStub(CatalogServiceStub):
     DeleteProduct: _aio.UnaryUnaryMultiCallable[_catalog_pb2.DeleteProductRequest, _catalog_pb2.DeleteProductResponse]  # type: ignore[assignment]
     """Marks a product as removed, even an unknown one. Only a full PutProduct restores it."""
     BatchPutProducts: _aio.UnaryUnaryMultiCallable[_catalog_pb2.BatchPutProductsRequest, _catalog_pb2.BatchPutProductsResponse]  # type: ignore[assignment]
-    """Creates or updates up to 200 products, skipping those that would not change. An invalid product
+    """Creates or updates up to 500 products, skipping those that would not change. An invalid product
     fails the call before anything is written. Safe to repeat.
     """
     ListVariants: _aio.UnaryUnaryMultiCallable[_catalog_pb2.ListVariantsRequest, _catalog_pb2.ListVariantsResponse]  # type: ignore[assignment]
@@ -104,6 +112,16 @@ class CatalogServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_catalog_pb2.StoredProduct, _abc.Awaitable[_catalog_pb2.StoredProduct]]:
         """For editors: reads past the cache, and includes a removed product. NOT_FOUND if it is unknown."""
+
+    @_abc_1.abstractmethod
+    def GetFirstPrice(
+        self,
+        request: _catalog_pb2.GetStoredProductRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_catalog_pb2.ScheduledPrice, _abc.Awaitable[_catalog_pb2.ScheduledPrice]]:
+        """Returns the time and the price of a product's creation. NOT_FOUND if the product is unknown, or
+        if a release before 0.6.0 replaced that price.
+        """
 
     @_abc_1.abstractmethod
     def BatchGetProducts(
@@ -153,7 +171,7 @@ class CatalogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _catalog_pb2.BatchPutProductsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_catalog_pb2.BatchPutProductsResponse, _abc.Awaitable[_catalog_pb2.BatchPutProductsResponse]]:
-        """Creates or updates up to 200 products, skipping those that would not change. An invalid product
+        """Creates or updates up to 500 products, skipping those that would not change. An invalid product
         fails the call before anything is written. Safe to repeat.
         """
 

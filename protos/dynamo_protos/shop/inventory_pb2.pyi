@@ -477,7 +477,7 @@ class BatchSetStockRequest(_message.Message):
     """Optional request id. Without it, products that have units or sales keep their stock."""
     @_builtins.property
     def units(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """0 to 1,000,000,000 by product id, for 1 to 200 products. They need not be in the catalog yet."""
+        """0 to 1,000,000,000 by product id, for 1 to 500 products. They need not be in the catalog yet."""
 
     def __init__(
         self,

@@ -17,8 +17,8 @@ import structlog
 from dynamo_client import CursorTooOld, InvalidRequest, Table
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import InvalidArgument, UnreadableValue
-from dynamo_shop.domain.money import as_message
-from dynamo_shop.services.catalog.logic import drop_details
+from dynamo_shop.services.catalog.first_prices import has_first_price
+from dynamo_shop.services.catalog.logic import is_stored_on_sale
 from dynamo_shop.services.catalog.merging import resolve_product
 from dynamo_shop.services.catalog.messages import to_proto
 from dynamo_shop.store.batches import read_batch
@@ -26,7 +26,7 @@ from dynamo_shop.util.deadline import Deadline
 
 RESPONSE_BYTES_MAX = 3 << 20
 SCAN_ITEMS = 500
-CHANGED_KEYS = 2_000
+CHANGED_KEYS = 5_000
 """A backlog is polled until it has this many. Raising it makes cursors larger; lowering it repeats
 more products, because each owner reports a write."""
 WAIT_MS_MIN = 250
@@ -45,6 +45,8 @@ class _Position(NamedTuple):
     """Where the scan continues; None once it has ended."""
     deferred: list[str]
     """Products that have changed, but did not fit in earlier responses."""
+    is_behind: bool = False
+    """Whether the last poll left a backlog. It is not part of the cursor."""
 
 
 async def read_changes(
@@ -62,10 +64,7 @@ async def read_changes(
         position = None  # the quorum was lost during the first scan
     if position and (position.stream or position.scan is not None or position.deferred):
         try:
-            items, after = await _advance(table, r, position, wait_ms, deadline)
-            response = _build_response(items, after, request)
-            response.behind = bool(position.deferred)
-            return response
+            return _build_response(*await _advance(table, r, position, wait_ms, deadline), request)
         except CursorTooOld:
             pass
         except InvalidRequest:
@@ -109,7 +108,7 @@ async def _poll(table: Table, position: _Position, wait_ms: float, deadline: Dea
                 if not ids:
                     timeout.reschedule(asyncio.get_running_loop().time() + WAIT_MS_MIN / 1000)
                 ids |= dict.fromkeys(key.decode(errors="replace") for key, _ in keys)
-    return _Position(changes.cursor or position.stream, None, list(ids))
+    return _Position(changes.cursor or position.stream, None, list(ids), bool(ids and changes.left))
 
 
 def _build_response(
@@ -119,23 +118,23 @@ def _build_response(
     for id, values in items.items():
         if size > RESPONSE_BYTES_MAX:
             position.deferred.append(id)
+        elif request.only_repriced and len(values) == 1 and has_first_price(values[0]):
+            response.omitted += 1
+        elif request.only_ids and len(values) == 1 and is_stored_on_sale(values[0]):
+            response.products.add(product_id=id)
         else:
-            response.products.append(_render(id, values, request.only_prices))
+            response.products.append(_render(id, values))
             size += response.products[-1].ByteSize()
-    response.cursor = msgpack.packb(position)
+    response.cursor = msgpack.packb(position[:3])
+    response.behind = position.is_behind
     response.backfilling = position.scan is not None or bool(position.deferred)
     return response
 
 
-def _render(id: str, values: Sequence[Any], only_price: bool) -> catalog_pb2.Product:
+def _render(id: str, values: Sequence[Any]) -> catalog_pb2.Product:
     """Report a deleted or unreadable product as removed, so that it cannot block the feed."""
     try:
-        if only_price and len(values) == 1:
-            values = [drop_details(values[0])]
         if product := resolve_product(values):
-            if only_price:
-                price = as_message(product.price)
-                return catalog_pb2.Product(product_id=id, price=price, removed=product.is_removed)
             return to_proto(product)
     except UnreadableValue as error:
         structlog.get_logger().warning("unreadable product", product_id=id, error=str(error))

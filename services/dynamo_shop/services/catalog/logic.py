@@ -202,9 +202,12 @@ def _details_from_value(value: Any) -> tuple[Any, ...]:
     )
 
 
-def drop_details(value: Any) -> Any:
-    """Return a stored product without its stamps and details, which is faster to decode."""
-    return value[: 1 + BASE_FIELDS] if isinstance(value, list) else value
+def is_stored_on_sale(value: Any) -> bool:
+    """Like `from_value(value).is_on_sale`, without decoding or checking the other fields."""
+    match value:
+        case [format, _, name, _, _, _, _, _, False, *_]:
+            return bool(format == _FORMAT and name)
+    return False
 
 
 def from_value(value: Any) -> Product:

@@ -16,18 +16,18 @@ from dynamo_shop.domain.errors import UnreadableValue
 from dynamo_shop.services.catalog.merging import StampedProduct, resolve_stamped
 from dynamo_shop.services.catalog.messages import to_proto
 from dynamo_shop.services.catalog.schedules import PriceSchedules
-from dynamo_shop.store.batches import BATCH_ITEMS, TIMEOUT_MS, read_batch
+from dynamo_shop.store.batches import TIMEOUT_MS, read_batch
 from dynamo_shop.store.isolation import Isolation
 from dynamo_shop.store.paging import parse_sort_key
 from dynamo_shop.util.cache import Cache
-from dynamo_shop.util.concurrency import await_both, split_batches
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
 
 CACHED_PRODUCTS_MAX = 2_000
 """Raising it costs about 3 KB per typical product; lowering it causes more reads."""
 CACHED_LISTS_MAX = 500
-PRELOADED_CHANGES = 8
-"""Up to this many changes at once enter the cache before anyone asks for them."""
+BULK_CHANGES, BULK_PAUSE_S = 20, 2.0
+"""After this many changes at once, as in an import, the cache is emptied after a pause instead."""
 CACHE_TTL_S = 10.0
 """Bounds staleness while the change stream lags or fails."""
 
@@ -94,10 +94,10 @@ class ProductReader:
             # Earlier writes are not reported, so anything cached until here may be stale.
             self._products.clear()
             self._lists.clear()
-            with suppress(CursorTooOld):  # a bulk import can outrun the stream
-                while True:
-                    keys = await changes.take_keys()
+            with suppress(CursorTooOld):
+                while len(keys := await changes.take_keys()) < BULK_CHANGES:
                     await self._refresh([key.decode(errors="replace") for key, _ in keys])
+                await asyncio.sleep(BULK_PAUSE_S)
 
     def forget(self, ids: Sequence[str]) -> None:
         """Drop what is cached or being loaded of these products."""
@@ -106,15 +106,9 @@ class ProductReader:
         self._lists.clear()
 
     async def _refresh(self, ids: Sequence[str]) -> None:
-        """Of many changes, read only the cached products, so that an import does not evict them."""
-        if len(ids) > PRELOADED_CHANGES:
-            cached = self._products.select_cached(ids)
-            self.forget([id for id in ids if id not in cached])
-            ids = sorted(cached)
-        for part in split_batches(ids, BATCH_ITEMS):
-            items = await read_batch(self._table, part, self._r, Deadline(TIMEOUT_MS))
-            for id, item in items.items():
-                self._apply_change(id, item.values)
+        items = await read_batch(self._table, ids, self._r, Deadline(TIMEOUT_MS))
+        for id, item in items.items():
+            self._apply_change(id, item.values)
 
     def _apply_change(self, id: str, values: Sequence[Any]) -> None:
         try:

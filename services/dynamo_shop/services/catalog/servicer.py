@@ -27,6 +27,7 @@ from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.catalog.feed import read_changes
+from dynamo_shop.services.catalog.first_prices import read_first_price, save_first_prices
 from dynamo_shop.services.catalog.logic import Product, check_batch, check_product, parse_field_mask
 from dynamo_shop.services.catalog.merging import (
     NOTHING,
@@ -58,7 +59,7 @@ FEATURED = TableSpec("shop_featured", "lww")
 VARIANTS = TableSpec("shop_variant", "lww")
 
 VARIANTS_MAX = 250
-PUT_BATCH_MAX = 200
+PUT_BATCH_MAX = 500
 FEATURED_MAX = 50
 PAGE_DEFAULT, PAGE_MAX = 50, 100
 TIMER_TIMEOUT_MS = 5_000
@@ -66,6 +67,8 @@ _FEATURED = "featured"
 
 Change: TypeAlias = Callable[[StampedProduct, int], StampedProduct]
 """(stored product, now_ms) -> new product."""
+Edit: TypeAlias = tuple[StampedProduct, StampedProduct]
+"""A product before and after a write."""
 Request: TypeAlias = catalog_pb2.PutProductRequest | catalog_pb2.DeleteProductRequest
 
 
@@ -73,6 +76,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._table = host.tables.table(PRODUCTS.name)
+        self._first_prices = host.tables.table(SCHEDULES.name)
         self._tables = host.tables
         self._keys = host.tables.strong(KEYS.name)
         self._r = host.tables.overlapping_r(PRODUCTS.name)
@@ -128,6 +132,18 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         if stored := await self._find_stored(request.product_id, Deadline(timeout_ms)):
             return stored
         raise NotFound(f"there is no product {request.product_id!r}")
+
+    @read_rpc
+    async def GetFirstPrice(
+        self, request: catalog_pb2.GetStoredProductRequest, timeout_ms: float
+    ) -> catalog_pb2.ScheduledPrice:
+        id, deadline = request.product_id, Deadline(timeout_ms)
+        check_id("product_id", id)
+        item = await self._table.get(id, r=self._r, timeout_ms=timeout_ms)
+        first = await read_first_price(self._first_prices, resolve_stamped(item.values), deadline)
+        if first is None:
+            raise NotFound(f"the first price of {id!r} is not known")
+        return catalog_pb2.ScheduledPrice(product_id=id, at_ms=first[0], price=as_message(first[1]))
 
     async def _find_stored(self, id: str, deadline: Deadline) -> catalog_pb2.StoredProduct | None:
         item = await self._table.get(id, r=self._r, timeout_ms=deadline.left_ms())
@@ -256,7 +272,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         schedules = parse_schedules(request.scheduled_prices, priced)
         items = await read_batch(self._table, list(updates), self._r, deadline)
         writes: list[Write] = []
-        edits: list[tuple[Product, StampedProduct]] = []
+        edits: list[Edit] = []
         for id, item in items.items():
             before = merge_siblings(item.values)
             if fields and before.product.is_on_sale:
@@ -265,13 +281,13 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
                 after = before.replace(updates[id], self._wall_ms())
             if after.product != before.product:
                 writes.append(Write(id, after.as_value(), item.context))
-                edits.append((before.product, after))
+                edits.append((before, after))
         if priced:
             edited = {new.product.product_id for _, new in edits}
             await self.schedules.replace(list(priced), schedules, edited, deadline)
         if writes:
             await self._write_batch(writes, edits, deadline)
-        created = sum(not old.is_on_sale for old, _ in edits)
+        created = sum(not old.product.is_on_sale for old, _ in edits)
         return catalog_pb2.BatchPutProductsResponse(
             created=created, updated=len(edits) - created, unchanged=len(updates) - len(edits)
         )
@@ -350,15 +366,22 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
 
         await self._table.update(id, apply, r=self._r, timeout_ms=deadline.left_ms())
         await self._finish_write(id, before.product, after, deadline)
+        with after_first_write():
+            await save_first_prices(self._first_prices, [(before, after)], deadline)
         return after.product
 
     async def _write_batch(
-        self, writes: list[Write], edits: list[tuple[Product, StampedProduct]], deadline: Deadline
+        self, writes: list[Write], edits: list[Edit], deadline: Deadline
     ) -> None:
         await self._index([new.product for _, new in edits], deadline)
+        await save_first_prices(self._first_prices, edits, deadline)
         results = await self._table.batch_put(writes, timeout_ms=deadline.left_ms())
         pairs = zip(edits, results, strict=True)
-        done = [edit for edit, result in pairs if not isinstance(result, DynamoError)]
+        done = [
+            (old.product, new)
+            for (old, new), result in pairs
+            if not isinstance(result, DynamoError)
+        ]
         # New products stay out of the cache: a read that misses asks more replicas.
         self._reader.forget([new.product.product_id for old, new in done if not old.name])
         with after_first_write():

@@ -23,7 +23,7 @@ from dynamo_shop.store.paging import scan_page
 from dynamo_shop.util.deadline import Deadline
 
 WAIT_MS, TIMEOUT_MS = 20_000, 45_000
-FEED_PAUSE_S = 1.0
+FEED_PAUSE_S = 2.0
 """Raising it makes batches larger, and lists a new product without stock later."""
 _CURSOR_KEY = "feed cursor"
 
@@ -50,7 +50,8 @@ class ShortageIndexer:
                     if self._saved is None:
                         await self._index_records()
                     self._cursor = self._saved or b""
-                await self._index_products()
+                if await self._index_products():
+                    continue
             await asyncio.sleep(FEED_PAUSE_S)
 
     async def follow_events(self) -> None:
@@ -71,7 +72,9 @@ class ShortageIndexer:
             if not token:
                 return
 
-    async def _index_products(self) -> None:
+    async def _index_products(self) -> bool:
+        """Return whether the feed has a backlog."""
+        is_behind = False
         has_changes, has_more = False, not self._host.peers.missing("catalog")
         while has_more:
             changes, deadline = await self._fetch_changes(), Deadline(TIMEOUT_MS)
@@ -79,15 +82,17 @@ class ShortageIndexer:
             items = await read_strong_batch(self._stocks, list(is_sold), deadline)
             wanted = {id: is_sold[id] for id, item in items.items() if not item.found}
             await self._index.set_unstocked(wanted, deadline)
-            self._cursor, has_more = changes.cursor, changes.backfilling or changes.behind
+            self._cursor, has_more = changes.cursor, changes.backfilling
+            is_behind |= changes.behind
             has_changes |= bool(is_sold)
         if has_changes or self._saved is None:
             await self._table.put(_CURSOR_KEY, self._cursor, timeout_ms=TIMEOUT_MS)
             self._saved = self._cursor
+        return is_behind
 
     async def _fetch_changes(self) -> catalog_pb2.ListChangesResponse:
         request = catalog_pb2.ListChangesRequest(
-            cursor=self._cursor or b"", wait_ms=WAIT_MS, only_prices=True
+            cursor=self._cursor or b"", wait_ms=WAIT_MS, only_ids=True
         )
         try:
             return await call_peer(self._catalog.ListChanges, request, TIMEOUT_MS)

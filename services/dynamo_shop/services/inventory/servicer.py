@@ -37,7 +37,7 @@ from dynamo_shop.util.deadline import Deadline
 
 PRODUCTS_MAX = 50
 """Products per GetAvailability call."""
-SET_BATCH_MAX = 200
+SET_BATCH_MAX = 500
 PAGE_DEFAULT, PAGE_MAX = 50, 200
 TIMER_POLL_S = 2.0
 """Raising it delays the release of expired holds."""

@@ -1,6 +1,7 @@
 """Price history, derived from the catalog's change feed and the demand multipliers.
 
-It is informative: prices that last for less than a few seconds may be missing.
+It is informative: prices that last for less than a few seconds may be missing. A product's first
+price is not stored here; the catalog supplies it.
 """
 
 from collections.abc import Sequence
@@ -18,6 +19,9 @@ CHANGES_MAX = 100
 """Per product; older changes are dropped."""
 BATCH_SIZE = 200
 TIMEOUT_MS = 5_000
+
+FEED_LAG_MS = 3_600_000
+"""A first price that was recorded later than this was merely written again, as by an import."""
 
 _CURSOR_KEY = "feed cursor"
 """Cannot collide with a product: ids contain no spaces."""
@@ -57,6 +61,17 @@ class PriceHistories:
 
     async def save_cursor(self, cursor: bytes) -> None:
         await self._table.put(_CURSOR_KEY, cursor)
+
+
+def add_first_price(history: pricing_pb2.PriceHistory, first: catalog_pb2.ScheduledPrice) -> None:
+    """End the history with the price of the product's creation, if it reaches back that far."""
+    changes, price = history.changes, first.price
+    if len(changes) >= CHANGES_MAX:
+        return
+    if not changes or (changes[-1].list_price, changes[-1].price) != (price, price):
+        changes.add(at_ms=first.at_ms, list_price=price, multiplier="1", price=price)
+    elif changes[-1].at_ms > first.at_ms + FEED_LAG_MS:
+        changes[-1].at_ms = first.at_ms
 
 
 def _build_change(

@@ -2,14 +2,21 @@
 
 from collections.abc import Sequence
 
-from dynamo_protos.shop import currency_pb2, currency_pb2_grpc, pricing_pb2, pricing_pb2_grpc
+from dynamo_protos.shop import (
+    catalog_pb2,
+    catalog_pb2_grpc,
+    currency_pb2,
+    currency_pb2_grpc,
+    pricing_pb2,
+    pricing_pb2_grpc,
+)
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.currencies import check_known, list_currencies
 from dynamo_shop.runtime.failures import PERMANENT_CODES, after_first_write
-from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.runtime.peers import call_peer, ignore_reasons
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.pricing.basket import (
     BasketItem,
@@ -18,7 +25,7 @@ from dynamo_shop.services.pricing.basket import (
     parse_items,
 )
 from dynamo_shop.services.pricing.demand import SALES, apply_demand, parse_policies
-from dynamo_shop.services.pricing.history import HISTORY, PriceHistories
+from dynamo_shop.services.pricing.history import HISTORY, PriceHistories, add_first_price
 from dynamo_shop.services.pricing.promotions import (
     PROMOTIONS_MAX,
     Promotion,
@@ -198,7 +205,14 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         self, request: pricing_pb2.GetPriceHistoryRequest, timeout_ms: float
     ) -> pricing_pb2.PriceHistory:
         check_id("product_id", request.product_id)
-        return await self._histories.read(request.product_id, timeout_ms)
+        id, deadline = request.product_id, Deadline(timeout_ms)
+        history = await self._histories.read(id, timeout_ms)
+        catalog = self._host.peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
+        with ignore_reasons("NOT_FOUND", "PEER_MISSING", "UNIMPLEMENTED"):
+            product = catalog_pb2.GetStoredProductRequest(product_id=id)
+            first = await call_peer(catalog.GetFirstPrice, product, deadline.left_ms())
+            add_first_price(history, first)
+        return history
 
     async def work(self) -> None:
         await PriceUpdater(self._host, self._demands, self._histories).run()

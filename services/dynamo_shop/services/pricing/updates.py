@@ -86,15 +86,20 @@ class PriceUpdater:
 
     async def _record_changes(self, cursor: bytes) -> bytes:
         """Record what the feed has after `cursor`, and return the next cursor."""
+        is_behind = False
         while True:
             request = catalog_pb2.ListChangesRequest(
-                cursor=cursor, wait_ms=WAIT_MS, only_prices=True
+                cursor=cursor, wait_ms=WAIT_MS, only_repriced=True
             )
             changes = await call_peer(self._catalog.ListChanges, request, 2 * WAIT_MS)
             cursor = changes.cursor
             if changes.products:
                 demands = await self._demands.get(TIMEOUT_MS)
                 await self._history.record(changes.products, demands, self._host.wall_ms())
+            if changes.products or changes.omitted:
                 await self._history.save_cursor(cursor)
-            if not changes.backfilling and not changes.behind:
-                return cursor
+            is_behind |= changes.behind
+            if not changes.backfilling:
+                if not is_behind:
+                    return cursor
+                is_behind = False

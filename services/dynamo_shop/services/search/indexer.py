@@ -25,6 +25,8 @@ from dynamo_shop.util.deadline import Deadline
 WAIT_MS, TIMEOUT_MS = 20_000, 45_000
 COMMIT_INTERVAL_S = 0.5
 """Raising it delays changes; lowering it costs more commits and empties the hit cache sooner."""
+BULK_INTERVAL_S, BULK_PRODUCTS = 2.0, 200
+"""The interval after a commit of this many changes, as during an import."""
 RETRY_DELAY_S = 1.0
 
 
@@ -37,6 +39,7 @@ class Indexer:
         self._poll: asyncio.Future[catalog_pb2.ListChangesResponse] | None = None
         self._is_rebuild_requested = False
         self._is_building = True
+        self._uncommitted, self._is_behind = 0, False
         self.reader: IndexReader | None = None
         """None until there is a complete index."""
 
@@ -110,12 +113,16 @@ class Indexer:
             await asyncio.to_thread(index.clear)
         await asyncio.to_thread(index.apply, changes)
         self._cursor = response.cursor
+        self._uncommitted += 0 if self._is_building else len(changes)
+        self._is_behind |= response.behind
         if response.backfilling:
             return
         await asyncio.to_thread(index.commit, response.cursor)
         self.reader, self._is_building = index.reader, False
-        if not response.behind:
-            await asyncio.sleep(COMMIT_INTERVAL_S)
+        if not self._is_behind:
+            is_bulk = self._uncommitted >= BULK_PRODUCTS
+            await asyncio.sleep(BULK_INTERVAL_S if is_bulk else COMMIT_INTERVAL_S)
+        self._uncommitted, self._is_behind = 0, False
 
     async def _digest_catalog(self, deadline: Deadline) -> int:
         total, request = 0, catalog_pb2.ListProductsRequest(limit=50)

@@ -4,8 +4,11 @@ import hashlib
 import html
 import re
 import unicodedata
+from collections.abc import Callable
 from decimal import Decimal
+from functools import lru_cache, wraps
 from html.parser import HTMLParser
+from typing import TypeVar
 
 from dynamo.inputs.numbers import parse_decimal, parse_integer, strip_cell
 from dynamo_shop.domain.ids import ID_CHARS_MAX
@@ -21,8 +24,22 @@ _SIGNS = {
 """A sign means the first of its currencies, unless the file's currency is another of them."""
 _GRAMS = {"g": "1", "grams": "1", "kg": "1000", "oz": "28.349523125", "lb": "453.59237"}
 LARGEST = 10**9
+_CACHED_CELLS, _CACHED_CHARS = 4096, 200
 _PRICE = re.compile(r"([A-Za-z]{3}(?![A-Za-z]))?(.*?)([A-Za-z]{3})?", re.DOTALL)
 _MARKUP = re.compile(r"</[a-z][a-z0-9]*>|<(br|p|img|hr)\b[^<>]*>|&(#\d+|[a-z]+);", re.IGNORECASE)
+
+T = TypeVar("T")
+
+
+def _cache_short(parse: Callable[..., T]) -> Callable[..., T]:
+    """Prices, counts and categories repeat throughout a file. Do not modify the results."""
+    cached = lru_cache(_CACHED_CELLS)(parse)
+
+    @wraps(parse)
+    def choose(text: str, *arguments: str) -> T:
+        return (cached if len(text) <= _CACHED_CHARS else parse)(text, *arguments)
+
+    return choose
 
 
 def parse_id(text: str) -> str:
@@ -42,6 +59,7 @@ def parse_currency(text: str) -> str:
     return code
 
 
+@_cache_short
 def parse_price(text: str, currency: str, separator: str) -> Money:
     """Parse `8.99`, `8,99 €` or `USD 1,200.00`. `currency` applies if the text names none."""
     match = _PRICE.fullmatch(strip_cell(text))
@@ -60,11 +78,13 @@ def parse_price(text: str, currency: str, separator: str) -> Money:
     return Money.of(currency, amount)
 
 
+@_cache_short
 def parse_stock(text: str, separator: str) -> int:
     """A negative count, which shops use for back orders, means no stock."""
     return int(_check_range(text, Decimal(max(parse_integer(text.lstrip("'"), separator), 0))))
 
 
+@_cache_short
 def parse_weight(text: str, unit: str, separator: str) -> int:
     """Return grams. `unit` applies if the text names none."""
     number = text.rstrip("abcdefghijklmnopqrstuvwxyzKGLBOZS")
@@ -87,6 +107,7 @@ def parse_flag(text: str) -> bool:
     raise ValueError(f"{text!r} is neither true nor false")
 
 
+@_cache_short
 def parse_categories(text: str) -> list[str]:
     """Split `Home > Kitchen, Gifts`. A backslash escapes a comma."""
     text = re.sub(r"&#?\w+;", lambda found: html.unescape(found[0]), text)

@@ -188,4 +188,4 @@ class Columns:
 def as_text(cell: Any) -> str:
     """Return a cell without control codes. Spreadsheets store whole numbers as floats."""
     text = str(int(cell) if isinstance(cell, float) and cell.is_integer() else cell)
-    return _CONTROL.sub("", text).strip()
+    return (text if text.isprintable() else _CONTROL.sub("", text)).strip()

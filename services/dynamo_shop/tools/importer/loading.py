@@ -26,7 +26,7 @@ from dynamo_shop.tools.importer.spools import SpooledDict
 from dynamo_shop.util.concurrency import for_each, split_batches
 from dynamo_shop.util.deadline import Deadline
 
-BATCH, BATCH_BYTES = 200, 1 << 20
+BATCH, BATCH_BYTES = 500, 1 << 20
 """A write ends at this many products, which is the services' limit, or at this size."""
 READ_BATCH = 50
 """The limit of GetAvailability and BatchGetProducts."""
@@ -49,6 +49,7 @@ class ProductLoader:
         """Raises PeerFailed or Indeterminate."""
         shares, progress = await self._limit_shared_stock(contents), progress or Progress()
         products = progress.track("products imported", contents.products, len(contents.products))
+        has_sales = bool(contents.price_changes)
         if shares:
             products = (StockedProduct(p, shares.get(p.product_id, stock)) for p, stock in products)
 
@@ -59,7 +60,7 @@ class ProductLoader:
                 products=[each.product for each in batch],
                 only=[*contents.fields, *(["media"] if batch[0].product.media else [])],
             )
-            for id in (each.product.product_id for each in batch):
+            for id in (each.product.product_id for each in batch if has_sales):
                 for at_ms, price in contents.price_changes.get(id, ()):
                     request.scheduled_prices.add(
                         product_id=id, at_ms=at_ms, price=as_message(price)
