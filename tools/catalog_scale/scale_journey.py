@@ -48,9 +48,16 @@ def prepare_pages(shop: ShopProcess, order_id: str) -> tuple[dict[str, str], dic
         tab.press("Sign in", "KPIs", email=shop.facts["staff_email"], password=password)
         tab.open("/staff/legal", "Save")
         tab.press("Save", "are saved", terms="Pay first.")
-        tab.open(f"/orders/{order_id}", "Invoice")
+        tab.open("/staff/shop", "Business details")
+        tab.press("Save details", "are saved", name="Large shop", address="2 Rue Basse, Lyon")
+        tab.open(f"/orders/{order_id}", "Refund without a return")
+        if "Get the invoice" in tab.text:
+            tab.press("Get the invoice", "INV-")
+            tab.open(f"/orders/{order_id}", "INV-")
         tab.press("Refund without a return", "up to")
         tab.press("Refund this amount", "Refunded", amount="1", reason="A scratch")
+        if "Get the credit note" in tab.text:
+            tab.press("Get the credit note", "")
         tab.open(f"/orders/{order_id}", "Credit note")
         (number, *_) = re.findall(r"/credit-notes/([\w-]+)", browser.page_source)
         tab.open("/product/p0", "Add to cart")

@@ -2,16 +2,20 @@
 
 Counts of products are exact. Counting groups costs ten times as much for each product, so the
 groups of many products are estimated from a sample. It takes whole groups, by their hashed key.
+Every pass over the matches runs the query again, so the facets share their passes.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import accumulate
+from typing import Any, NamedTuple
 
 import tantivy
 from tantivy import Occur, Query
 
 SAMPLE_PRODUCTS = 15_000
 """Raising it makes estimates more precise, and broad searches slower."""
+_SEEN_MIN = 300
+"""A value with fewer products in the shared sample is counted apart."""
 _BROAD_SHARE = 1 / 8
 """Above this share of the index, reading a facet's postings is faster than reading each match."""
 _BUCKETS = 2_000
@@ -19,57 +23,83 @@ _GROUPS = {"groups": {"cardinality": {"field": "group_key"}}}
 _KEY_LIMIT = 1 << 63
 
 
+Counts = dict[str, dict[str, int]]
+"""By facet and value."""
+
+
+class FacetCounts(NamedTuple):
+    products: Counts
+    groups: Counts
+    """A variant group counts once."""
+    total_groups: int
+
+
 class FacetCounter:
     def __init__(self, schema: tantivy.Schema, searcher: tantivy.Searcher) -> None:
         self._schema, self._searcher = schema, searcher
         self._variants = Query.term_query(schema, "grouped", "yes", "freq")
-        self._has_groups = bool(searcher.search(self._variants, 1, count=False).hits)
+        self._variant_share = min(1, searcher.doc_freq("grouped", "yes") / (searcher.num_docs or 1))
 
-    def count_values(
-        self, query: Query, matches: int, facet: str, prefix: str, limit: int
-    ) -> dict[str, int]:
-        """Count the most frequent values that start with `prefix`. `matches` may be too high."""
+    def count(
+        self, query: Query, matches: int, facets: Sequence[str], prefix: str, limit: int
+    ) -> FacetCounts:
+        """Count each facet's most frequent values that start with `prefix`."""
+        counts = self._count_products(query, matches, facets, prefix, limit)
+        if not self._variant_share:
+            return FacetCounts(counts, counts, matches)
+        least = _SEEN_MIN * matches / SAMPLE_PRODUCTS if self._needs_sample(matches) else 0
+        common = {f: {v: n for v, n in each.items() if n >= least} for f, each in counts.items()}
+        groups, total = self._count_groups(query, matches, common)
+        for facet, each in counts.items():
+            values = sorted([v for v in each if v not in common[facet]], key=each.__getitem__)
+            sums = accumulate(map(each.__getitem__, values))
+            rare = sum(products <= SAMPLE_PRODUCTS for products in sums)
+            for part in filter(None, (values[:rare], values[rare:])):
+                chosen = {value: each[value] for value in part}
+                products, within = sum(chosen.values()), query
+                if products < matches / 2:
+                    within = require(query, [match_any(self._schema, facet, part)])
+                groups[facet] |= self._count_groups(within, products, {facet: chosen})[0][facet]
+        return FacetCounts(counts, groups, total)
+
+    def _count_products(
+        self, query: Query, matches: int, facets: Sequence[str], prefix: str, limit: int
+    ) -> Counts:
         if matches > max(self._searcher.num_docs * _BROAD_SHARE, SAMPLE_PRODUCTS):
-            counts = self._searcher.terms_with_prefix(facet, prefix, query, limit)
+            found = {f: self._searcher.terms_with_prefix(f, prefix, query, limit) for f in facets}
         else:  # all attributes share one field
-            request = {"values": {"terms": {"field": facet, "size": _BUCKETS if prefix else limit}}}
-            buckets = self._searcher.aggregate(query, request)["values"]["buckets"]
-            counts = [(b["key"], b["doc_count"]) for b in buckets if b["key"].startswith(prefix)]
-        ordered = sorted(counts, key=lambda each: (-each[1], each[0]))
-        return {value: count for value, count in ordered[:limit] if count}
+            sizes = {"size": _BUCKETS if prefix else limit}
+            request = {facet: {"terms": {"field": facet, **sizes}} for facet in facets}
+            result = self._searcher.aggregate(query, request)
+            found = {f: [(b["key"], b["doc_count"]) for b in result[f]["buckets"]] for f in facets}
+        counts: Counts = {}
+        for facet, pairs in found.items():
+            kept = [(value, n) for value, n in pairs if n and value.startswith(prefix)]
+            counts[facet] = dict(sorted(kept, key=lambda each: (-each[1], each[0]))[:limit])
+        return counts
 
-    def count_groups(self, query: Query, matches: int) -> int:
-        """Count a variant group once."""
-        if not self._has_groups:
-            return matches
-        request = {**_GROUPS, "seen": {"value_count": {"field": "group_key"}}}
-        result = self._searcher.aggregate(self._select(query, matches), request)
+    def _count_groups(self, query: Query, products: int, counts: Counts) -> tuple[Counts, int]:
+        """Return the groups of these values, and those of all the query's `products`."""
+        request: dict[str, Any] = {**_GROUPS, "seen": {"value_count": {"field": "group_key"}}}
+        for facet in filter(counts.__getitem__, counts):
+            terms = {"field": facet, "size": _BUCKETS, "include": list(counts[facet])}
+            request[facet] = {"terms": terms, "aggs": _GROUPS}
+        result = self._searcher.aggregate(self._select(query, products), request)
+        is_sample, grouped = self._needs_sample(products), {f: dict(counts[f]) for f in counts}
+        for facet, each in grouped.items():
+            for bucket in result[facet]["buckets"] if each else ():
+                if (value := bucket["key"]) in each:
+                    seen, groups = bucket["doc_count"], bucket["groups"]["value"]
+                    each[value] = _extrapolate(each[value], is_sample, seen, groups)
         seen, groups = (result[name]["value"] or 0 for name in ("seen", "groups"))
-        return _extrapolate(matches, matches > SAMPLE_PRODUCTS, int(seen), groups)
+        return grouped, _extrapolate(products, is_sample, int(seen), groups)
 
-    def count_groups_by_value(
-        self, query: Query, facet: str, counts: Mapping[str, int]
-    ) -> dict[str, int]:
-        """Rare values are counted apart, because a sample of all would miss them."""
-        grouped, values = dict(counts), sorted(counts, key=counts.__getitem__)
-        rare = sum(
-            total <= SAMPLE_PRODUCTS for total in accumulate(map(counts.__getitem__, values))
-        )
-        request = {facet: {"terms": {"field": facet, "size": _BUCKETS}, "aggs": _GROUPS}}
-        for part in filter(None, (values[:rare], values[rare:]) if self._has_groups else ()):
-            products = sum(counts[value] for value in part)
-            within = require(query, [match_any(self._schema, facet, part)])
-            result = self._searcher.aggregate(self._select(within, products), request)
-            buckets = {bucket["key"]: bucket for bucket in result[facet]["buckets"]}
-            for value in buckets.keys() & part:
-                seen, groups = buckets[value]["doc_count"], buckets[value]["groups"]["value"]
-                is_sample = products > SAMPLE_PRODUCTS
-                grouped[value] = _extrapolate(counts[value], is_sample, seen, groups)
-        return grouped
+    def _needs_sample(self, products: int) -> bool:
+        return products * self._variant_share > SAMPLE_PRODUCTS
 
     def _select(self, query: Query, products: int) -> Query:
-        """Return the variants among a few products, or else a sample of all the products."""
-        if products <= SAMPLE_PRODUCTS:
+        """Return the variants if there are few, or else a sample of all the products."""
+        if not self._needs_sample(products):
             return require(query, [self._variants])
         last_key, kind = _KEY_LIMIT * SAMPLE_PRODUCTS // products, tantivy.FieldType.Integer
         return require(query, [Query.range_query(self._schema, "group_key", kind, 0, last_key)])

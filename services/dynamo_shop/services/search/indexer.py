@@ -118,9 +118,10 @@ class Indexer:
         if response.backfilling:
             return
         await asyncio.to_thread(index.commit, response.cursor)
+        if not (is_bulk := self._uncommitted >= BULK_PRODUCTS):
+            await asyncio.to_thread(index.reader.prepare_counts)
         self.reader, self._is_building = index.reader, False
         if not self._is_behind:
-            is_bulk = self._uncommitted >= BULK_PRODUCTS
             await asyncio.sleep(BULK_INTERVAL_S if is_bulk else COMMIT_INTERVAL_S)
         self._uncommitted, self._is_behind = 0, False
 

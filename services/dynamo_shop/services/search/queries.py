@@ -13,7 +13,7 @@ from tantivy import Occur, Query
 
 from dynamo_protos.shop import catalog_pb2, search_pb2
 from dynamo_shop.domain.products.results import ALL_FACET_VALUES, FACET_VALUES
-from dynamo_shop.services.search.facets import FacetCounter, match_any, require
+from dynamo_shop.services.search.facets import FacetCounter, FacetCounts, match_any, require
 from dynamo_shop.services.search.ranking import Candidates
 from dynamo_shop.services.search.schema import (
     ANALYZERS,
@@ -77,6 +77,11 @@ class IndexReader:
         terms = searcher.terms_with_prefix("currency", "", Query.all_query())
         self.currency_codes = sorted(term for term, count in terms if count)
         self._facets = FacetCounter(schema, searcher)
+        stored = searcher.terms_with_prefix("currency", "")
+        self._deleted = sum(searcher.doc_freq("currency", code) for code, _ in stored) - len(self)
+        """The replaced and removed documents that term frequencies still include."""
+        self._catalog_counts: dict[int, FacetCounts] = {}
+        """Those of all products, by the number of values. Every category's page shows them."""
 
     def __len__(self) -> int:
         return self._searcher.num_docs
@@ -89,6 +94,11 @@ class IndexReader:
 
     def list_products(self) -> Iterator[catalog_pb2.Product]:
         return self._load(Query.all_query(), len(self) or 1)
+
+    def prepare_counts(self) -> None:
+        """Count the facets of the whole catalog now, so that no page has to."""
+        for limit in (FACET_VALUES, ALL_FACET_VALUES):
+            self._count_catalog(limit)
 
     def search(self, criteria: Criteria, best_sellers: Sequence[int]) -> Matches:
         """Find the best matches, and those among `best_sellers`, which ranking may lift."""
@@ -112,8 +122,7 @@ class IndexReader:
                 popular = Query.term_set_query(self._schema, "key", best_sellers)
                 hits += self._searcher.search(require(query, [popular]), len(best_sellers)).hits
         summary.total = result.count
-        for facet in FACETS:
-            getattr(summary, facet).extend(self._count_facet(facet, text, criteria, result.count))
+        estimate = self._count_facets(text, criteria, summary)
         addresses = [address for _, address in hits]
         read: Any = self._searcher.fast_field_values
         columns: list[Any] = [array("q", read(name, addresses)) for name in KEYS]
@@ -121,7 +130,6 @@ class IndexReader:
         candidates = Candidates(*columns)
         summary.grouped_total = len(set(candidates.group_keys))
         if result.count > RESULTS_MAX:
-            estimate = self._facets.count_groups(query, result.count)
             summary.grouped_total = max(summary.grouped_total, estimate)
         return Matches(candidates, summary)
 
@@ -142,7 +150,7 @@ class IndexReader:
 
     def _correct(self, word: str) -> str:
         """Replace a word that no product has with the nearest that one has, or complete it."""
-        if len(word) < 3 or not word.isalpha() or self._has_match(self._match_word(word)):
+        if len(word) < 3 or not word.isalpha() or self._is_known(word):
             return word
         for distance in (1, 2) if len(word) > 5 else (1,):
             near = Query.fuzzy_term_query(self._schema, "all_words", word, distance)
@@ -155,6 +163,11 @@ class IndexReader:
             if sample:
                 return max(sorted(set(sample)), key=lambda each: _measure_likeness(word, each))
         return next(iter(self._complete(word, Query.all_query(), 1)), word)
+
+    def _is_known(self, word: str) -> bool:
+        """A search would visit every product that has a common word."""
+        is_common = self._searcher.doc_freq("all_words", word) > max(self._deleted, RESULTS_MAX)
+        return is_common or self._has_match(self._match_word(word))
 
     def _match_words(self, words: Sequence[str], occur: Occur) -> Query:
         return Query.boolean_query([(occur, self._match_word(word)) for word in words])
@@ -187,28 +200,47 @@ class IndexReader:
         within = Query.range_query(self._schema, "price", kind, prices.low, prices.high)
         return require(self._term("currency", prices.currency_code), [within])
 
-    def _count_facet(
-        self, facet: str, text: Query, criteria: Criteria, matches: int
-    ) -> list[search_pb2.FacetCount]:
-        """The values of a filtered group are counted with a query that ignores its filter."""
+    def _count_facets(
+        self, text: Query, criteria: Criteria, summary: search_pb2.SearchResponse
+    ) -> int:
+        """Add the facets to a summary that has its total, and return the number of groups.
+
+        The values of a filtered group are counted with a query that ignores its filter.
+        """
+        filtered = list(_group_filters(criteria))
+        shared = self._count(text, criteria, None, summary.total)
+        for facet in FACETS:
+            own = [group for group in filtered if group.facet == facet]
+            prefixes, found = tuple(group.prefix for group in own), []
+            for group in own if "" in prefixes else [None, *own]:
+                counts = self._count(text, criteria, group) if group else shared
+                found += [
+                    search_pb2.FacetCount(
+                        value=value, count=n, grouped_count=counts.groups[facet][value]
+                    )
+                    for value, n in counts.products[facet].items()
+                    if group or not value.startswith(prefixes)
+                ]
+            getattr(summary, facet).extend(sorted(found, key=lambda e: (-e.count, e.value)))
+        return shared.total_groups
+
+    def _count(
+        self, text: Query, criteria: Criteria, group: _Group | None, matches: int = 0
+    ) -> FacetCounts:
         limit = ALL_FACET_VALUES if criteria.all_facet_values else FACET_VALUES
-        filtered = [group for group in _group_filters(criteria) if group.facet == facet]
-        prefixes, found = tuple(group.prefix for group in filtered), []
-        for group in filtered if "" in prefixes else [None, *filtered]:
-            query = self._restrict(text, criteria, ignore=group)
-            total = len(self) if group else matches
-            counts = self._facets.count_values(
-                query, total, facet, group.prefix if group else "", limit
-            )
-            counts = {
-                value: n for value, n in counts.items() if group or not value.startswith(prefixes)
-            }
-            grouped = self._facets.count_groups_by_value(query, facet, counts)
-            found += [
-                search_pb2.FacetCount(value=value, count=count, grouped_count=grouped[value])
-                for value, count in counts.items()
-            ]
-        return sorted(found, key=lambda each: (-each.count, each.value))
+        query = self._restrict(text, criteria, ignore=group)
+        if query is text and criteria.words is None and not (group and group.prefix):
+            return self._count_catalog(limit)
+        if group is None:
+            return self._facets.count(query, matches, FACETS, "", limit)
+        result: Any = self._searcher.search(query, 1)
+        return self._facets.count(query, result.count, [group.facet], group.prefix, limit)
+
+    def _count_catalog(self, limit: int) -> FacetCounts:
+        if limit not in self._catalog_counts:
+            counts = self._facets.count(Query.all_query(), len(self), FACETS, "", limit)
+            self._catalog_counts[limit] = counts
+        return self._catalog_counts[limit]
 
     def _term(self, field: str, value: str | int) -> Query:
         return Query.term_query(self._schema, field, value, "freq")
