@@ -98,7 +98,7 @@ async def test_concurrent_field_updates_both_survive() -> None:
     tables.known.clear()
 
     async def synchronize_writes(table: str, writes: bool) -> None:
-        if writes:
+        if writes and table == "shop_product":
             await both_write.wait()
 
     async def put(*only: str, **fields: Any) -> Any:

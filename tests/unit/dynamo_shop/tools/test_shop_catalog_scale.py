@@ -213,7 +213,8 @@ async def test_a_price_history_begins_without_a_write(office: BackOffice, tmp_pa
 
     await load(office, tmp_path, 5)
     office.start_work("pricing")
-    assert await has_history(first := (9, office.now_ms))
+    first = 9, office.now_ms
+    assert await has_history(first)
     office.now_ms += 1000
     await office.call("catalog.BatchPutProducts", products=[product("p1", price="7")])
     await wait_until(lambda: has_history((7, office.now_ms), first))
