@@ -63,6 +63,7 @@ async def measure(options: argparse.Namespace, scratch: Path) -> bool:
     verdicts, costs, paths = [], list[dict[str, float]](), dict[str, str]()
     async with ShopProcess(directory=scratch) as process:
         shop = MeasuredShop(process, PYTHON, scratch)
+        await shop.let_staff_sell()
         for size in (small, large):
             imported = await shop.grow(size, with_shopper=size == large)
             show(f"import up to {size:,}", imported)

@@ -77,6 +77,10 @@ class MeasuredShop:
             state += [(each.available, each.on_hand + each.sold) for each in stocks]
         return state
 
+    async def let_staff_sell(self) -> None:
+        user = await self._call("user.FindUser", email=self._process.facts["staff_email"])
+        await self._call("user.SetRoles", user_id=user.user_id, roles=[*user.roles, "ROLE_SELLER"])
+
     async def change_catalog(self) -> None:
         """Edit a product and wait until search has it, which empties the cache of searches."""
         product = {"product_id": "p7", "description": (word := f"w1{secrets.token_hex(8)}")}
