@@ -78,7 +78,7 @@ class MeasuredShop:
         return state
 
     async def let_staff_sell(self) -> None:
-        user = await self._call("user.FindUser", email=self._process.facts["staff_email"])
+        user = await self._call("user.GetUser", email=self._process.facts["staff_email"])
         await self._call("user.SetRoles", user_id=user.user_id, roles=[*user.roles, "ROLE_SELLER"])
 
     async def change_catalog(self) -> None:

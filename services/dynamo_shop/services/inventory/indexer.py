@@ -32,7 +32,6 @@ class ShortageIndexer:
     def __init__(self, host: ServiceHost) -> None:
         self._host, self._index = host, ShortageIndex(host.tables)
         self._table, self._stocks = map(host.tables.strong, (INDEX.name, STOCKS.name))
-        self._catalog = host.peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._scan_token = b""
         self._cursor: bytes | None = None
         """None until the existing stock records are indexed."""
@@ -91,11 +90,12 @@ class ShortageIndexer:
         return is_behind
 
     async def _fetch_changes(self) -> catalog_pb2.ListChangesResponse:
+        catalog = self._host.peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         request = catalog_pb2.ListChangesRequest(
             cursor=self._cursor or b"", wait_ms=WAIT_MS, only_ids=True
         )
         try:
-            return await call_peer(self._catalog.ListChanges, request, TIMEOUT_MS)
+            return await call_peer(catalog.ListChanges, request, TIMEOUT_MS)
         except PeerFailed as error:
             if error.code == "INVALID_ARGUMENT":  # another cluster's cursor
                 self._cursor = b""
