@@ -24,7 +24,8 @@ def load_app(script: str) -> typer.Typer:
         patch.setattr(typer.Typer, "__call__", lambda app, **_: apps.append(app))
         with pytest.raises(SystemExit):
             import_module(f"{PACKAGES[script]}.cli").main([])
-    return apps[0]
+    # The shop caches the parser that it builds from its application, and calls that instead.
+    return apps[0] if apps else import_module(f"{PACKAGES[script]}.cli.commands").app
 
 
 def describe_commands() -> Snapshot:
