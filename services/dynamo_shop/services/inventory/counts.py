@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from dynamo_client import Conflict, DynamoError
+from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.inventory.levels import LevelEvents
@@ -28,23 +29,29 @@ class StockCounts:
         self._reservations, self._levels, self._wall_ms = reservations, levels, host.wall_ms
 
     async def set_all(
-        self, units: Mapping[str, int], reset_id: str, deadline: Deadline
+        self, units: Mapping[str, int], sold: Mapping[str, int], reset_id: str, deadline: Deadline
     ) -> Counter[str]:
         """Count the products that were `stocked` and `kept`. Raises ShopError or DynamoError.
 
         Without a `reset_id`, only products that have neither units nor sales are stocked.
+        `sold` has the sales at the time of the count; later ones are subtracted from `units`.
         """
         outcomes, now_ms = dict[str, str](), self._wall_ms()
 
         def apply(id: str, stock: Stock) -> Stock:
             outcomes.pop(id, None)
-            if not (difference := max(units[id], stock.held(now_ms)) - stock.on_hand):
+            unsold = units[id] - max(0, stock.shipped - sold.get(id, stock.shipped))
+            if not (difference := max(unsold, stock.held(now_ms)) - stock.on_hand):
                 return stock
             if not reset_id and (stock.on_hand or stock.shipped):
                 outcomes[id] = "kept"
                 return stock
             outcomes[id] = "stocked"
-            return stock.apply_change(difference, reset_id or f"import-{units[id]}", now_ms)
+            try:
+                return stock.apply_change(difference, reset_id or f"import-{units[id]}", now_ms)
+            except FailedPrecondition as error:
+                problem = f"cannot set the stock of {id!r} to {units[id]:,}: {error}"
+                raise FailedPrecondition(error.reason, problem) from None
 
         async def retry(id: str) -> None:
             await self._reservations.change_stock(id, partial(apply, id), deadline)

@@ -181,7 +181,12 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         for product_id, count in units.items():
             check_id("units", product_id)
             check_quantity("units", count, 0)
-        counts = await self._counts.set_all(units, reset_id, Deadline(timeout_ms))
+        sold = dict(request.sold)
+        for product_id, count in sold.items():
+            if product_id not in units or count < 0:
+                problem = f"{product_id[:64]!r} needs an entry in units, and 0 or more sales"
+                raise InvalidArgument("sold", problem)
+        counts = await self._counts.set_all(units, sold, reset_id, Deadline(timeout_ms))
         return inventory_pb2.BatchSetStockResponse(stocked=counts["stocked"], kept=counts["kept"])
 
     @write_rpc

@@ -78,13 +78,9 @@ class ProductLoader:
         limited = SpooledDict[int]()
 
         async def limit(pools: list[list[int]]) -> None:
-            products, given = {at: contents.products[at] for pool in pools for at in pool}, {}
-            for ids in split_batches([p.product_id for p, _ in products.values()], READ_BATCH):
-                request = inventory_pb2.GetAvailabilityRequest(product_ids=ids)
-                found = await call_with_retries(
-                    self._inventory.GetAvailability, request, Deadline(TIMEOUT_MS)
-                )
-                given.update({each.product_id: each.on_hand + each.sold for each in found.stocks})
+            products = {at: contents.products[at] for pool in pools for at in pool}
+            stocks = await self._read_stocks([p.product_id for p, _ in products.values()])
+            given = {each.product_id: each.on_hand + each.sold for each in stocks}
             for pool in pools:
                 shares = {products[at].product.product_id: products[at].stock or 0 for at in pool}
                 left = max(0, sum(share - given[id] for id, share in shares.items()))
@@ -96,6 +92,16 @@ class ProductLoader:
         while not self._reset_stock and (pools := list(islice(waiting, READ_BATCH))):
             await limit(pools)
         return limited
+
+    async def _read_stocks(self, ids: Sequence[str]) -> list[inventory_pb2.Stock]:
+        stocks: list[inventory_pb2.Stock] = []
+        for part in split_batches(ids, READ_BATCH):
+            request = inventory_pb2.GetAvailabilityRequest(product_ids=part)
+            found = await call_with_retries(
+                self._inventory.GetAvailability, request, Deadline(TIMEOUT_MS)
+            )
+            stocks += found.stocks
+        return stocks
 
     async def _remove(self, ids: Sequence[str]) -> None:
         """Their stock stays, and an import that publishes them again restores them."""
@@ -120,13 +126,16 @@ class ProductLoader:
         }
         if not targets:
             return
+        sold: dict[str, int] = {}
         if self._reset_stock:  # a count includes the sold units that are not packed
+            # Sales are read first, so that a concurrent one is subtracted at least once.
+            sold = {each.product_id: each.sold for each in await self._read_stocks(list(targets))}
             with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
                 count = warehouse_pb2.CountUnpackedRequest(product_ids=list(targets))
-                sold = await call_with_retries(self._warehouse.CountUnpacked, count, deadline)
-                targets = {id: max(0, units - sold.units[id]) for id, units in targets.items()}
+                unpacked = await call_with_retries(self._warehouse.CountUnpacked, count, deadline)
+                targets = {id: max(0, units - unpacked.units[id]) for id, units in targets.items()}
         reset_id = secrets.token_hex(16) if self._reset_stock else ""
-        request = inventory_pb2.BatchSetStockRequest(units=targets, reset_id=reset_id)
+        request = inventory_pb2.BatchSetStockRequest(units=targets, reset_id=reset_id, sold=sold)
         try:
             done = await call_with_retries(self._inventory.BatchSetStock, request, deadline)
         except PeerFailed as error:

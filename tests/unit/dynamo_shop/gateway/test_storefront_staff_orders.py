@@ -3,15 +3,18 @@
 import csv
 import io
 from pathlib import Path
+from typing import Any
 
 import pytest
 from shop_catalog import background_work, eventually
 from shop_gateway import RECIPIENT, Web
 from shop_pages import PATIENT, Shopper, enter_card, running_storefront, without_services
 
+from dynamo_protos.shop import inventory_pb2
 from dynamo_shop.domain.order_numbers import derive_order_number
 from dynamo_shop.gateway.storefront.pages.staff import order_list
 from dynamo_shop.runtime.flags import refresh_config
+from dynamo_shop.runtime.peers import call_with_retries
 from dynamo_shop.tools.importer.contents import ReadOptions
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.loading import ProductLoader
@@ -222,3 +225,21 @@ async def test_gateway_forgets_the_former_store_and_tells_staff(tmp_path: Path) 
         assert "Earlier Name" in page.text
         assert "restored from a backup" in page.text
         assert "still being compared" in (await staff.open("/staff/stuck")).text
+
+
+async def test_an_imported_count_excludes_a_purchase_during_the_import(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def buy_before_the_write(method: Any, request: Any, deadline: Any) -> Any:
+        if isinstance(request, inventory_pb2.BatchSetStockRequest):
+            await buy_as_guest(web)
+        return await call_with_retries(method, request, deadline)
+
+    monkeypatch.setattr(f"{ProductLoader.__module__}.call_with_retries", buy_before_the_write)
+    async with running_storefront(tmp_path) as web:
+        await open_named_shop(web)
+        await buy_as_guest(web)
+        (file := tmp_path / "count.csv").write_text("sku,name,price,stock\nmug,Mug,5,9")
+        loader = ProductLoader(web.gateway.peers, default_stock=None, reset_stock=True)
+        await loader.load(read_product_file(file, None, None, ReadOptions()))
+        assert await count_on_hand(web) == 9 - 2 - 2

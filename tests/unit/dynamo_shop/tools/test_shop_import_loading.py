@@ -15,6 +15,8 @@ from shop_catalog import money, product
 from shop_server import FakeTables
 
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, inventory_pb2, inventory_pb2_grpc
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.hosting.server import start_server
 from dynamo_shop.runtime.peers import Peers, call_peer
@@ -227,3 +229,19 @@ async def test_simultaneous_resets_of_the_stock_do_not_add_up(shop: ImportingSho
     inventory = shop.peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
     request = inventory_pb2.GetAvailabilityRequest(product_ids=["mug"])
     assert (await call_peer(inventory.GetAvailability, request, 30_000)).stocks[0].on_hand == 100
+
+
+async def test_a_refused_reset_names_its_product(shop: ImportingShop) -> None:
+    await shop.load("sku,name,price,stock\ncup,Cup,5,9\nmug,Mug,5,9")
+    inventory = shop.peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
+    move = inventory_pb2.TransferRequest(
+        product_id="mug",
+        from_warehouse_id=DEFAULT_WAREHOUSE,
+        to_warehouse_id="east",
+        quantity=8,
+        request_id="move",
+    )
+    await call_peer(inventory.Transfer, move, 30_000)
+    reset = inventory_pb2.BatchSetStockRequest(units={"cup": 2, "mug": 2}, reset_id="count")
+    with pytest.raises(PeerFailed, match="'mug'"):
+        await call_peer(inventory.BatchSetStock, reset, 30_000)
