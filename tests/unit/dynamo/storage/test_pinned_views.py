@@ -146,10 +146,11 @@ def test_old_values_are_stored_like_the_table_and_gone_after_a_crash(
     key_file.chmod(0o600)
     keyring = load_keyring(str(key_file)) if is_encrypted else None
     store = RealStore(tmp_path / "store", OPTIONS, PACKED, keyring)
-    store.write({b"key": b"old secret"})
+    old = b"old secret" + bytes(OPTIONS.memory_bytes_max // 32)  # A smaller memtable is copied.
+    store.write({b"key": old})
     view = store.engine.pinned()
     flush(store, {b"key": b"new"})
-    assert view.scan(*ALL) == [(b"key", b"old secret")]
+    assert view.scan(*ALL) == [(b"key", old)]
     assert read_images(store)
     assert (b"old secret" in read_images(store)) != is_encrypted
     store.kill()
