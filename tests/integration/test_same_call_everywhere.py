@@ -167,16 +167,17 @@ async def test_the_context_of_a_repeated_delete_does_not_cover_a_later_value(way
     assert sorted((await stub.Get(kv.GetRequest(**item))).values) == [b"later", b"mine"]
 
 
-async def test_a_delete_repeated_at_an_owner_that_missed_it_keeps_a_later_value(tmp_path):
+@pytest.mark.parametrize("w", [None, 3])
+async def test_a_delete_repeated_at_an_owner_that_missed_it_keeps_a_later_value(tmp_path, w):
     async with LocalCluster(3, tmp_path) as cluster:
 
         def open_api(number):
             ids = OperationIds(number, 5000, lambda: time_ns() // 10**6)
             return ApiService(cluster.node(f"n{number}"), ids, 100)
 
-        async def write(payload, operation_id=""):
+        async def write(payload, operation_id="", w=None):
             item = ItemWrite(b"k", b"", payload, operation_id=operation_id)
-            return await api.put("cart", item, WriteOptions(None, strict=True), 20_000)
+            return await api.put("cart", item, WriteOptions(w, strict=True), 20_000)
 
         await cluster.stop("n1")
         api = open_api(2)
@@ -184,7 +185,7 @@ async def test_a_delete_repeated_at_an_owner_that_missed_it_keeps_a_later_value(
         await cluster.start("n1")
         api = open_api(1)
         await cluster.settled()
-        await write(None, deleted.operation_id)
+        await write(None, deleted.operation_id, w)
         assert (await api.get(api.find_table("cart"), b"k", b"", ReadOptions(3), 20_000)).found
         assert await api.get_outcome(decode_operation(deleted.operation_id), 20_000) == "applied"
         with pytest.raises(InvalidRequest, match="needs a context"):

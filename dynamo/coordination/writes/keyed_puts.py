@@ -99,10 +99,10 @@ class KeyedPuts(Component):
         if table.conflict_rule == "crdt" and increments_counter(request.payload or b""):
             request = request._replace(operation=flag_increment(request.operation))
         w = request.w or table.w
-        quorum = state.quorum(partition, table, table.n - table.extra - w + 1)
+        # An earlier attempt may have used the table's W, or this request's.
+        quorum = state.quorum(partition, table, table.n - table.extra - min(w, table.w) + 1)
         groups: list[OwnerQuorum] = []
         if request.strict and len(table.quorum_groups) > 1:
-            # An earlier attempt may have used the table's W, or this request's.
             least = min(w, table.w_least)
             groups = [
                 state.rings.regional_quorum(partition, n, max(count_owners(n) - least + 1, 1))
