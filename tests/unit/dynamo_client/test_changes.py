@@ -215,3 +215,11 @@ async def test_undecodable_value_is_skipped() -> None:
     with pytest.raises(CannotDecode):
         await anext(stream)
     assert (await anext(stream)).key == b"b"
+
+
+async def test_keys_can_be_taken_without_reading_their_items() -> None:
+    cluster = ScriptedCluster([], [b"a", b"b"], [b"a"])
+    cluster.values.clear()  # a read would fail
+    stream, cluster.failures = cluster.watch(), 1
+    assert (await stream.take_keys(), stream.cursor) == ([(b"a", b""), (b"b", b"")], b"2")
+    assert (await stream.take_keys(), stream.cursor) == ([(b"a", b"")], b"3")

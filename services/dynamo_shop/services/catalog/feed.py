@@ -89,7 +89,7 @@ async def _advance(
         entries = table.scan(
             limit=SCAN_ITEMS, after=position.scan or None, r=r, timeout_ms=deadline.left_ms()
         )
-        items = {entry.key.decode(errors="replace"): entry.values async for entry in entries}
+        items: Items = {entry.key.decode(errors="replace"): entry.values async for entry in entries}
         return items, position._replace(scan=entries.cursor or None)
     if not position.deferred:
         position = await _poll(table, position, wait_ms, deadline)
