@@ -1,5 +1,6 @@
 """The CPU time of every page that the storefront declares."""
 
+import asyncio
 from statistics import median
 
 import httpx
@@ -9,7 +10,9 @@ from scale_shop import MeasuredShop
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_shop.gateway.storefront.pages import PAGES
 
-REQUESTS, UNCACHED_REQUESTS = 9, 5
+REQUESTS, UNCACHED_REQUESTS = 7, 5
+PAUSE_S, ATTEMPTS = 0.04, 5
+"""The shop sheds a burst of browsing while its event loop lags. Each 503 is shown and retried."""
 _SEARCHES = (
     "/search",
     "/categories",
@@ -41,8 +44,13 @@ async def measure_pages(
 
         async def get(path: str, label: str = "") -> httpx.Response:
             url = path.format(**values) + f"?{values['checkout']}" * path.startswith("/checkout/")
-            before_s = read_cpu_s(pids)
-            response = await (stranger if path in _ANONYMOUS else staff).get(url)
+            for attempt in range(ATTEMPTS):
+                await asyncio.sleep(attempt + PAUSE_S)
+                before_s = read_cpu_s(pids)
+                response = await (stranger if path in _ANONYMOUS else staff).get(url)
+                if response.status_code != httpx.codes.SERVICE_UNAVAILABLE:
+                    break
+                print(f"{url} answered 503 after {response.elapsed.total_seconds():.2f} s")
             samples.setdefault(label + path, []).append((read_cpu_s(pids) - before_s) * 1000)
             return response.raise_for_status()
 
