@@ -188,9 +188,11 @@ class Deployment:
         command = ("dynamo_client.cli", f"--seeds={self.seeds}", "backup", "schedule")
         self._spawn("archiver", *command, "--continuous", *arguments, shifts_every_clock=True)
 
-    def start_embedded(self, program: str) -> subprocess.Popen[bytes]:
-        """Start a program of embedded_sample.py."""
-        self._spawn("embedded", "embedded_sample", program, shifts_every_clock=True)
+    def start_embedded(
+        self, program: str, sample: str = "embedded_sample"
+    ) -> subprocess.Popen[bytes]:
+        """Start a program of a sample that embeds the store."""
+        self._spawn("embedded", sample, program, shifts_every_clock=True)
         return self._processes["embedded"]
 
     def find_pid(self, name: str) -> int:

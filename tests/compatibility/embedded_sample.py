@@ -6,7 +6,7 @@ import threading
 
 from application_sample import check_application, write_and_crash
 from deployment import TIMEOUT_S
-from expiry_sample import create_expiring_tables, write_expiring
+from expiry_sample import create_expiring_tables, fill_due_pages, write_expiring
 from store_sample import CHECKPOINTED, LOGGED, check_sample, write_sample
 
 from dynamo_client import sync
@@ -22,6 +22,7 @@ def write() -> None:
         create_expiring_tables(db)
         write_sample(db, CHECKPOINTED)
         write_expiring(db, CHECKPOINTED)
+        fill_due_pages(db)
     with _open() as db:
         write_sample(db, LOGGED)
         write_expiring(db, LOGGED)

@@ -16,6 +16,7 @@ TTLS_S = {"deleted": None, "hour": HOUR_S, "permanent": None, "year": YEAR_S, "e
 """The first TTL of each group of items."""
 SURVIVORS = ("permanent", "year", "extended")
 ITEMS_PER_GROUP = 3
+PAGED_ITEMS = 300
 
 
 def list_keys(*groups: str) -> set[bytes]:
@@ -46,6 +47,13 @@ def write_expiring(db: sync.Database, stage: str) -> None:
             for table in (*tables, documents):
                 assert table.touch(key, ttl=f"{YEAR_S}s")
             transactional.put(key, {"expires": now_s + YEAR_S})
+
+
+def fill_due_pages(db: sync.Database) -> None:
+    """Give one key so many expiring items that their queue in the due index has stored pages."""
+    key = min(list_keys("hour"))
+    for number in range(PAGED_ITEMS):
+        db.table("lww").put(key, number, sort_key=str(number), ttl=f"{HOUR_S}s")
 
 
 def write_expiring_dynamodb(client: Any, now_s: int) -> None:

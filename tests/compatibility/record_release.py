@@ -11,6 +11,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import shared_sample
+from catalog_sample import read_catalog, write_catalog
 from deployment import TIMEOUT_S, Deployment, extract, wait_until
 from describe_commands import describe_commands
 from describe_http import describe_http
@@ -131,6 +133,7 @@ def write_shop(deployment: Deployment, output: Path) -> dict[str, Any]:
     price = {"currency_code": "EUR", "units": 8, "nanos": 990_000_000}
     shop.call("catalog", "PutProduct", product={"product_id": "mug", "name": "Mug", "price": price})
     shop.call("inventory", "Adjust", product_id="mug", difference=20, request_id="stock")
+    write_catalog(shop)
     session = shop.call("session", "Create", user_id="browsing")
     card, challenged_card = shop.tokenize(GOOD_CARD), shop.tokenize(CHALLENGED_CARD)
     for user in ("finished", "challenged", "unmailed", "unauthorized", "browsing"):
@@ -140,6 +143,7 @@ def write_shop(deployment: Deployment, output: Path) -> dict[str, Any]:
     shop.wait_for_stage(orders["finished"], "done")
     save_snapshot(output / "shop-output.json", describe_shop_output(deployment))
     save_responses(deployment, rest, output / "responses.json")
+    save_snapshot(output / "catalog.json", read_catalog(shop))
     orders["challenged"] = shop.place_order("challenged", challenged_card).order_id
     deployment.kill("sink")
     orders["unmailed"] = shop.place_order("unmailed", card).order_id
@@ -218,12 +222,14 @@ def record_regional(work: Path, output: Path) -> None:
 
 
 def record_embedded(work: Path, output: Path) -> None:
-    """Archive the directory of a program that crashed."""
+    """Archive the directories of a program and of a Django site that crashed."""
     with Deployment(work, 1, START_S, PORT) as deployment:
         assert deployment.start_embedded("write").wait(TIMEOUT_S) == 0
+        assert deployment.start_embedded("write", "shared_sample").wait(TIMEOUT_S) == 0
         state = {"stopped_s": deployment.now_s()}
     (output / "embedded-state.json").write_text(json.dumps(state, indent=2) + "\n")
     archive(work, output / "embedded.tar.xz", DIRECTORY)
+    archive(work, output / "shared.tar.xz", shared_sample.DIRECTORY)
 
 
 def archive(work: Path, file: Path, *members: str) -> None:

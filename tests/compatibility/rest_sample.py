@@ -14,6 +14,8 @@ from deployment import Deployment, wait_until
 from shop_client import GOOD_CARD
 
 ATTEMPTS = 10
+ORDER_TIMERS_S = 25
+"""An order's timer that fires after the shop has got its address would issue an invoice."""
 PASSWORD = "correct horse battery"
 ADDRESS = {"street_address": "1 Rue Haute", "city": "Paris", "country": "FR"}
 CARD = {"number": GOOD_CARD, "security_code": "123", "expiration_year": 2039, "expiration_month": 2}
@@ -116,6 +118,7 @@ def write_rest_sample(deployment: Deployment) -> dict[str, Any]:
         state = {"refresh token": ann.log_in()["refresh_token"], "image": _write_settings(staff)}
         state |= _write_account(ann)
         state |= _write_orders(ann, sam, staff, state["saved card"])
+        threading.Event().wait(ORDER_TIMERS_S)
         state |= _write_back_office(ann, staff, state["saved card"])
         deployment.run("-m", "dynamo_shop", "learn", f"--seeds={deployment.seeds}")
         ann("POST /api/cart/items", product_id="teapot", quantity=3)

@@ -15,12 +15,17 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.recorded("dynamodb-output.json")
-async def test_interrupted_transactions_are_decided(release: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "processes", [1, pytest.param(3, marks=[pytest.mark.integration, pytest.mark.long])]
+)
+async def test_interrupted_transactions_are_decided(
+    release: Path, tmp_path: Path, processes: int
+) -> None:
     extract(release / "data", tmp_path, "snapshot")
     assert count_intents(tmp_path / "snapshot") >= INTENTS
     async with one_node() as (_, db):
         for table in ("accounts", "transfers"):
-            await backups.restore_table(db, tmp_path / "snapshot", table)
+            await backups.restore_table(db, tmp_path / "snapshot", table, processes=processes)
         accounts, transfers = map(db.transactions.table, ("accounts", "transfers"))
         assert {each.key.decode(): each.value async for each in accounts.scan()} == ACCOUNTS
         assert {each[:2]: each.value async for each in transfers.scan()} == TRANSFERS

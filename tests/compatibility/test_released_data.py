@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from application_sample import check_application
+from catalog_sample import read_catalog
 from cluster_process import free_port
 from deployment import PORTS, TABLES, TIMEOUT_S, Deployment, extract, wait_until
 from describe_output import (
@@ -177,6 +178,14 @@ def test_an_embedded_store_opens_with_all_its_data(release: Path, tmp_path: Path
         assert deployment.start_embedded("check").wait(TIMEOUT_S) == 0
 
 
+@pytest.mark.recorded("shared.tar.xz")
+def test_a_shared_store_keeps_django_entries_and_sessions(release: Path, tmp_path: Path) -> None:
+    extract(release / "shared", tmp_path)
+    stopped_s = json.loads((release / "embedded-state.json").read_text())["stopped_s"]
+    with Deployment(tmp_path, 1, stopped_s + DOWNTIME_S, 0) as deployment:
+        assert deployment.start_embedded("check", "shared_sample").wait(TIMEOUT_S) == 0
+
+
 @pytest.mark.parametrize("extension", ["jsonl", "parquet"])
 def test_exports_import(upgraded: Deployment, db: sync.Database, extension: str) -> None:
     for table in EXPORTED_TABLES:
@@ -221,6 +230,12 @@ def test_dynamodb_tables_streams_and_tokens_work(
         assert read_stream(streams, state["stream"], state["stream checkpoints"])[0] == EVENTS[4:]
     assert_compatible(release / "dynamodb-output.json", describe_dynamodb_metrics(upgraded))
     upgraded.stop("dynamodb")
+
+
+@pytest.mark.recorded("catalog.json")
+def test_the_shop_has_its_catalog_and_stock(release: Path, shop: ShopClient) -> None:
+    released = json.loads((release / "catalog.json").read_text())
+    assert list(find_changes("", released, read_catalog(shop))) == []
 
 
 @pytest.mark.recorded("responses.json")
@@ -270,8 +285,9 @@ def test_the_shop_has_its_accounts_orders_and_settings(
 
 
 @pytest.mark.recorded("regional.tar.xz")
-@pytest.mark.usefixtures("shop")
-def test_the_shop_continues_its_invoices_and_refunds(upgraded: Deployment, state: State) -> None:
+def test_the_shop_continues_its_invoices_and_refunds(
+    upgraded: Deployment, shop: ShopClient, state: State
+) -> None:
     upgraded.start_shop_gateway()
     rest = state["rest"]
     with RestClient(upgraded, "ann") as ann, RestClient(upgraded, "staff") as staff:
@@ -279,9 +295,11 @@ def test_the_shop_continues_its_invoices_and_refunds(upgraded: Deployment, state
         staff.log_in()
         invoices = [ann(f"POST /api/orders/{rest[name]}/invoice") for name in ("invoiced", "owed")]
         # An order that has shipped since the upgrade has taken a number too.
-        numbers = sorted(
-            filter(None, (o["invoice_number"] for o in ann("GET /api/orders")["orders"]))
-        )
+        numbers = [each["invoice_number"] for each in ann("GET /api/orders")["orders"]]
+        for user in ("finished", "unmailed"):
+            order = shop.call("order", "GetOrder", order_id=state["orders"][user])
+            numbers.append(order.invoice_number)
+        numbers = sorted(filter(None, numbers))
         assert numbers == [f"INV-{number + 1:06}" for number in range(len(numbers))]
         assert invoices[0]["number"] == "INV-000001"
         assert invoices[1]["number"] in numbers[1:]

@@ -5,6 +5,7 @@ import json
 import threading
 import time
 from collections import Counter
+from contextlib import closing
 from itertools import product
 from pathlib import Path
 
@@ -15,6 +16,8 @@ from deployment import PORTS, TIMEOUT_S, Deployment, extract
 from embedded_sample import DIRECTORY
 from expiry_sample import DYNAMODB, HOUR_S, RULES, SURVIVORS, TRANSACTIONAL, list_keys
 
+from dynamo.due.index import EXPIRING_RECORD, EXPIRING_REGISTER
+from dynamo.storage import EngineOptions, open_engine
 from dynamo_bench.harness.images import take_image
 from dynamo_bench.harness.stores import Contents, map_table_ids, read_contents
 from dynamo_client import sync
@@ -23,6 +26,7 @@ from dynamo_node import Embedded
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.recorded("embedded.tar.xz")]
 
 QUICK_GC = {"tombstone_age_ms": 2000, "exchange_interval_ms": 1000}
+ASLEEP = {"SLEPT_S": str(2 * HOUR_S)}
 
 
 @pytest.mark.parametrize("finalizes", [False, pytest.param(True, marks=pytest.mark.long)])
@@ -32,6 +36,7 @@ def test_a_cluster_removes_them(release: Path, tmp_path: Path, finalizes: bool) 
         extract(release / "data", directory, "data")
     with Deployment(tmp_path, 4, find_later_s(release / "state.json"), free_port(PORTS)) as nodes:
         shorten_gc(tmp_path / "cluster.yml")
+        nodes.environment |= ASLEEP
         nodes.start_nodes()
         with nodes.connect() as db:
             tables = map_table_ids(db.tables(), [*RULES, TRANSACTIONAL, DYNAMODB])
@@ -51,8 +56,20 @@ def test_an_embedded_store_removes_them(release: Path, tmp_path: Path) -> None:
     assert_garbage([store := tmp_path / DIRECTORY / "n1"], tables)
     shorten_gc(tmp_path / DIRECTORY / "cluster.yml")
     with Deployment(tmp_path, 1, find_later_s(release / "embedded-state.json"), 0) as program:
+        program.environment |= ASLEEP
         program.start_embedded("idle")
         wait_for_survivors(program, {"embedded": store}, tables, copies=1)
+
+
+@pytest.mark.recorded("shared.tar.xz")
+def test_a_saved_due_index_is_used_without_a_scan(release: Path, tmp_path: Path) -> None:
+    extract(release / "embedded", tmp_path)
+    engine, _ = open_engine(str(tmp_path / DIRECTORY / "n1"), EngineOptions())
+    with closing(engine):
+        index = engine.due_index
+        assert index.scan_cursor is None
+        assert index.queues[EXPIRING_REGISTER]
+        assert any(queue.page_numbers for queue in index.queues[EXPIRING_RECORD].values())
 
 
 def find_later_s(state: Path) -> int:

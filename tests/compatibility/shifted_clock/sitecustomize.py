@@ -3,6 +3,9 @@
 Workers inherit the shift with the environment. Nodes and shop services read the wall clock with
 `time.time_ns`. Backups also use `time.time` and `datetime.now`, which SHIFT_EVERY_CLOCK adds. That
 is for processes without gRPC calls, whose deadlines gRPC compares with the system clock.
+
+SLEPT_S adds to the machine's uptime. Without it, nodes take a shift for a wrong clock, and delete
+expired values an hour later.
 """
 
 import datetime
@@ -25,3 +28,6 @@ time.time_ns = lambda: system_time_ns() + OFFSET_NS
 if os.environ.get("SHIFT_EVERY_CLOCK"):
     time.time = lambda: time.time_ns() / 10**9
     datetime.datetime = ShiftedDatetime
+if SLEPT_S := int(os.environ.get("SLEPT_S", "0")):
+    UPTIME, read_clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC), time.clock_gettime
+    time.clock_gettime = lambda clock: read_clock(clock) + (SLEPT_S if clock == UPTIME else 0)
