@@ -6,33 +6,23 @@
 Invariant: the first entry for a key stands. No row from an added key up to its next key is
 unchanged, so a scan skips a long run of new rows without reading it.
 
-The file is an SQLite database, which updates pages in place and has a bounded cache. It is never
-synced, because no view outlives its process.
+The file is never synced, because no view outlives its process.
 """
 
 import os
-import sqlite3
 from collections.abc import Sequence
 from contextlib import suppress
-from itertools import chain, count
+from itertools import count
 from pathlib import Path
 from threading import Thread
+
+from dynamo.storage.table.scratch.lmdb_rows import LmdbRows
+from dynamo.storage.table.scratch.port import Row, ScratchRows
 
 ROWS_PER_STATEMENT = 256
 """Rows that one call may save or look up. Older SQLite versions allow 999 parameters."""
 
-Row = tuple[bytes, bytes]
-
 _PREFIX = "before-images-"
-_SETUP = """
-    PRAGMA journal_mode = OFF;
-    PRAGMA synchronous = OFF;
-    PRAGMA locking_mode = EXCLUSIVE;
-    PRAGMA temp_store = MEMORY;
-    PRAGMA cache_size = -2048;
-    CREATE TABLE replaced (key BLOB UNIQUE, value BLOB);
-    CREATE TABLE added (key BLOB PRIMARY KEY, next BLOB) WITHOUT ROWID;
-"""
 _numbers = count(1)
 
 
@@ -44,50 +34,55 @@ def remove_before_images(directory: str) -> None:
 
 
 class BeforeImages:
-    """Use it from one thread at a time. After sqlite3.Error or OSError, only `delete` works."""
+    """Use it from one thread at a time. After OSError, only `delete` works."""
 
     def __init__(self, directory: str) -> None:
-        self._path = f"{directory}/{_PREFIX}{next(_numbers)}"
-        self._db: sqlite3.Connection | None = None
+        self._path, self._pid = f"{directory}/{_PREFIX}{next(_numbers)}", os.getpid()
+        self._handle = -1
+        self._rows: ScratchRows | None = None
         self.file_bytes = 0
 
     def save(self, replaced: Sequence[Row], added: Sequence[Row]) -> None:
         """Record the keys that have no entry yet. The first call creates the file."""
-        if self._db is None:
-            self._db = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
-            self._db.executescript(_SETUP)
-        for table, rows in ("replaced", replaced), ("added", added):
-            if rows:  # One statement, because each step has to take the GIL again.
-                values = ",".join(["(?,?)"] * len(rows))
-                self._db.execute(
-                    f"INSERT OR IGNORE INTO {table} SELECT * FROM (VALUES {values}) "
-                    "WHERE NOT EXISTS (SELECT 1 FROM added WHERE key = column1)",
-                    [*chain.from_iterable(rows)],
-                )
-        self.file_bytes = os.path.getsize(self._path)
+        if self._rows is None:
+            self._handle = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
+            self._rows = _open_rows(self._path)
+        self._rows.save(replaced, added)
+        self.file_bytes = os.fstat(self._handle).st_size
 
     def find_added(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Return those of the keys that were inserted, each with its next key."""
-        marks = ",".join("?" * len(keys))
-        return dict(self._select(f"SELECT key, next FROM added WHERE key IN ({marks})", keys))
+        return {} if self._rows is None else self._rows.find_added(keys)
 
     def read_replaced(self, start: bytes, until: bytes, limit: int) -> list[Row]:
         """Return up to `limit` old rows with start <= key < until, in order."""
-        query = "SELECT key, value FROM replaced WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
-        return self._select(query, (start, until, limit))
+        return [] if self._rows is None else self._rows.read_replaced(start, until, limit)
 
     def delete(self, *, waits: bool) -> None:
         """Delete the file. Unless the caller `waits`, a thread frees its blocks, which is slow."""
-        db, self._db, self.file_bytes = self._db, None, 0
-        if db is None:
+        if self._handle < 0 or self._pid != os.getpid():
             return
+        file = self._rows, self._handle
+        self._rows, self._handle, self.file_bytes = None, -1, 0
         with suppress(OSError):
             os.unlink(self._path)
         if not waits:
             with suppress(RuntimeError):  # no thread can start while the interpreter exits
-                Thread(target=db.close, name="before-images", daemon=True).start()
+                Thread(target=_free_blocks, args=file, name="before-images", daemon=True).start()
                 return
-        db.close()
+        _free_blocks(*file)
 
-    def _select(self, query: str, parameters: Sequence[bytes | int]) -> list[Row]:
-        return [] if self._db is None else self._db.execute(query, parameters).fetchall()
+
+def _open_rows(path: str) -> ScratchRows:
+    try:
+        from dynamo.storage.table.scratch.sqlite_rows import SqliteRows
+    except ImportError:  # sqlite3 is an optional part of Python
+        return LmdbRows(path)
+    return SqliteRows(path)
+
+
+def _free_blocks(rows: ScratchRows | None, handle: int) -> None:
+    if rows is not None:
+        rows.close()
+    with suppress(OSError), open(handle, "wb", buffering=0) as file:
+        file.truncate(0)  # A forked child may have it open too.

@@ -8,16 +8,16 @@ therefore finds the old state of every changed row. A view never makes a write f
 save a row, it is abandoned, and its scans raise from then on.
 """
 
-import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from threading import RLock
 from typing import NamedTuple
 
 from dynamo.errors import DynamoError
 from dynamo.ports import ViewAbandoned
-from dynamo.storage.table.before_images import ROWS_PER_STATEMENT, BeforeImages, Row
+from dynamo.storage.table.before_images import ROWS_PER_STATEMENT, BeforeImages
 from dynamo.storage.table.port import ViewOwner
+from dynamo.storage.table.scratch.port import Row
 
 BATCH_BYTES = 1 << 20
 """Old values saved at once. Raising it: more memory, and scans wait longer for the file."""
@@ -116,7 +116,7 @@ class TableView:
             self._require_open()
             try:
                 yield self._images
-            except (sqlite3.Error, OSError) as error:
+            except OSError as error:
                 self._abandon(f"its file of overwritten values failed ({error})")
                 raise ViewAbandoned(self._end_reason) from error
 
@@ -129,6 +129,6 @@ class TableView:
         self._end(f"the node gave up the snapshot: {cause}; {remedy}", waits=True)
 
     def _end(self, reason: str, *, waits: bool) -> None:
-        with self._lock, suppress(sqlite3.Error):
+        with self._lock:
             self._end_reason = self._end_reason or reason
             self._images.delete(waits=waits)

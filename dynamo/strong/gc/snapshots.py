@@ -26,7 +26,7 @@ class PinnedRegisters:
         self, pinned: Pinned, state: AcceptorView, ready: AbstractSet[PartitionId], floors: bytes
     ) -> None:
         self._pinned, self._state, self._floors = pinned, state, floors
-        self._ready = frozenset(ready)
+        self._ready, self._tables = frozenset(ready), dict(state.tables)
 
     @property
     def damaged(self) -> int:
@@ -46,8 +46,8 @@ class PinnedRegisters:
 
     def _may_be_stale(self, stored_key: ItemKey) -> bool:
         state, key = self._state, item_of_register(stored_key)
-        partition, table = partition_of_key(key), state.tables.get(table_of_key(key))
-        if table is None:  # dropped since the view was opened, or ignored by the reader
+        partition, table = partition_of_key(key), self._tables.get(table_of_key(key))
+        if table is None:  # ignored by the reader
             return False
         owners = state.rings.ring.preference_list(partition, table.sides[0])
         return partition not in self._ready or state.me not in owners

@@ -18,9 +18,10 @@ from dynamo.testing.cluster.links import Links
 from dynamo.testing.cluster.store import Image
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.faults.scheduler import FaultScheduler
-from dynamo_client import Unavailable
+from dynamo_client import Unavailable, backups
 from dynamo_client.backups.continuous.replay import open_point
 from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
+from dynamo_client.backups.sources import open_source
 
 pytestmark = pytest.mark.slow
 
@@ -458,3 +459,30 @@ def test_the_other_of_two_owners_detects_a_revert_across_a_collection(witness: s
         await expect_copies(table, [])
 
     run_on_table(Strong, scenario, **SHORT_DAYS)
+
+
+@pytest.mark.parametrize("kind", [Sibling, Strong])
+@pytest.mark.parametrize("is_down", [False, True], ids=["writer up", "writer down"])
+def test_an_incremental_backup_has_the_values_whose_versions_were_issued_again(
+    kind: type[TableKind], is_down: bool, tmp_path: Path
+) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        async def write_and_back_up(value: str) -> None:
+            for key in GONE + KEPT:
+                await table.client.put(key, value)
+            await expect_copies(table, [value] * len(GONE + KEPT))
+            if is_down:
+                await table.kill("n1")
+            await backups.create_backup(table.client.db, tmp_path)
+
+        images = take_images(table, *table.machines)
+        await table.kill("n1")
+        await table.start("n1")
+        await write_and_back_up("undone")
+        revert(table, images)
+        await table.start(*images)
+        await write_and_back_up("current")
+        records = open_source(str(tmp_path), None, None).read_records()
+        assert [b"current" in record for _, record in records] == [True] * len(GONE + KEPT)
+
+    run_on_table(kind, scenario)

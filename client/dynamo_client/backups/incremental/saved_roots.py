@@ -33,14 +33,31 @@ class Basis(msgspec.Struct, array_like=True, frozen=True):
     """A cluster that is founded again uses the same ballots again."""
     placements: dict[int, tuple[int, int]]
     """By table. They decide which tables share a tree."""
+    boots: dict[str, tuple[int, ...]]
+    """Each member's latest starts, oldest first; none if it was unreachable."""
 
     def continues(self, earlier: "Basis") -> bool:
         """Return whether equal hashes mean equal records in both."""
+        rest = msgspec.structs.replace(
+            earlier, actors=self.actors, placements=self.placements, boots=self.boots
+        )
         return (
-            msgspec.structs.replace(earlier, actors=self.actors, placements=self.placements) == self
+            rest == self
+            and not self._may_be_reverted(earlier)
             and not set(self.actors).isdisjoint(earlier.actors)
             and all(earlier.placements.get(id, now) == now for id, now in self.placements.items())
         )
+
+    def _may_be_reverted(self, earlier: "Basis") -> bool:
+        """Disks that are all reverted to images issue the same dots and ballots for other values.
+
+        That is ruled out if one member has run throughout, or if none has forgotten a start.
+        """
+        last = {node: boots[-1] for node, boots in earlier.boots.items() if boots}
+        if any(last.get(node) in boots[-1:] for node, boots in self.boots.items()):
+            return False
+        members = self.boots.keys() | earlier.boots.keys()
+        return any(last.get(node) not in self.boots.get(node, ()) for node in members)
 
 
 def _describe_basis(snapshot: Snapshot) -> Basis:
@@ -53,6 +70,9 @@ def _describe_basis(snapshot: Snapshot) -> Basis:
         restores=(sorted(sources), sorted(snapshot.view.restored)),
         actors=sorted(manifest.writers.values()),
         placements={id: (each.placement, each.sides[0]) for id, each in merger.tables.items()},
+        boots={
+            node: each.store.boots if each.store else () for node, each in snapshot.statuses.items()
+        },
     )
 
 

@@ -1,6 +1,5 @@
 """A point-in-time view on real LMDB costs what was overwritten, and gives way to writes."""
 
-import sqlite3
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -129,7 +128,7 @@ def test_a_failed_file_ends_only_the_view(
     store: RealStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object, **__: object) -> None:
-        raise sqlite3.OperationalError("disk I/O error")
+        raise OSError("disk I/O error")
 
     monkeypatch.setattr(BeforeImages, "save", fail)
     view = store.engine.pinned()

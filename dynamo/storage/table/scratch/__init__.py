@@ -1,0 +1,1 @@
+"""The formats of a file of before-images."""
