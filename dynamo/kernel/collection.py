@@ -22,6 +22,7 @@ from dynamo.messages.batch import ReplicaRecords
 from dynamo.model.types import Instant, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_14
+from dynamo.repair.gc.document_check import DocumentCheck
 from dynamo.repair.gc.expiry_check import ExpiryCheck
 from dynamo.repair.gc.hint_expiry import HintExpiry
 from dynamo.repair.gc.pass_proofs import TombstoneGcWithPasses
@@ -61,11 +62,11 @@ class GarbageCollection:
         self._check = ExpiryCheck(SHARED, state.shared_ids.next, interval_ms)
         self.stripper = Stripper(
             state,
-            self._check,
-            ready=ready,
             over_ms=lambda: max(expiry_clock_ms() - timing.skew_ms_max, 0),
             is_enabled=self._may_strip,
         )
+        safety_check = GcSafetyCheck(repair.writer, state.rings, repair.trees, hints, state.tables)
+        documents = DocumentCheck(state, hints, self._check, safety_check)
         tombstones = TombstoneGcWithPasses(
             passes,
             repair,
@@ -75,9 +76,7 @@ class GarbageCollection:
             metrics=state.metrics,
             may_collect=self._is_stable,
             first_round=state.identity.first_request(),
-            safety_check=GcSafetyCheck(
-                repair.writer, state.rings, repair.trees, hints, state.tables
-            ),
+            safety_check=safety_check,
             may_compare=self._may_expire,
             ring=state.ring,
             versions=state.versions,
@@ -92,7 +91,7 @@ class GarbageCollection:
         )
         jobs: dict[int, DueJob] = {
             DELETED_RECORD: tombstones,
-            EXPIRING_HINT: HintExpiry(state, hints, self.stripper, self._check),
+            EXPIRING_HINT: HintExpiry(hints, self.stripper),
         }
         for stage in (EXPIRING_RECORD, STRIPPED_RECORD):
             jobs[stage] = TtlReaper(
@@ -100,6 +99,7 @@ class GarbageCollection:
                 repair.trees,
                 self._check,
                 self.stripper,
+                documents,
                 interval_ms=interval_ms,
                 may_delete=self._may_expire_in,
                 are_stripped=stage == STRIPPED_RECORD,
@@ -117,6 +117,7 @@ class GarbageCollection:
         self.work = DueWork(state, jobs, hints)
         self.components: list[Component] = [
             self._check,
+            documents,
             DueScan(state.store),
             self.work,
             tombstones,
@@ -139,6 +140,9 @@ class GarbageCollection:
 
     def _may_expire_in(self, place: Place) -> bool:
         is_open = place.partition in self._ready and not self._is_restoring(place.table)
+        state = self._state
+        if state.tables[place.table].conflict_rule == "crdt" and state.protocol >= PROTOCOL_14:
+            return is_open and self._is_restore_over()  # `DocumentCheck` covers both rings
         return is_open and self._may_expire()
 
     def _is_stable(self) -> bool:

@@ -193,6 +193,7 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     strong.AcceptorStateRequest: _read_register,
     RegisterGets: _read_listed_registers,
     batch.ReplicaGets: _read_keys,
+    batch.CopyGets: _read_keys,
     anti_entropy.ReadItems: _read_keys,
     anti_entropy.TombstonesCollected: _read_rows,
     batch.ReplicaPuts: _read_rows,

@@ -158,6 +158,22 @@ REPLICA_GETS = declare(
 )
 
 
+class CopyGets(NamedTuple):
+    """Like `ReplicaGets`, for the merge of any member's record and hints (protocol 14).
+
+    A member in another epoch refuses every item.
+    """
+
+    kind: int
+    id: int
+    brief: int
+    keys: tuple[ItemKey, ...]
+    epoch: int
+
+
+COPY_GETS = declare(CopyGets, 520, check=_check_replica_gets)
+
+
 class ReplicaRecords(NamedTuple):
     """Results in request order, as many as fit in a message; None for an absent item.
 

@@ -3,13 +3,21 @@
 Releases before protocol 12 close the link on a message with a field that they do not know.
 """
 
+from dynamo.messages.archive import LOG_PAGE
 from dynamo.messages.batch import BATCH_RESPONSE, REPLICA_RECORDS
 from dynamo.messages.kv import REPLICA_RECORD, REPLICA_REFUSED
 from dynamo.messages.registry import SPECS, Message
+from dynamo.messages.snapshot import SNAPSHOT_PAGE
+from dynamo.model.causal_history import Dot
+from dynamo.model.keys import is_register_key
+from dynamo.model.types import Actor, ItemKey
 from dynamo.protocol import PROTOCOL_12
-from dynamo.records.codec import has_stripped_value
+from dynamo.records.codec import decode_record, encode_record, has_stripped_value, has_valid_digest
+from dynamo.records.record import is_stripped
 
 STRIPPED = "the value has expired here; read through a coordinator"
+_ALIAS = "~"
+"""Sorts after every node name. Of the dots of one write, readers take the first."""
 
 
 def drop_new_fields(message: Message) -> Message:
@@ -27,6 +35,9 @@ def downgrade_for_client(protocol: int, message: Message) -> Message:
 
     Its direct read of one is refused, so it asks another owner or a coordinator.
     """
+    if message[0] in (SNAPSHOT_PAGE, LOG_PAGE):
+        rows = tuple([(key, _alias_stripped(key, data)) for key, data in message[2]])
+        return (*message[:2], rows, *message[3:])
     if message[0] == REPLICA_RECORD and has_stripped_value(message[2]):
         return REPLICA_REFUSED, message[1], STRIPPED
     if message[0] == REPLICA_RECORDS:
@@ -35,3 +46,22 @@ def downgrade_for_client(protocol: int, message: Message) -> Message:
             kept = tuple([None if at in stripped else data for at, data in enumerate(found)])
             return kind, id, kept, tuple(sorted(stripped.union(refused)))
     return drop_new_fields(message) if protocol < PROTOCOL_12 else message
+
+
+def _alias_stripped(key: ItemKey, data: bytes) -> bytes:
+    """Give each stripped value another dot, like a retry of the same write.
+
+    An earlier merge drops two values that differ under one dot, but keeps both attempts of a write.
+    Omitting the value instead would revive those that it has beaten under `lww`.
+    """
+    if is_register_key(key) or not has_stripped_value(data) or not has_valid_digest(data):
+        return data
+    record = decode_record(data)
+    history, values = record.history, set(record.values)
+    for value in record.values:
+        if is_stripped(record, value) and not value.actor.startswith(_ALIAS):
+            alias = value._replace(actor=Actor(f"{_ALIAS}{value.actor}.{value.counter}"), counter=1)
+            history = history.without([Dot(value.actor, value.counter)])
+            history = history.with_lone_dot(alias.actor, alias.counter)
+            values = values - {value} | {alias}
+    return encode_record(record._replace(history=history, values=tuple(sorted(values))))

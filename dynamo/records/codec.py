@@ -85,16 +85,11 @@ def compute_mark(record: Record) -> bytes:
 
     The digest cannot serve: replicas prune ids at different times and map order varies, so
     equivalent records differ in bytes. Payloads are left out because a dot identifies its value.
-    Anti-entropy thus does not copy an expired item to an owner that has stripped it. Stripped
-    values count only beside others, which may have extended them.
+    Anti-entropy thus does not copy an expired item to an owner that has stripped it.
     """
     (vector, gaps), _, _, values, retried, expiries = record
     dots = [value[:2] for value in values]
     dots.sort()
-    if len(values) > 1:
-        stripped = [value[:2] for value in values if value.payload is None]
-        if stripped and len(stripped) < len(values):
-            dots += sorted(stripped)
     known = sorted(vector.items()), sorted(gaps.items()) if gaps else None, dots
     if expiries:
         return hash_version((*known, retried, sorted(expiries.items())))

@@ -99,17 +99,6 @@ def evaluation_time_ms(record: Record, now_ms: int) -> int:
     return max([now_ms, *sorted(expiries)[-2:-1]])
 
 
-def adopt_expiries(record: Record, merged: Record, now_ms: int) -> Record:
-    """Extend the values that are unexpired in `merged`, a merge that includes `record`."""
-    ends = {each.operation: merged.expiries.get(each.operation, NEVER) for each in merged.values}
-    later = dict(record.expiries)
-    for value in record.values:
-        end_ms = ends.get(value.operation, 0)
-        if value.payload is not None and later.get(value.operation, NEVER) <= now_ms < end_ms:
-            later[value.operation] = end_ms
-    return record._replace(expiries={each: end for each, end in later.items() if end < NEVER})
-
-
 def strip_expired(record: Record, now_ms: int) -> Record:
     """Return the record without the payloads of its expired values. Needs protocol 14."""
     expired = expired_operations(record, now_ms)

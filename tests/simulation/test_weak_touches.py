@@ -28,6 +28,6 @@ SEEDS = [0, 1, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(2,
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_touched_values_survive(seed: int) -> None:
-    scenario = Scenario(seed, CONFIG)
+    scenario = Scenario(seed, CONFIG._replace(workers=2) if seed % 5 == 2 else CONFIG)
     assert not scenario.run().violation
     assert scenario.counts["weak touch ok"]

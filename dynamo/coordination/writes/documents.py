@@ -155,7 +155,7 @@ def apply_changes(
     """
     removals = [change for change in changes if isinstance(change, Removal)]
     entries = [change for change in changes if isinstance(change, Entry)]
-    if removals and _lacks_entries(record, seen):
+    if removals and not record.history.descends(seen.history):
         raise StaleRecord
     operations = derive_operation_ids(write.operation, changes)
     if record.expiries or expiry.until_ms < NEVER:
@@ -192,8 +192,6 @@ def count_entries(record: Record) -> int:
     """Return the size that `ENTRIES_MAX` limits: the entries, as if all were compacted."""
     distinct: set[object] = set()
     for value in record.values:
-        if value.payload is None:
-            continue
         path, kind, content = decode_entry(value.payload)
         distinct.add((value.actor, path, kind, content if kind is Kind.SET else None))
     return len(distinct)
@@ -213,13 +211,6 @@ def document_writer_context(
     for dot in dots or ([(actor, newest)] if newest else []):
         history = history.with_lone_dot(*dot)
     return CausalContext(history, highest_stamp(record), tuple(operations))
-
-
-def _lacks_entries(record: Record, seen: CausalContext) -> bool:
-    """A stripped entry has no path, so a removal would miss it and a late touch would revive it."""
-    stripped = {value.operation for value in record.values if value.payload is None}
-    stripped -= {value.operation for value in record.values if value.payload is not None}
-    return not (record.history.descends(seen.history) and stripped.isdisjoint(seen.operations))
 
 
 def _check_expiry(record: Record, expiry: DocumentExpiry) -> DocumentExpiry:

@@ -9,11 +9,13 @@ they may never do.
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from dynamo.component import Component
 from dynamo.messages.batch import REPLICA_GETS, ReplicaGets, ReplicaRecords
 from dynamo.messages.events import Broadcast, Effect
+from dynamo.messages.registry import Message
 from dynamo.model.types import ItemKey, NodeId
 
 TIMEOUT_MS = 2000.0
@@ -23,6 +25,9 @@ Copies = dict[NodeId, bytes | None]
 """An item's record on each owner that did not refuse it; None if it is absent or the local one."""
 Reap = Callable[[dict[ItemKey, Copies]], list[Effect]]
 """Deletes or strips the expired values of some items."""
+BuildRequest = Callable[[int, int, tuple[ItemKey, ...]], Message]
+"""Takes the id, the number of digests and the keys."""
+_READ_REPLICAS: BuildRequest = partial(ReplicaGets, REPLICA_GETS)
 
 
 class _Check(NamedTuple):
@@ -33,6 +38,7 @@ class _Check(NamedTuple):
     reap: Reap
     until_ms: float
     responses: dict[NodeId, ReplicaRecords]
+    request: BuildRequest
 
 
 class ExpiryCheck(Component):
@@ -59,11 +65,12 @@ class ExpiryCheck(Component):
         co_owners: tuple[NodeId, ...],
         reap: Reap,
         now_ms: float,
+        request: BuildRequest = _READ_REPLICAS,
     ) -> Effect:
         """Read from these co-owners items whose expiry has passed on every clock."""
         id = self._next_id()
-        self._checks[id] = _Check(keys, digests, co_owners, reap, now_ms + TIMEOUT_MS, {})
-        return Broadcast(co_owners, ReplicaGets(REPLICA_GETS, id, len(digests), keys))
+        self._checks[id] = _Check(keys, digests, co_owners, reap, now_ms + TIMEOUT_MS, {}, request)
+        return Broadcast(co_owners, request(id, len(digests), keys))
 
     def count_items(self, now_ms: float) -> int:
         """Abandon the checks that have timed out, and return the number of items in the others."""
@@ -88,7 +95,9 @@ class ExpiryCheck(Component):
         confirmed, undecided = _compare(check)
         effects = check.reap(confirmed) if confirmed else []
         if undecided and (check.digests or confirmed):
-            effects.append(self.begin(undecided, (), check.co_owners, check.reap, now_ms))
+            effects.append(
+                self.begin(undecided, (), check.co_owners, check.reap, now_ms, check.request)
+            )
         return effects
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
@@ -121,7 +130,7 @@ def _compare(check: _Check) -> tuple[dict[ItemKey, Copies], tuple[ItemKey, ...]]
         found = {node: each.found[at] for node, each in responses.items() if at not in each.refused}
         if not check.digests:
             confirmed[key] = found
-        elif all(digest == check.digests[at] for digest in found.values()):
+        elif all(digest in (None, check.digests[at]) for digest in found.values()):
             confirmed[key] = dict.fromkeys(found)
         else:
             undecided.append(key)

@@ -7,11 +7,13 @@ A partition's first owner is in charge. The others follow later, for values that
 
 While an owner is down or rebuilding, and during a ring change, every node strips its own copy
 instead (`stripper`). The value then waits in another queue, which costs no work until that is over.
+A document is never stripped, and waits for every member that may have a copy (`document_check`).
 """
 
 from collections.abc import Callable
 from functools import partial
 
+from dynamo.due.queue import NEVER_MS
 from dynamo.due_job import DueJob, Place, Progress, Rows
 from dynamo.errors import CorruptData
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
@@ -20,14 +22,16 @@ from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId
 from dynamo.ports import COPIED, MEMORY_FULL
+from dynamo.protocol import PROTOCOL_14
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.expiry import align_expiries, delete_expired, expired_operations
 from dynamo.records.record import Record, adds_values, merge, operation_id
 from dynamo.repair.anti_entropy.trees import MerkleStore
+from dynamo.repair.gc.document_check import DocumentCheck, Extended
 from dynamo.repair.gc.due_times import find_expiry_due, find_stripped_due
 from dynamo.repair.gc.expiry_check import Copies, ExpiryCheck
 from dynamo.repair.gc.expiry_view import ExpiryView
-from dynamo.repair.gc.stripper import Stripper, find_document_due_ms
+from dynamo.repair.gc.stripper import Stripper
 
 NO_REQUEST_ID = 0
 """Acknowledgements are ignored; anti-entropy repairs a lost delete."""
@@ -44,15 +48,16 @@ class TtlReaper(DueJob):
         trees: MerkleStore,
         check: ExpiryCheck,
         stripper: Stripper,
+        documents: DocumentCheck,
         *,
         interval_ms: int,
         may_delete: Callable[[Place], bool],
         are_stripped: bool,
     ) -> None:
-        """`may_delete` is false during a ring change, a rebuild or a restore, which could still
-        deliver a touch."""
+        """`may_delete` is false while a touch could arrive that the check would miss."""
         self._state, self._tables, self._window = state, state.tables, state.window
         self._trees, self._check, self._stripper = trees, check, stripper
+        self._documents = documents
         self._interval_ms, self._over_ms = interval_ms, stripper.over_ms
         self._may_delete, self._are_stripped = may_delete, are_stripped
         self._refused_ms: dict[Place, float] = {}
@@ -63,25 +68,33 @@ class TtlReaper(DueJob):
 
     def find_delay_ms(self, place: Place, up: set[NodeId], now_ms: float) -> int | None:
         if not self._can_confirm(place, now_ms):
-            return 0 if not self._are_stripped and self._stripper.can_strip(place, now_ms) else None
+            return 0 if not self._are_stripped and self._stripper.can_strip(place) else None
         delay_ms = self._list_owners(place).index(self._state.me) * self._interval_ms
         # After an outage, the first owner also gets a head start on the backlog.
-        may_ask = self._check.may_ask(self._list_co_owners(place), now_ms - delay_ms)
+        may_ask = self._check.may_ask(self._list_holders(place), now_ms - delay_ms)
         return delay_ms if may_ask else None
 
     def adjust_time_ms(self, place: Place, data: bytes, time_ms: int) -> int:
-        if self._tables[place.table].conflict_rule != "crdt":
+        if not self._has_documents(place):
             return time_ms
-        return find_document_due_ms(data, stripped=self._are_stripped)
+        try:
+            return min([NEVER_MS, *align_expiries(decode_record(data)).expiries.values()])
+        except CorruptData:
+            return NEVER_MS
 
     def count_in_flight(self, now_ms: float) -> int:
         return self._check.count_items(now_ms)
 
     def process(self, place: Place, rows: Rows, up: set[NodeId], now_ms: float) -> Progress:
+        keys, over_ms = tuple([key for key, _ in rows]), self._over_ms()
         if not self._can_confirm(place, now_ms):
-            return self._stripper.begin(place, rows, self._rewrite, now_ms)
-        keys = tuple([key for key, _ in rows])
-        finish = partial(self._finish, place, self._over_ms(), now_ms)
+            for key in keys:
+                self._strip(key)
+            return Progress([], started=keys)
+        if self._has_documents(place) and self._state.protocol >= PROTOCOL_14:
+            reap = partial(self._reap_documents, place, over_ms)
+            return Progress(self._documents.begin(place, rows, over_ms, reap, now_ms), started=keys)
+        finish = partial(self._finish, place, over_ms, now_ms)
         if not (co_owners := self._list_co_owners(place)):
             return Progress(finish({key: {} for key in keys}), started=keys)
         digests = [data[:DIGEST_BYTES] for _, data in rows]
@@ -93,7 +106,16 @@ class TtlReaper(DueJob):
             return False
         if self._state.me not in self._list_owners(place) or not self._may_delete(place):
             return False
-        return all(self._check.is_responsive(node, now_ms) for node in self._list_co_owners(place))
+        return all(self._check.is_responsive(node, now_ms) for node in self._list_holders(place))
+
+    def _has_documents(self, place: Place) -> bool:
+        return self._tables[place.table].conflict_rule == "crdt"
+
+    def _list_holders(self, place: Place) -> tuple[NodeId, ...]:
+        """Return the peers that may have the only copy of an extension."""
+        if self._has_documents(place):
+            return self._documents.list_holders(place)
+        return self._list_co_owners(place)
 
     def _list_owners(self, place: Place) -> tuple[NodeId, ...]:
         ring = self._state.rings.ring
@@ -109,22 +131,30 @@ class TtlReaper(DueJob):
         if place.table not in self._tables:
             return []
         needed = len(self._list_co_owners(place))
-        refused = {key: copies for key, copies in items.items() if len(copies) < needed}
-        self._stripper.finish(place, over_ms, self._rewrite, refused)
+        refused = [key for key, copies in items.items() if len(copies) < needed]
+        for key in refused:
+            self._strip(key)
         if len(refused) == len(items):
             self._refused_ms[place] = began_ms
         whole = {key: [*filter(None, items[key].values())] for key in items if key not in refused}
-        return self._reap(place, over_ms, whole)
+        return self._reap(place, over_ms, whole, {})
 
-    def _rewrite(self, key: ItemKey, strip: Callable[[bytes], bytes]) -> None:
+    def _reap_documents(self, place: Place, over_ms: int, extended: Extended) -> list[Effect]:
+        """Store none of the other copies: those of non-owners may be stale."""
+        return self._reap(place, over_ms, {key: [] for key in extended}, extended)
+
+    def _strip(self, key: ItemKey) -> None:
         """Change streams report an expiry once, when the value is deleted."""
-        if (data := self._trees.held(key)) is None or (after := strip(data)) is data:
+        data = self._trees.held(key)
+        if data is None or (after := self._stripper.strip(key, data)) is data:
             return
         self._trees.put(key, after, COPIED)
         if (due := find_stripped_due(after)) is not None and due != find_expiry_due(after):
             self._trees.due_index.add(*due, key)  # its other values may be extended for ever
 
-    def _reap(self, place: Place, over_ms: int, items: dict[ItemKey, list[bytes]]) -> list[Effect]:
+    def _reap(
+        self, place: Place, over_ms: int, items: dict[ItemKey, list[bytes]], extended: Extended
+    ) -> list[Effect]:
         """Delete what had expired at `over_ms`, given the co-owners' differing records."""
         if not self._may_delete(place):
             return []
@@ -140,12 +170,12 @@ class TtlReaper(DueJob):
                 record, expired = self._find_expired(rule, data, others, over_ms)
             except CorruptData:
                 continue
-            if expired:
+            if expired := expired.difference(extended.get(key, ())):
                 after = delete(key, record, expired)
                 deletes.append((key, after, data[:DIGEST_BYTES]))
                 if (size := size + len(after)) >= BYTES_AT_ONCE_TARGET:
                     break
-        if not deletes or not (co_owners := self._list_co_owners(place)):
+        if not deletes or not (co_owners := self._documents.list_co_owners(place)):
             return []
         return [Broadcast(co_owners, ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(deletes)))]
 

@@ -18,6 +18,7 @@ from dynamo.messages.ttl import TOUCH, Touch
 from dynamo.protocol import PROTOCOL_13
 from dynamo.records.codec import decode_record
 from dynamo.repair.gc.stable_vectors import StableVectors
+from dynamo.repair.handoff.hints import HintStore
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.table.port import MemoryTable
@@ -29,6 +30,7 @@ pytestmark = pytest.mark.slow
 
 TABLES = {table.conflict_rule: table.id for table in builtin(3).tables}
 RULES = ("siblings", "lww", "crdt")
+PLAIN = RULES[:2]
 VALUE, KEY, HOUR_MS = b"expiring payload", b"key", 3_600_000
 
 
@@ -87,7 +89,8 @@ class Cluster(MembershipCluster):
 def test_a_dead_owner_keeps_no_value_on_the_others(nodes, is_replaced):
     cluster = Cluster(nodes)
     cluster.stop(N3)
-    cluster.fill()
+    cluster.fill((*PLAIN, "strong"))
+    cluster.write("crdt", value=b"document")
     hints = sum(core.kernel.components.hints.count() for core in cluster.cores.values())
     assert bool(hints) == (nodes == 5)
     cluster.run(2000)
@@ -105,7 +108,7 @@ def test_a_dead_owner_keeps_no_value_on_the_others(nodes, is_replaced):
 @pytest.mark.parametrize("stalled", ["join", "rebuild", "replacement", "silent owner"])
 def test_values_are_freed_during_a_stalled(stalled, monkeypatch):
     cluster = Cluster()
-    cluster.fill()
+    cluster.fill((*(RULES if stalled in ("join", "rebuild") else PLAIN), "strong"))
     monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
     if stalled == "rebuild":
         cluster.lose_disk(N3)
@@ -168,7 +171,7 @@ def test_a_long_exchange_interval_does_not_stop_expiry():
 def test_hints_are_found_again_after_the_index_is_lost():
     cluster = Cluster(5)
     cluster.stop(N3)
-    cluster.fill(RULES)
+    cluster.fill(PLAIN)
     for store in cluster.stores.values():
         store.due_index.rebuild()
     for node in list(cluster.cores):
@@ -178,7 +181,7 @@ def test_hints_are_found_again_after_the_index_is_lost():
     assert cluster.count(VALUE) == 0
 
 
-@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize("rule", PLAIN)
 def test_a_touch_on_the_absent_owner_alone_restores_the_value(rule):
     cluster = Cluster()
     cluster.write(rule, ttl_ms=3000)
@@ -214,16 +217,47 @@ def test_a_delete_of_a_stripped_value_beats_an_earlier_touch(rule):
     assert cluster.count(VALUE) == 0
 
 
-def test_a_removal_is_not_acknowledged_by_a_node_that_has_stripped_its_entry():
+@pytest.mark.parametrize("event", ["outage", "join"])
+def test_a_removal_succeeds_after_the_document_has_expired(event, monkeypatch):
     cluster = Cluster()
     cluster.write("crdt")
     context, removal = cluster.fetch("crdt").context, encode_changes([Removal((VALUE.decode(),))])
-    cluster.touch_only_n3("crdt")
-    cluster.stop(N3)
-    cluster.run(1500)
-    for seen, fails in ((context, True), (cluster.fetch("crdt").context, False)):
-        put = cluster.put_message(KEY, removal, seen)._replace(table=TABLES["crdt"])
-        assert (cluster.ask(N1, put).kind == FAILED) == fails
+    if event == "outage":
+        cluster.touch_only_n3("crdt")
+        cluster.stop(N3)
+    else:
+        monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
+        cluster.add(N4)
+        cluster.join(N1, N4)
+    cluster.run(2000)
+    put = cluster.put_message(KEY, removal, context)._replace(table=TABLES["crdt"])
+    assert cluster.ask(N1, put).kind != FAILED
+    if event == "outage":
+        cluster.start(N3)
+    cluster.run(3000)
+    assert cluster.count(VALUE) == 0
+
+
+@pytest.mark.parametrize("writer", ["owner", "fallback", "fallback with a slow handoff"])
+def test_a_change_extends_entries_that_its_coordinator_never_had(writer, monkeypatch):
+    cluster = Cluster(5)
+    partition, _ = cluster.place(KEY, TABLES["crdt"])
+    owners = cluster.ring.preference_list(partition, 3)
+    side = owners[2:] if writer == "owner" else [n for n in cluster.cores if n not in owners]
+    cluster.partition_network(*side)
+    cluster.run(200)
+    cluster.write("crdt", at=owners[0])
+    cluster.write("crdt", value=b"second", at=side[0], ttl_ms=HOUR_MS, w=len(side))
+    with monkeypatch.context() as patch:
+        if "slow" in writer:
+            patch.setattr(HintStore, "page", lambda *_: [])
+            cluster.partition_network()
+        cluster.run(3000)
+        assert cluster.count(b"second", owners[:2]) == 0
+    cluster.partition_network()
+    cluster.run(4000)
+    assert cluster.count(VALUE, owners) == cluster.count(b"second", owners) == 3
+    assert len(cluster.fetch("crdt").payloads) == 2
 
 
 def test_a_sloppy_change_on_one_owner_extends_the_whole_document():
@@ -235,7 +269,6 @@ def test_a_sloppy_change_on_one_owner_extends_the_whole_document():
     cluster.write("crdt", value=b"second", at=owner, ttl_ms=HOUR_MS)
     cluster.stop(owner)
     cluster.run(1500)
-    assert cluster.count(VALUE, others) == 0
     cluster.partition_network()
     cluster.run(2000)
     assert cluster.count(VALUE, others) == cluster.count(b"second", others) == 2
@@ -254,12 +287,10 @@ def test_an_isolated_owner_keeps_an_entry_that_a_quorum_has_extended():
     assert len(cluster.fetch("crdt").payloads) == 2
 
 
-@pytest.mark.parametrize("rule", ["siblings", "crdt"])
-def test_stripped_values_do_not_count_towards_an_item_s_limits(rule, monkeypatch):
-    monkeypatch.setattr("dynamo.coordination.writes.record_builder.ENTRIES_MAX", 100)
-    cluster = Cluster()
+def test_stripped_values_do_not_count_towards_an_item_s_limits():
+    cluster, rule = Cluster(), "siblings"
     cluster.stop(N3)
-    limit = 100 if rule == "crdt" else cluster.config.limits.siblings_max
+    limit = cluster.config.limits.siblings_max
     for number in range(limit):
         cluster.write(rule, value=VALUE + b"%d" % number)
     cluster.run(1500)

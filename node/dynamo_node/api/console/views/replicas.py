@@ -9,7 +9,7 @@ from dynamo.errors import CorruptData
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.types import NodeId
 from dynamo.records.codec import decode_document_value, decode_record, live_payloads
-from dynamo.records.expiry import live_values
+from dynamo.records.expiry import live_values, strip_expired
 from dynamo.records.record import EMPTY_RECORD, Record, merge
 from dynamo.strong.acceptor_store import ONLY_COPIED
 from dynamo.strong.register import decode_register
@@ -82,7 +82,8 @@ def _compare(copy: ReplicaCopy, record: Record | None, merged: Record, now_ms: i
         version.append((_format_dot(actor, counter), f"{actor}: up to {counter}{gaps}"))
     # Compare live values too: replicas may have closed different gaps in equal histories.
     vector = record.history.vector
-    is_current = set(record.values) == set(merged.values) and all(
+    held, wanted = (set(strip_expired(each, now_ms).values) for each in (record, merged))
+    is_current = (held == wanted or set(record.values) == set(merged.values)) and all(
         vector.get(actor, 0) >= counter for actor, counter in merged.history.vector.items()
     )
     state = "current" if is_current else "behind"

@@ -1,0 +1,128 @@
+"""Reads every copy of expired documents before they are deleted (decision 039, protocol 14).
+
+A change extends entries that its coordinator may never have had, so it need not carry their
+payloads. Its only copies may be hints, or records on former or future owners.
+
+Invariant: within an epoch, copies move only towards the owners. Reading all possible holders, and
+then the owners again, therefore finds every change, also during a ring change.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial, reduce
+from typing import Any
+
+from dynamo.component import Component, Handler
+from dynamo.due_job import Place, Rows
+from dynamo.errors import CorruptData
+from dynamo.messages.batch import (
+    BYTES_AT_ONCE_TARGET,
+    COPY_GETS,
+    REPLICA_RECORDS,
+    CopyGets,
+    ReplicaRecords,
+)
+from dynamo.messages.events import Effect, Send
+from dynamo.model.keys import partition_of_key, table_of_key
+from dynamo.model.types import Instant, ItemKey, NodeId, OperationId
+from dynamo.records.codec import DIGEST_BYTES, decode_record
+from dynamo.records.expiry import align_expiries, expired_operations
+from dynamo.records.record import EMPTY_RECORD, merge
+from dynamo.repair.gc.expiry_check import TIMEOUT_MS, Copies, ExpiryCheck
+from dynamo.repair.gc.expiry_view import ExpiryView
+from dynamo.repair.gc.safety_check import GcSafetyCheck
+from dynamo.repair.handoff.hints import HintStore
+
+Extended = dict[ItemKey, set[OperationId]]
+"""For each document whose copies were all read, the entries that have not expired."""
+_Found = dict[ItemKey, list[bytes]]
+_Then = Callable[[_Found], list[Effect]]
+
+
+class DocumentCheck(Component):
+    """Both sides of the check."""
+
+    def __init__(
+        self, state: ExpiryView, hints: HintStore, check: ExpiryCheck, safety: GcSafetyCheck
+    ) -> None:
+        self._state, self._hints, self._check, self._safety = state, hints, check, safety
+
+    def handlers(self) -> dict[type[Any], Handler]:
+        return {CopyGets: self._on_request}
+
+    def list_co_owners(self, place: Place) -> tuple[NodeId, ...]:
+        """Return the other owners in the current and the target ring."""
+        state = self._state
+        owners = state.rings.owners(place.partition, state.tables[place.table].placement)
+        return tuple([node for node in owners if node != state.me])
+
+    def list_holders(self, place: Place) -> tuple[NodeId, ...]:
+        """Return the other members that may have a copy, beginning with the owners."""
+        members = self._safety.of((place.partition, self._state.tables[place.table].placement))
+        return tuple(dict.fromkeys([*self.list_co_owners(place), *members]))
+
+    def begin(
+        self,
+        place: Place,
+        rows: Rows,
+        over_ms: int,
+        reap: Callable[[Extended], list[Effect]],
+        now_ms: float,
+    ) -> list[Effect]:
+        """Find the entries that outlive `over_ms`, a time that has passed on every clock."""
+        holders, co_owners = self.list_holders(place), self.list_co_owners(place)
+
+        def finish(found: _Found) -> list[Effect]:
+            return reap(self._find_extended(found, over_ms))
+
+        read_owners = partial(self._read, co_owners, finish, now_ms + TIMEOUT_MS)
+        then = finish if holders == co_owners else read_owners
+        return self._read(holders, then, now_ms, {key: [data] for key, data in rows})
+
+    def _read(
+        self, nodes: tuple[NodeId, ...], then: _Then, now_ms: float, known: _Found
+    ) -> list[Effect]:
+        """Add the copies of these nodes and the local ones. Drop the items that any refuses."""
+
+        def collect(items: dict[ItemKey, Copies]) -> list[Effect]:
+            found: _Found = {}
+            for key, copies in items.items():
+                local, refusal = self._read_local(key)
+                if len(copies) == len(nodes) and not refusal:
+                    found[key] = [*known[key], *filter(None, (local, *copies.values()))]
+            return then(found) if found else []
+
+        if not nodes:
+            return collect({key: {} for key in known})
+        digests = [copies[0][:DIGEST_BYTES] for copies in known.values()]
+        request = partial(CopyGets, COPY_GETS, epoch=self._state.rings.epoch)
+        return [self._check.begin((*known,), digests, nodes, collect, now_ms, request)]
+
+    def _find_extended(self, found: _Found, over_ms: int) -> Extended:
+        join, extended = partial(merge, rule="crdt", window=self._state.window), Extended()
+        for key, copies in found.items():
+            with suppress(CorruptData):
+                records = map(decode_record, dict.fromkeys(copies))
+                merged = align_expiries(reduce(join, records, EMPTY_RECORD))
+                entries = {value.operation for value in merged.values}
+                extended[key] = entries - expired_operations(merged, over_ms)
+        return extended
+
+    def _read_local(self, key: ItemKey) -> tuple[bytes | None, str]:
+        state = self._state
+        is_known = partition_of_key(key) < state.rings.ring.partitions
+        if not is_known or table_of_key(key) not in state.tables:
+            return None, "unknown table or partition"
+        return self._hints.everything(key)
+
+    def _on_request(self, source: NodeId, request: CopyGets, now: Instant) -> Sequence[Effect]:
+        found: list[bytes | None] = []
+        refused, size = [], 0
+        for at, key in enumerate(request.keys):
+            data, refusal = self._read_local(key)
+            if refusal or request.epoch != self._state.rings.epoch:
+                refused.append(at)
+            found.append(data[:DIGEST_BYTES] if data and at < request.brief else data)
+            if (size := size + len(found[-1] or b"")) > BYTES_AT_ONCE_TARGET:
+                break
+        return [Send(source, ReplicaRecords(REPLICA_RECORDS, request.id, (*found,), (*refused,)))]
