@@ -109,7 +109,7 @@ def test_transactional_items_expire_during_a_ring_change(monkeypatch: pytest.Mon
         async with run_upkeep(simulation, Counter()):
             until = db.transactions._engine.store.wall_ms() // 1000 + 5
             for number in range(20):
-                await table.put(f"k{number}", {"until": until, "text": EXPIRING})
+                await table.put(f"k{number}", {"until": until, "text": EXPIRING * number})
             monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
             assert (await db.change_members("leave", "n3")).verdict == "won"
             await table.put("k0", {"until": until + 3600})

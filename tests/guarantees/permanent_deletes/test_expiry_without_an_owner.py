@@ -8,10 +8,17 @@ from membership_cluster import N1, N2, N3, N4, MembershipCluster
 
 from dynamo.config import builtin
 from dynamo.crdt.entries import Entry, Kind, Removal, encode_changes
-from dynamo.messages.batch import REPLICA_GETS, ReplicaGets
+from dynamo.messages.batch import REPLICA_GETS, CopyGets, ReplicaGets
 from dynamo.messages.downgrade import downgrade_for_client
 from dynamo.messages.events import Tick
-from dynamo.messages.kv import FAILED, REPLICA_GET, REPLICA_REFUSED, ReplicaGet, ReplicaPut
+from dynamo.messages.kv import (
+    FAILED,
+    REPLICA_GET,
+    REPLICA_PUT,
+    REPLICA_REFUSED,
+    ReplicaGet,
+    ReplicaPut,
+)
 from dynamo.messages.registry import parse
 from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.messages.ttl import TOUCH, Touch
@@ -25,6 +32,8 @@ from dynamo.storage.table.port import MemoryTable
 from dynamo.strong.register import ANY_VERSION
 from dynamo.testing.cluster.disk import SimulatedFiles
 from dynamo.testing.cluster.in_memory import address_of
+from dynamo_node.api.console.data.items import ItemCopies, ReplicaCopy
+from dynamo_node.api.console.views.replicas import compare_replicas
 
 pytestmark = pytest.mark.slow
 
@@ -258,6 +267,50 @@ def test_a_change_extends_entries_that_its_coordinator_never_had(writer, monkeyp
     cluster.run(4000)
     assert cluster.count(VALUE, owners) == cluster.count(b"second", owners) == 3
     assert len(cluster.fetch("crdt").payloads) == 2
+
+
+def test_a_change_that_moves_from_a_hint_to_an_owner_during_the_check_is_found(monkeypatch):
+    cluster, receive, delayed = Cluster(5), Cluster.receive, []
+    partition, key = cluster.place(KEY, TABLES["crdt"])
+    owners = cluster.ring.preference_list(partition, 3)
+    fallback = next(node for node in cluster.cores if node not in owners)
+    cluster.partition_network(fallback)
+    cluster.run(200)
+    cluster.write("crdt", at=owners[0])
+    cluster.write("crdt", value=b"second", at=fallback, ttl_ms=HOUR_MS, w=1)
+
+    def delay(self, envelope):
+        if isinstance(envelope.message, CopyGets) and envelope.to == fallback:
+            delayed.append(envelope)
+            return False
+        return receive(self, envelope)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(HintStore, "page", lambda *_: [])
+        patch.setattr(Cluster, "receive", delay)
+        cluster.partition_network()
+        cluster.run(1500)
+    hints = cluster.cores[fallback].kernel.components.hints
+    (hint,) = hints.page(owners[0], b"")
+    cluster.ask(owners[1], ReplicaPut(REPLICA_PUT, cluster.next_id(), key, hint.record, b""))
+    hints._remove(hint)
+    cluster.receive(delayed[0])
+    cluster.settle()
+    assert cluster.count(VALUE) == 3
+
+
+def test_the_console_shows_a_stripped_replica_as_current():
+    cluster = Cluster()
+    cluster.write("lww")
+    partition, key = cluster.place(KEY, TABLES["lww"])
+    whole, state = cluster.stores[N3].get(key), cluster.cores[N1].kernel.state
+    cluster.stop(N3)
+    cluster.run(1500)
+    copies = ReplicaCopy(N1, True, cluster.stores[N1].get(key)), ReplicaCopy(N3, True, whole)
+    item = ItemCopies(partition, (N1, N3), state.window, copies)
+    (expiry_ms,) = decode_record(whole).expiries.values()
+    view = compare_replicas(item, state.tables[TABLES["lww"]], expiry_ms)
+    assert [replica.state for replica in view.replicas] == ["current"] * 2
 
 
 def test_a_sloppy_change_on_one_owner_extends_the_whole_document():
