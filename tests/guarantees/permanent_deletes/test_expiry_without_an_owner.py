@@ -31,7 +31,7 @@ from dynamo.storage.engine import LogEngine
 from dynamo.storage.table.port import MemoryTable
 from dynamo.strong.register import ANY_VERSION
 from dynamo.testing.cluster.disk import SimulatedFiles
-from dynamo.testing.cluster.in_memory import address_of
+from dynamo.testing.cluster.in_memory import Envelope, address_of
 from dynamo_node.api.console.data.items import ItemCopies, ReplicaCopy
 from dynamo_node.api.console.views.replicas import compare_replicas
 
@@ -292,7 +292,8 @@ def test_a_change_that_moves_from_a_hint_to_an_owner_during_the_check_is_found(m
         cluster.run(1500)
     hints = cluster.cores[fallback].kernel.components.hints
     (hint,) = hints.page(owners[0], b"")
-    cluster.ask(owners[1], ReplicaPut(REPLICA_PUT, cluster.next_id(), key, hint.record, b""))
+    put = ReplicaPut(REPLICA_PUT, cluster.next_id(), key, hint.record, b"")
+    cluster.receive(Envelope(fallback, owners[1], put))
     hints._remove(hint)
     cluster.receive(delayed[0])
     cluster.settle()
