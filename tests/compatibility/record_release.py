@@ -217,6 +217,7 @@ def record_regional(work: Path, output: Path) -> None:
     (output / "regional-state.json").write_text(json.dumps(state, indent=2) + "\n")
     archive(work, output / "regional.tar.xz", "data", ARCHIVE, GATEWAY_BACKUPS, "backup.key")
     with Deployment(work, 3, state["stopped_s"] + 120, PORT, regional=True) as deployment:
+        deployment.environment["SLEPT_S"] = "120"  # A clock jump would add a field to the status.
         deployment.start_nodes()
         save_snapshot(output / "regional-output.json", describe_regional_output(deployment))
 
