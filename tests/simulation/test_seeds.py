@@ -50,5 +50,5 @@ def test_guarantees_hold(first: int, record_property: Callable[[str, object], No
 
 def test_every_kind_of_fault_is_drawn_often() -> None:
     kinds = Counter(kind for seed in range(SEEDS) for kind in draw_config(seed).kinds)
-    assert set(kinds) == {*KINDS, *DiskFaults.SILENT}
+    assert set(kinds) == {*KINDS, *DiskFaults.SILENT, "tables in change"}
     assert min(kinds.values()) >= SEEDS // 5

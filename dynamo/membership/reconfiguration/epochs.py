@@ -143,7 +143,7 @@ class EpochPaxos:
         """`may_follow(before, after)` checks that a topology is a valid successor."""
         self._me, self._state, self._may_follow = me, state, may_follow
         self.round_trips = RoundTrips()
-        self.list_stand_ins: Callable[[], Collection[NodeId]] = tuple
+        self.list_substitutes: Callable[[], Collection[NodeId]] = tuple
         """Returns the reverted members that count in a unanimous round for this node's vote."""
         self._proposal: _Proposal | None = None
         self._proposer: Proposer | None = None
@@ -270,7 +270,7 @@ class EpochPaxos:
         ballot = Ballot(self._counter, *self._me)
         epoch = self.topology.epoch + 1
         groups = self.topology.group_voters()
-        reverted = () if self._is_voter else self.list_stand_ins()
+        reverted = () if self._is_voter else self.list_substitutes()
         self._proposer = Proposer(epoch, ballot, proposal.value, voters, groups, reverted)
         timeout_ms = ATTEMPT_MS * (1 + self._rank()) * 2 ** min(proposal.attempt, DOUBLINGS)
         timeout_ms += ATTEMPT_ROUND_TRIPS * self.round_trips.longest_ms

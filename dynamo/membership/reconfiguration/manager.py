@@ -142,7 +142,7 @@ class ReconfigurationManager(Component):
         """Peers that may yet report this disk as rolled back. NodeCore updates it in place."""
         self.reverted: Collection[NodeId] = ()
         """The members that are rebuilding on images. NodeCore updates it in place."""
-        self._epochs.list_stand_ins = self._list_stand_ins
+        self._epochs.list_substitutes = self._list_substitutes
         self._hints_ended_ms: float | None = None
         self._in_sync = False
         self.adopted: PersistState | None = None
@@ -333,7 +333,7 @@ class ReconfigurationManager(Component):
         self._barrier = self._compute_barrier()
         return effects
 
-    def _list_stand_ins(self) -> Collection[NodeId]:
+    def _list_substitutes(self) -> Collection[NodeId]:
         """Any member, even a joining one or a further worker, may be the last to know an epoch."""
         epoch, me = self.topology.epoch, self._me.node
         others = [node for node in self.topology.members if node != me]

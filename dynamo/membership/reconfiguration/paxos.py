@@ -130,7 +130,7 @@ class Proposer:
         "_groups",
         "_promises",
         "_reverted",
-        "_stand_ins",
+        "_substitutes",
         "_voters",
         "ballot",
         "epoch",
@@ -148,7 +148,7 @@ class Proposer:
     ) -> None:
         """`groups` divides the voters by region. `reverted` members may stand in."""
         self._reverted = reverted
-        self._stand_ins: set[Voter] = set()
+        self._substitutes: set[Voter] = set()
         self.epoch, self.ballot, self.value = epoch, ballot, value
         self._voters = tuple(voters)
         self._groups = groups or [self._voters]
@@ -177,7 +177,7 @@ class Proposer:
         That holds if the voters that had accepted nothing intersect every majority.
         """
         free = {voter for voter, (ballot, _) in self._promises.items() if ballot == NO_BALLOT}
-        return not is_majority(self._groups, set(self._voters) - (free - self._stand_ins))
+        return not is_majority(self._groups, set(self._voters) - (free - self._substitutes))
 
     def accepted(self, message: Accepted) -> Decided | None:
         """Count an acceptance. Return the decision if it completes a majority."""
@@ -193,10 +193,10 @@ class Proposer:
             return eligible
         nodes = [voter.node for voter in voters if voter.node in self._reverted]
         replaced = [voter for voter in self._voters if voter.node in nodes]
-        self._stand_ins.update(replaced)
+        self._substitutes.update(replaced)
         return replaced
 
     def _has_majority(self, voters: Iterable[Voter]) -> bool:
         counted = set(voters)
-        is_unanimous = bool(self._stand_ins) and counted.issuperset(self._voters)
-        return is_unanimous or is_majority(self._groups, counted - self._stand_ins)
+        is_unanimous = bool(self._substitutes) and counted.issuperset(self._voters)
+        return is_unanimous or is_majority(self._groups, counted - self._substitutes)

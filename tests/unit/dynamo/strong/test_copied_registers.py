@@ -85,6 +85,7 @@ def test_non_voter_is_no_source_for_a_new_owner(
     pages = [cluster.cores[third].kernel._replica.scan(to, scan) for to in (second, new_owner)]
     counts = [page.message.whole for page in pages]  # type: ignore[union-attr]
     assert counts == [True, False], "an owner copies from both others, a joining node from any two"
+    epochs.is_epoch_confirmed = True  # as after that request's first phase; its own copy needs it
     decided = Acceptor(TWO, ONE, encode_register(Register(1, b"decided")))
     cluster.stores[leaving].put(register_key(store_key), decided.encoded(), None)
     cluster.stop(leaving)

@@ -21,7 +21,11 @@ def test_quorums_overlap_and_tolerate_a_lost_disk() -> None:
 
 
 def test_every_kind_of_fault_and_every_quorum_is_drawn() -> None:
-    assert {kind for config in CONFIGS for kind in config.kinds} == {*KINDS, *DiskFaults.SILENT}
+    assert {kind for config in CONFIGS for kind in config.kinds} == {
+        *KINDS,
+        *DiskFaults.SILENT,
+        "tables in change",
+    }
     assert {(t.n, t.r, t.w) for config in CONFIGS for t in config.tables} == set(QUORUMS)
     assert all(len(set(config.kinds)) == len(config.kinds) >= KINDS_MIN for config in CONFIGS)
     assert any(set(config.kinds) == set(KINDS) for config in CONFIGS)
