@@ -73,7 +73,8 @@ class Cli:
 
 
 class Grpc:
-    def __init__(self, channel):
+    def __init__(self, channel, node):
+        self.node = node
         self.kv, self.strong = KVStub(channel), StrongKVStub(channel)
         self.tx, self.pipeline = TransactionsStub(channel), PipelineStub(channel)
 
@@ -114,7 +115,11 @@ async def ways():
         me = cluster.config.node("n1")
         await stack.enter_async_context(run_servers(cluster.node("n1"), me))
         async with grpc.aio.insecure_channel(f"127.0.0.1:{me.grpc_port}") as channel:
-            yield {"python": Python(db), "cli": Cli(cluster.seeds), "grpc": Grpc(channel)}
+            yield {
+                "python": Python(db),
+                "cli": Cli(cluster.seeds),
+                "grpc": Grpc(channel, cluster.node("n1")),
+            }
 
 
 async def store(ways, table, key):
@@ -192,6 +197,19 @@ async def test_a_delete_repeated_at_an_owner_that_missed_it_keeps_a_later_value(
             await write(None, written.operation_id)
 
 
+@pytest.mark.parametrize("keys", ["x", "yz"], ids=["single", "batch"])
+async def test_a_delete_removes_a_value_from_a_faster_clock(ways, keys):
+    ahead = OperationIds(len(keys), 500, lambda: time_ns() // 10**6 + 400)
+    other_server = ApiService(ways["grpc"].node, ahead, 100)
+    for key in keys:
+        write = ItemWrite(key.encode(), b"", msgpack.packb("v"))
+        await other_server.put("session", write, WriteOptions(), 20_000)
+    deletes = [{"delete": {"table": "session", "key": key.encode()}} for key in keys]
+    call = ways["grpc"].pipeline.Execute([pipeline.PipelineRequest(operations=deletes)])
+    assert [each async for each in call]
+    assert not any([await ways["python"].has("session", key) for key in keys])
+
+
 @pytest.mark.parametrize("table", TABLES[3:])
 async def test_the_wrong_service_refuses_a_delete(ways, table):
     with pytest.raises(grpc.aio.AioRpcError):
@@ -205,8 +223,9 @@ async def test_a_blind_delete_works_or_is_refused(ways, table):
         with pytest.raises(InvalidRequest, match="omit --blind"):
             await ways["cli"].run("delete", table, "blind", "--blind")
     else:
-        await ways["cli"].run("delete", table, "blind", "--blind")
-        assert not await ways["python"].has(table, "blind")
+        async with asyncio.timeout(20):  # a blind write to `session` wins only with a later stamp
+            while await ways["python"].has(table, "blind"):
+                await ways["cli"].run("delete", table, "blind", "--blind")
 
 
 async def test_json_may_follow_the_command_unless_it_is_a_value(ways):

@@ -7,6 +7,7 @@ matches any ring. Sessions travel in tokens, so consecutive calls may go to diff
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import NamedTuple, TypeVar
 
@@ -307,13 +308,17 @@ class ApiService:
         table = self.find_writable_table(table_name, is_repeatable=bool(write.operation_id))
         w = encode_quorum("w", options.w, table)
         item = (table.id, write.key, write.sort_key)
+        left_ms = start_countdown(timeout_ms)
+        if needs_stamp(table, write.payload, write.context) and not self._is_internal:
+            with suppress(DynamoError):
+                await self.get(table, *item[1:], ReadOptions(), timeout_ms // 4)
+            timeout_ms = left_ms()
         reads_first = needs_read(table, write.payload, write.context)
         identify = self.ids.identify_keyed if reads_first else self.ids.identify
         write_id = identify(write.operation_id, item)
         retried = write_id.is_repeatable
         if table.conflict_rule == "crdt" and increments_counter(write.payload or b""):
             retried = write.retried  # a coordinator rejects a flagged increment that it lacks
-        left_ms = start_countdown(timeout_ms)
         if reads_first:
             how = ReadOptions(strict=options.strict, session=options.session)
             try:
@@ -415,6 +420,14 @@ class ApiService:
 def needs_read(table: TableConfig, payload: bytes | None, context: bytes) -> bool:
     """Return whether a write is a delete that would remove nothing for lack of a context."""
     return payload is None and not context and table.conflict_rule in ("siblings", "crdt")
+
+
+def needs_stamp(table: TableConfig, payload: bytes | None, context: bytes) -> bool:
+    """Return whether a write is a delete that could lose to a value from a slightly faster clock.
+
+    A read first raises this server's stamps above that value's. If it fails, the delete goes on.
+    """
+    return payload is None and not context and table.conflict_rule == "lww"
 
 
 def choose_timeout_ms(remaining_s: float | None, default_ms: int) -> int:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from inspect import unwrap
 
@@ -12,7 +13,7 @@ from dynamo_node.api.grpc.kv import KvServicer, parse_read_options, render_item
 from dynamo_node.api.grpc.pipeline.ordering import Step
 from dynamo_node.api.grpc.pipeline.results import Results
 from dynamo_node.api.grpc.strong import StrongServicer
-from dynamo_node.api.service import ItemWrite, WriteOptions, needs_read
+from dynamo_node.api.service import ItemWrite, ReadOptions, WriteOptions, needs_read, needs_stamp
 
 SINGLES_MAX = 256
 """Unbatched operations in flight for all streams; more wait. Raising it: less room in the node for
@@ -43,7 +44,7 @@ class StepExecutor:
         """Record a result or an error for each operation of the step."""
         if len(step.requests) == 1:
             await self._run_single(step, 0, results, left_ms)
-        elif rest := await self._run_batch(step, results, left_ms()):
+        elif rest := await self._run_batch(step, results, left_ms):
             await asyncio.gather(*[self._run_single(step, at, results, left_ms) for at in rest])
 
     async def _run_single(
@@ -58,7 +59,9 @@ class StepExecutor:
         except DynamoError as error:
             results.set_error(index, request, error)
 
-    async def _run_batch(self, step: Step, results: Results, timeout_ms: int) -> Sequence[int]:
+    async def _run_batch(
+        self, step: Step, results: Results, left_ms: Callable[[], int]
+    ) -> Sequence[int]:
         """Return the positions of the operations that need to run alone for their own result."""
         run = self._read if step.kind == "get" else self._write
         try:
@@ -66,7 +69,11 @@ class StepExecutor:
                 table = self._api.find_table(step.items[0][0])
                 if any(needs_read(table, None, each.context) for each in step.requests):
                     return range(len(step.requests))
-            failures = await run(step, results, timeout_ms)
+                if any(needs_stamp(table, None, each.context) for each in step.requests):
+                    keys = [item[1:] for item in step.items]
+                    with suppress(DynamoError):
+                        await self._batches.get(table, keys, ReadOptions(), left_ms() // 4)
+            failures = await run(step, results, left_ms())
         except DynamoError:  # The batch was rejected before any of it was sent.
             return range(len(step.requests))
         for position, error in failures:
