@@ -1,5 +1,6 @@
 """What DynamoDB knows about a table. It is stored as the metadata of the table's catalog entry."""
 
+from collections.abc import Iterable
 from typing import Any, Literal
 
 import msgspec
@@ -106,7 +107,7 @@ class TableDefinition(msgspec.Struct, frozen=True, tag_field="api", tag="dynamod
     origin: Origin | msgspec.UnsetType = msgspec.UNSET
     recovery: Recovery | msgspec.UnsetType = msgspec.UNSET
     attribute_order: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    """The order of `AttributeDefinitions`, unless it is alphabetical."""
+    """The order of `AttributeDefinitions`, unless it is that of `attribute_types`."""
 
     def find_transition(self, table_id: str) -> Transition | None:
         """Return the transition that applies to the table with this definition and id."""
@@ -121,8 +122,14 @@ class TableDefinition(msgspec.Struct, frozen=True, tag_field="api", tag="dynamod
     def list_attributes(self) -> list[str]:
         """Return the names of all key attributes, in the order in which they were defined."""
         types = self.attribute_types
-        names = dict.fromkeys([*(self.attribute_order or ()), *sorted(types)])
+        names = dict.fromkeys([*(self.attribute_order or ()), *types])
         return [name for name in names if name in types]
+
+    def order_attributes(self, names: Iterable[str]) -> "TableDefinition":
+        """Return this definition with its key attributes in that order."""
+        used = msgspec.structs.replace(self, attribute_order=tuple(names)).list_attributes()
+        order = msgspec.UNSET if used == [*self.attribute_types] else tuple(used)
+        return msgspec.structs.replace(self, attribute_order=order)
 
     def to_spec(self) -> TableSpec:
         """Return the catalog entry that implements this definition."""

@@ -56,7 +56,9 @@ async def test_edited_members_are_ignored_and_logged(
                 pass
         structlog.reset_defaults()
         notices.append([log for log in logs if "in cluster.yml" in log["event"]])
-        assert not [log for log in logs if log["log_level"] == "warning"]
+        advice = [log.get("to_apply") for log in logs if log["log_level"] == "warning"]
+        command = "nodes.n1.weight: run `dynamo member commit weight n1 2 --wait`"
+        assert advice == ([[command]] * 3 if config is edited else [])
     assert notices[:2] == [[], []]
     assert len(notices[2]) == 3
     assert "ignoring the members" in notices[2][0]["event"]

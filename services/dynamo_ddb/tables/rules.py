@@ -61,7 +61,7 @@ def define_table(request: Members) -> TableDefinition:
             f"Some AttributeDefinitions are not used. AttributeDefinitions: [{', '.join(types)}], "
             f"keys used: [{', '.join(table.attribute_types)}]"
         )
-    return _apply_options(_order_attributes(table, [*types]), request)
+    return _apply_options(table.order_attributes(types), request)
 
 
 def change_table(old: TableDefinition, request: Members) -> TableDefinition:
@@ -86,7 +86,7 @@ def change_table(old: TableDefinition, request: Members) -> TableDefinition:
             raise ValidationException(f"Table {state}: TableName: {request['TableName']}")
         table = replace(table, stream_view=view)
     table = _apply_options(_change_indexes(table, request), request)
-    table = _order_attributes(table, [*old.list_attributes(), *_parse_attribute_types(request)])
+    table = table.order_attributes([*old.list_attributes(), *_parse_attribute_types(request)])
     if "ProvisionedThroughput" in request and table == old:
         raise ValidationException(
             "The provisioned throughput for the table will not change. The requested value equals "
@@ -103,11 +103,6 @@ def add_tags(old: Mapping[str, str], added: Sequence[Members]) -> dict[str, str]
         raise ValidationException("Duplicate Tag Keys provided as input")
     check_tags(tags := {**old, **new})
     return tags
-
-
-def _order_attributes(table: TableDefinition, names: Sequence[str]) -> TableDefinition:
-    used = replace(table, attribute_order=tuple(names)).list_attributes()
-    return replace(table, attribute_order=UNSET if used == sorted(used) else tuple(used))
 
 
 def _apply_options(table: TableDefinition, request: Members) -> TableDefinition:

@@ -213,4 +213,4 @@ def _define_table(table: Members) -> TableDefinition:
         table_class=table.get("TableClassSummary", {}).get("TableClass"),
         capacity=read_capacity(table) or UNSET,
         is_encrypted="SSEDescription" in table or UNSET,
-    )
+    ).order_attributes(types)
