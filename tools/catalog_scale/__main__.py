@@ -33,19 +33,33 @@ def show(name: str, figures: Any) -> None:
     print(f"{name}: {json.dumps(figures)}", flush=True)
 
 
+def format_row(name: str, first: float, second: float) -> str:
+    return f"{name:62} {first:8.2f} {second:8.2f} {second / first:6.2f}x"
+
+
 def compare(name: str, first: float, second: float, goal: float) -> bool:
     is_met = second <= goal * first
     verdict = "met" if is_met else f"MISSED {goal:g}"
-    print(f"{name:62} {first:8.2f} {second:8.2f} {second / first:6.2f}x {verdict}", flush=True)
+    print(format_row(name, first, second), verdict, flush=True)
     return is_met
 
 
-async def measure_release(revision: str, products: int, scratch: Path) -> float:
-    """Return the CPU seconds of its import, and check its directory under this code."""
+def compare_imports(release: dict[str, float], ours: dict[str, float]) -> bool:
+    """The goal applies to all the work that an import causes. The other rows are for comparison."""
+    for key, end in (("cpu_s", "searchable"), ("settled_cpu_s", "settled")):
+        print(format_row(f"import until {end}, CPU s with idle", release[key], ours[key]))
+    name = "import until settled, CPU s above idle"
+    return compare(name, release["net_cpu_s"], ours["net_cpu_s"], IMPORT_GOAL)
+
+
+async def measure_release(options: argparse.Namespace, scratch: Path) -> dict[str, float]:
+    """Return the figures of its import, and check its directory under this code."""
+    revision, products = options.release, options.products[0]
     with open_release(revision, scratch) as python:
         async with ShopProcess(directory=scratch, python=python) as process:
             shop = MeasuredShop(process, python, scratch)
-            show(f"import of {products:,} by {revision}", imported := await shop.grow(products))
+            imported = await shop.grow_and_settle(products, options.idle_seconds)
+            show(f"import of {products:,} by {revision}", imported)
             order_id = await asyncio.to_thread(buy_product, process, products)
             before = await shop.read_state(order_id)
             await process.stop()
@@ -54,21 +68,23 @@ async def measure_release(revision: str, products: int, scratch: Path) -> float:
                 raise SystemExit(f"the directory of {revision} opened with other data")
             await shop.check_results()
             print(f"the directory of {revision} opened with the same catalog, stock and order")
-    return imported["cpu_s"]
+    return imported
 
 
 async def measure(options: argparse.Namespace, scratch: Path) -> bool:
     small, large = options.products
-    release_s = await measure_release(options.release, small, scratch) if options.release else 0
+    release = await measure_release(options, scratch) if options.release else None
     verdicts, costs, paths = [], list[dict[str, float]](), dict[str, str]()
     async with ShopProcess(directory=scratch) as process:
         shop = MeasuredShop(process, PYTHON, scratch)
         await shop.let_staff_sell()
         for size in (small, large):
-            imported = await shop.grow(size, with_shopper=size == large)
+            if release and size == small:
+                imported = await shop.grow_and_settle(size, options.idle_seconds)
+                verdicts.append(compare_imports(release, imported))
+            else:
+                imported = await shop.grow(size, with_shopper=size == large)
             show(f"import up to {size:,}", imported)
-            if release_s and size == small:
-                verdicts.append(compare("import, CPU s", release_s, imported["cpu_s"], IMPORT_GOAL))
             verdicts.append(not imported.get("failed_pages"))
             await shop.check_results()
             order_id = await asyncio.to_thread(buy_product, process, size)

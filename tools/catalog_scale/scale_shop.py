@@ -24,6 +24,8 @@ from dynamo_shop.util.deadline import Deadline
 TIMEOUT_S, POLL_S = 600, 0.5
 QUIET_SHARE, QUIET_S = 0.2, 3.0
 """An import's work has ended when the shop uses less than this share of a core for this long."""
+DEFERRED_S = 90
+"""Stock timers are due 70 s after their write, and are polled every 15 s."""
 
 
 class MeasuredShop:
@@ -52,6 +54,23 @@ class MeasuredShop:
         cpu_s = read_cpu_s(pids) - before_s + importer_s
         figures |= {"cpu_s": cpu_s, "importer_cpu_s": importer_s}
         figures["cpu_ms_per_product"] = cpu_s * 1000 / len(numbers)
+        return {name: round(value, 2) for name, value in figures.items()}
+
+    async def grow_and_settle(self, products: int, idle_s: float) -> dict[str, float]:
+        """Like `grow`, and also count the timers, events and flushes that the import defers.
+
+        `net_cpu_s` is `settled_cpu_s` less what the shop would have used without the import.
+        """
+        await _wait_until(self._is_quiet)
+        idle_share = await self.measure_idle(idle_s) / 100
+        before_s, started_s = read_cpu_s(pids := self.list_pids()), time.monotonic()
+        figures = await self.grow(products)
+        await asyncio.sleep(DEFERRED_S)
+        await _wait_until(self._is_quiet)
+        cpu_s = read_cpu_s(pids) - before_s + figures["importer_cpu_s"]
+        took_s = time.monotonic() - started_s
+        figures |= {"settled_after_s": took_s, "settled_cpu_s": cpu_s}
+        figures["net_cpu_s"] = cpu_s - idle_share * took_s
         return {name: round(value, 2) for name, value in figures.items()}
 
     async def check_results(self) -> None:

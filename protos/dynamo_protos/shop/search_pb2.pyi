@@ -58,6 +58,7 @@ class SearchRequest(_message.Message):
     USER_ID_FIELD_NUMBER: _builtins.int
     MARKET_FIELD_NUMBER: _builtins.int
     ALL_FACET_VALUES_FIELD_NUMBER: _builtins.int
+    OMIT_FACETS_FIELD_NUMBER: _builtins.int
     query: _builtins.str
     """Plain words, up to 200 characters; there are no operators. Empty matches every product."""
     sort: Global___SearchSort.ValueType
@@ -71,6 +72,8 @@ class SearchRequest(_message.Message):
     """Optional. Applies this market's listings."""
     all_facet_values: _builtins.bool
     """List up to 1,000 values of each facet instead of 30."""
+    omit_facets: _builtins.bool
+    """Leave out the facets and `grouped_total`, which are most of the cost of a broad search."""
     @_builtins.property
     def categories(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Values of one filter are alternatives; all filters must match. Use values as facets spell them."""
@@ -102,10 +105,11 @@ class SearchRequest(_message.Message):
         user_id: _builtins.str = ...,
         market: _builtins.str = ...,
         all_facet_values: _builtins.bool = ...,
+        omit_facets: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["max_price", b"max_price", "min_price", b"min_price"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_facet_values", b"all_facet_values", "attributes", b"attributes", "brands", b"brands", "categories", b"categories", "limit", b"limit", "market", b"market", "max_price", b"max_price", "min_price", b"min_price", "page_token", b"page_token", "query", b"query", "sort", b"sort", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_facet_values", b"all_facet_values", "attributes", b"attributes", "brands", b"brands", "categories", b"categories", "limit", b"limit", "market", b"market", "max_price", b"max_price", "min_price", b"min_price", "omit_facets", b"omit_facets", "page_token", b"page_token", "query", b"query", "sort", b"sort", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -37,7 +37,12 @@ from dynamo_shop.services.catalog.merging import (
     resolve_stamped,
 )
 from dynamo_shop.services.catalog.messages import from_proto, to_proto
-from dynamo_shop.services.catalog.reader import CACHE_TTL_S, CACHED_PRODUCTS_MAX, ProductReader
+from dynamo_shop.services.catalog.reader import (
+    BULK_CHANGES,
+    CACHE_TTL_S,
+    CACHED_PRODUCTS_MAX,
+    ProductReader,
+)
 from dynamo_shop.services.catalog.schedules import (
     SCHEDULES,
     WRITE_CONCURRENCY,
@@ -382,12 +387,14 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
             for (old, new), result in pairs
             if not isinstance(result, DynamoError)
         ]
-        # New products stay out of the cache: a read that misses asks more replicas.
-        self._reader.forget([new.product.product_id for old, new in done if not old.name])
+        if len(done) >= BULK_CHANGES:
+            # An import's new products stay out of the cache: a read that misses asks more replicas.
+            self._reader.forget([new.product.product_id for old, new in done if not old.name])
+            done = [(old, new) for old, new in done if old.name]
         with after_first_write():
             await for_each(
-                [(old, new) for old, new in done if old.name],
-                lambda edit: self._finish_write(edit[0].product_id, *edit, deadline),
+                done,
+                lambda edit: self._finish_write(edit[1].product.product_id, *edit, deadline),
                 WRITE_CONCURRENCY,
             )
             for result in results:

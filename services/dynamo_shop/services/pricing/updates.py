@@ -24,6 +24,9 @@ FEED_PAUSE_S = 2.0
 WAIT_MS, TIMEOUT_MS = 20_000, 5_000
 
 DemandPolicies: TypeAlias = Policy[pricing_pb2.DemandPolicyList, Demands]
+UNSAVED_PRODUCTS_MAX = 10_000
+"""Products without a new price that a restart may read again. Lowering it saves the cursor more
+often, and each such write makes the client split an import's batches into slices."""
 
 
 class PriceUpdater:
@@ -86,7 +89,7 @@ class PriceUpdater:
 
     async def _record_changes(self, cursor: bytes) -> bytes:
         """Record what the feed has after `cursor`, and return the next cursor."""
-        is_behind = False
+        is_behind, unsaved = False, 0
         while True:
             request = catalog_pb2.ListChangesRequest(
                 cursor=cursor, wait_ms=WAIT_MS, only_repriced=True
@@ -96,8 +99,10 @@ class PriceUpdater:
             if changes.products:
                 demands = await self._demands.get(TIMEOUT_MS)
                 await self._history.record(changes.products, demands, self._host.wall_ms())
-            if changes.products or changes.omitted:
+            unsaved += changes.omitted
+            if changes.products or unsaved > (UNSAVED_PRODUCTS_MAX if changes.backfilling else 0):
                 await self._history.save_cursor(cursor)
+                unsaved = 0
             is_behind |= changes.behind
             if not changes.backfilling:
                 if not is_behind:

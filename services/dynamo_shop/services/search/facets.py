@@ -20,6 +20,7 @@ _BROAD_SHARE = 1 / 8
 """Above this share of the index, reading a facet's postings is faster than reading each match."""
 _BUCKETS = 2_000
 _GROUPS = {"groups": {"cardinality": {"field": "group_key"}}}
+_TOTALS = {**_GROUPS, "seen": {"value_count": {"field": "group_key"}}}
 _KEY_LIMIT = 1 << 63
 
 
@@ -32,6 +33,7 @@ class FacetCounts(NamedTuple):
     groups: Counts
     """A variant group counts once."""
     total_groups: int
+    """It has no meaning in a result of `count_one`."""
 
 
 class FacetCounter:
@@ -40,16 +42,36 @@ class FacetCounter:
         self._variants = Query.term_query(schema, "grouped", "yes", "freq")
         self._variant_share = min(1, searcher.doc_freq("grouped", "yes") / (searcher.num_docs or 1))
 
-    def count(
-        self, query: Query, matches: int, facets: Sequence[str], prefix: str, limit: int
+    def count(self, query: Query, matches: int, facets: Sequence[str], limit: int) -> FacetCounts:
+        """Count each facet's most frequent values."""
+        counts = self._count_products(query, self._is_broad(matches), facets, "", limit)
+        return self._add_groups(query, matches, counts, with_total=True)
+
+    def count_one(
+        self, query: Query, matches_min: int, facet: str, prefix: str, limit: int
     ) -> FacetCounts:
-        """Count each facet's most frequent values that start with `prefix`."""
-        counts = self._count_products(query, matches, facets, prefix, limit)
+        """Count a facet's most frequent values that start with `prefix`."""
+        if prefix and matches_min > SAMPLE_PRODUCTS:
+            # A product has one value of an attribute, so their sum saves a pass over the matches.
+            counts = self._count_products(query, True, [facet], prefix, limit)
+            matches = sum(counts[facet].values())
+        else:
+            result: Any = self._searcher.search(query, 1)
+            matches = result.count
+            counts = self._count_products(query, self._is_broad(matches), [facet], prefix, limit)
+        return self._add_groups(query, matches, counts, with_total=False)
+
+    def _is_broad(self, matches: int) -> bool:
+        return matches > max(self._searcher.num_docs * _BROAD_SHARE, SAMPLE_PRODUCTS)
+
+    def _add_groups(
+        self, query: Query, matches: int, counts: Counts, with_total: bool
+    ) -> FacetCounts:
         if not self._variant_share:
             return FacetCounts(counts, counts, matches)
         least = _SEEN_MIN * matches / SAMPLE_PRODUCTS if self._needs_sample(matches) else 0
         common = {f: {v: n for v, n in each.items() if n >= least} for f, each in counts.items()}
-        groups, total = self._count_groups(query, matches, common)
+        groups, total = self._count_groups(query, matches, common, with_total)
         for facet, each in counts.items():
             values = sorted([v for v in each if v not in common[facet]], key=each.__getitem__)
             sums = accumulate(map(each.__getitem__, values))
@@ -63,9 +85,9 @@ class FacetCounter:
         return FacetCounts(counts, groups, total)
 
     def _count_products(
-        self, query: Query, matches: int, facets: Sequence[str], prefix: str, limit: int
+        self, query: Query, is_broad: bool, facets: Sequence[str], prefix: str, limit: int
     ) -> Counts:
-        if matches > max(self._searcher.num_docs * _BROAD_SHARE, SAMPLE_PRODUCTS):
+        if is_broad:
             found = {f: self._searcher.terms_with_prefix(f, prefix, query, limit) for f in facets}
         else:  # all attributes share one field
             sizes = {"size": _BUCKETS if prefix else limit}
@@ -78,19 +100,23 @@ class FacetCounter:
             counts[facet] = dict(sorted(kept, key=lambda each: (-each[1], each[0]))[:limit])
         return counts
 
-    def _count_groups(self, query: Query, products: int, counts: Counts) -> tuple[Counts, int]:
-        """Return the groups of these values, and those of all the query's `products`."""
-        request: dict[str, Any] = {**_GROUPS, "seen": {"value_count": {"field": "group_key"}}}
+    def _count_groups(
+        self, query: Query, products: int, counts: Counts, with_total: bool = False
+    ) -> tuple[Counts, int]:
+        """Return the groups of these values, and on request those of all the query's `products`."""
+        request: dict[str, Any] = dict(_TOTALS) if with_total else {}
         for facet in filter(counts.__getitem__, counts):
             terms = {"field": facet, "size": _BUCKETS, "include": list(counts[facet])}
             request[facet] = {"terms": terms, "aggs": _GROUPS}
-        result = self._searcher.aggregate(self._select(query, products), request)
+        result = self._searcher.aggregate(self._select(query, products), request) if request else {}
         is_sample, grouped = self._needs_sample(products), {f: dict(counts[f]) for f in counts}
         for facet, each in grouped.items():
             for bucket in result[facet]["buckets"] if each else ():
                 if (value := bucket["key"]) in each:
                     seen, groups = bucket["doc_count"], bucket["groups"]["value"]
                     each[value] = _extrapolate(each[value], is_sample, seen, groups)
+        if not with_total:
+            return grouped, 0
         seen, groups = (result[name]["value"] or 0 for name in ("seen", "groups"))
         return grouped, _extrapolate(products, is_sample, int(seen), groups)
 

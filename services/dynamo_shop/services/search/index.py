@@ -53,7 +53,7 @@ class ProductIndex:
             key = hash_key(product.product_id)
             may_exist = self._is_cleared or key in self._changed
             if not may_exist:  # the feed repeats changes, and a commit empties the caches
-                indexed = self.reader.find_product(key)
+                indexed = self.reader.find_product(key) if self.reader.may_have(key) else None
                 if indexed == (None if product.removed else product):
                     continue
                 self._changed.add(key)

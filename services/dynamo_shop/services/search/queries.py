@@ -86,6 +86,10 @@ class IndexReader:
     def __len__(self) -> int:
         return self._searcher.num_docs
 
+    def may_have(self, key: int) -> bool:
+        """Check the term dictionary, which is faster than a search but has removed products too."""
+        return self._searcher.doc_freq("key", key) > 0
+
     def find_product(self, key: int) -> catalog_pb2.Product | None:
         return next(self._load(self._term("key", key), 1), None)
 
@@ -100,7 +104,9 @@ class IndexReader:
         for limit in (FACET_VALUES, ALL_FACET_VALUES):
             self._count_catalog(limit)
 
-    def search(self, criteria: Criteria, best_sellers: Sequence[int]) -> Matches:
+    def search(
+        self, criteria: Criteria, best_sellers: Sequence[int], omit_facets: bool = False
+    ) -> Matches:
         """Find the best matches, and those among `best_sellers`, which ranking may lift."""
         summary, text = search_pb2.SearchResponse(), Query.all_query()
         if criteria.words is not None:
@@ -122,12 +128,14 @@ class IndexReader:
                 popular = Query.term_set_query(self._schema, "key", best_sellers)
                 hits += self._searcher.search(require(query, [popular]), len(best_sellers)).hits
         summary.total = result.count
-        estimate = self._count_facets(text, criteria, summary)
         addresses = [address for _, address in hits]
         read: Any = self._searcher.fast_field_values
         columns: list[Any] = [array("q", read(name, addresses)) for name in KEYS]
         columns += [array("d", read("price", addresses)), array("d", [score for score, _ in hits])]
         candidates = Candidates(*columns)
+        if omit_facets:
+            return Matches(candidates, summary)
+        estimate = self._count_facets(text, criteria, summary)
         summary.grouped_total = len(set(candidates.group_keys))
         if result.count > RESULTS_MAX:
             summary.grouped_total = max(summary.grouped_total, estimate)
@@ -213,7 +221,7 @@ class IndexReader:
             own = [group for group in filtered if group.facet == facet]
             prefixes, found = tuple(group.prefix for group in own), []
             for group in own if "" in prefixes else [None, *own]:
-                counts = self._count(text, criteria, group) if group else shared
+                counts = self._count(text, criteria, group, summary.total) if group else shared
                 found += [
                     search_pb2.FacetCount(
                         value=value, count=n, grouped_count=counts.groups[facet][value]
@@ -225,20 +233,20 @@ class IndexReader:
         return shared.total_groups
 
     def _count(
-        self, text: Query, criteria: Criteria, group: _Group | None, matches: int = 0
+        self, text: Query, criteria: Criteria, group: _Group | None, matches: int
     ) -> FacetCounts:
+        """`matches` is the number of products that pass every filter."""
         limit = ALL_FACET_VALUES if criteria.all_facet_values else FACET_VALUES
         query = self._restrict(text, criteria, ignore=group)
         if query is text and criteria.words is None and not (group and group.prefix):
             return self._count_catalog(limit)
         if group is None:
-            return self._facets.count(query, matches, FACETS, "", limit)
-        result: Any = self._searcher.search(query, 1)
-        return self._facets.count(query, result.count, [group.facet], group.prefix, limit)
+            return self._facets.count(query, matches, FACETS, limit)
+        return self._facets.count_one(query, matches, group.facet, group.prefix, limit)
 
     def _count_catalog(self, limit: int) -> FacetCounts:
         if limit not in self._catalog_counts:
-            counts = self._facets.count(Query.all_query(), len(self), FACETS, "", limit)
+            counts = self._facets.count(Query.all_query(), len(self), FACETS, limit)
             self._catalog_counts[limit] = counts
         return self._catalog_counts[limit]
 

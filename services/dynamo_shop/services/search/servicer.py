@@ -65,7 +65,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         self._prices, self._signals = PriceFilters(host.peers), SignalStore(host)
         self._indexer = Indexer(host.peers, index_directory)
         self._cached_reader: IndexReader | None = None
-        self._matches = Cache[Criteria, Matches](CACHED_SEARCHES_MAX, CACHE_TTL_S)
+        self._matches = Cache[tuple[Criteria, bool], Matches](CACHED_SEARCHES_MAX, CACHE_TTL_S)
         self._rankings = Cache[tuple[str, str, str], Ranking](CACHED_SEARCHES_MAX, CACHE_TTL_S)
 
     async def follow_sources(self) -> None:
@@ -89,10 +89,12 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         criteria = await self._parse_criteria(request, timeout_ms)
         fingerprint = hashlib.sha256(repr(criteria).encode()).hexdigest()[:8]
         position = _parse_token(request.page_token, fingerprint)
-        reader = self._get_reader()
+        reader, omit_facets = self._get_reader(), request.omit_facets
         matches = await self._matches.get(
-            criteria,
-            lambda: asyncio.to_thread(reader.search, criteria, self._signals.list_best_sellers()),
+            (criteria, omit_facets),
+            lambda: asyncio.to_thread(
+                reader.search, criteria, self._signals.list_best_sellers(), omit_facets
+            ),
         )
         ranking_key = (position.ranking_id, fingerprint, request.user_id)
         ranking = self._rankings.peek(ranking_key)
@@ -153,6 +155,8 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
     ) -> Criteria:
         if request.sort not in search_pb2.SearchSort.values():
             raise InvalidArgument("sort", f"unknown sort {request.sort}; see SearchSort")
+        if request.omit_facets and request.all_facet_values:
+            raise InvalidArgument("omit_facets", "give omit_facets or all_facet_values, not both")
         for facet in FACETS:
             if len(getattr(request, facet)) > FILTER_VALUES_MAX:
                 raise InvalidArgument(facet, f"give at most {FILTER_VALUES_MAX} {facet}")

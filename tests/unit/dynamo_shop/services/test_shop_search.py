@@ -412,3 +412,22 @@ def test_a_broad_search_counts_products_exactly_and_samples_only_common_groups(
     assert [each.count for each in summary.brands] == [2_991, 8][: 2 - len(categories)]
     for estimate in (summary.grouped_total, common.grouped_count):
         assert estimate == pytest.approx(1_498, rel=0.1)
+
+
+async def test_omitting_facets_changes_neither_the_hits_nor_later_searches(shop: Any) -> None:
+    bare, full = await search(shop, "mug", omit_facets=True), await search(shop, "mug")
+    assert (bare.hits, bare.total) == (full.hits, 3)
+    assert (len(bare.brands), len(full.brands)) == (0, 2)
+    both = search(shop, omit_facets=True, all_facet_values=True)
+    assert (await refusal(both)).code == "INVALID_ARGUMENT"
+
+
+async def test_a_broad_filter_counts_the_other_values_of_its_attribute(
+    shop: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(facets, "SAMPLE_PRODUCTS", 1)
+    await put_products(shop, product("cap", "Cap", attributes={"color": "red"}))
+    await eventually(lambda: find(shop, "cap"))
+    found = await search(shop, attributes=["color:red"])
+    counts = [(each.value, each.count, each.grouped_count) for each in found.attributes]
+    assert counts == [("color:red", 2, 2), ("color:blue", 1, 1)]

@@ -33,7 +33,7 @@ async def count_unpacked(view: View, ids: list[str]) -> Mapping[str, int] | None
 async def show_stock(view: View) -> Response:
     query, next_token = view.query.get("q", "").strip(), ""
     if query:
-        found = await view.run(SEARCH, query=query, page_token=view.page_token)
+        found = await view.run(SEARCH, query=query, page_token=view.page_token, omit_facets=True)
         ids, next_token = [hit.product.product_id for hit in found.hits], found.next_page_token
         stocks = (await view.run(GET_AVAILABILITY, product_ids=ids)).stocks if ids else []
     else:

@@ -55,7 +55,9 @@ async def show_products(view: View) -> Response:
     if query := view.query.get("q", "").strip():
         exact, found = await asyncio.gather(
             _find_stored(view, query),
-            view.run(SEARCH, query=query, limit=PAGE_LENGTH, page_token=view.page_token),
+            view.run(
+                SEARCH, query=query, limit=PAGE_LENGTH, page_token=view.page_token, omit_facets=True
+            ),
         )
         listed = [*([exact.product] if exact else []), *(hit.product for hit in found.hits)]
         by_id = {each.product_id: each for each in listed if not is_offer(each.product_id)}
