@@ -45,11 +45,16 @@ def compare(name: str, first: float, second: float, goal: float) -> bool:
 
 
 def compare_imports(release: dict[str, float], ours: dict[str, float]) -> bool:
-    """The goal applies to all the work that an import causes. The other rows are for comparison."""
+    """The goal applies to the work that an import causes, of which ours must leave none."""
     for key, end in (("cpu_s", "searchable"), ("settled_cpu_s", "settled")):
         print(format_row(f"import until {end}, CPU s with idle", release[key], ours[key]))
+    print(
+        f"{'timers left, whose work is not counted':62}",
+        *(f"{each['timers_left']:8,}" for each in (release, ours)),
+    )
     name = "import until settled, CPU s above idle"
-    return compare(name, release["net_cpu_s"], ours["net_cpu_s"], IMPORT_GOAL)
+    is_met = compare(name, release["net_cpu_s"], ours["net_cpu_s"], IMPORT_GOAL)
+    return is_met and not ours["timers_left"]
 
 
 async def measure_release(options: argparse.Namespace, scratch: Path) -> dict[str, float]:

@@ -16,9 +16,11 @@ from scale_products import SHORT, choose_last, write_products
 
 from dynamo_bench.harness.cpu import list_process_tree, read_cpu_s
 from dynamo_bench.shop.process import ShopProcess
+from dynamo_client import connect
 from dynamo_shop.domain.products.samples import read_sample_products
 from dynamo_shop.runtime.peers import Peers, call_with_retries
 from dynamo_shop.runtime.transport.rpcs import find_rpc
+from dynamo_shop.store.timers import TIMERS
 from dynamo_shop.util.deadline import Deadline
 
 TIMEOUT_S, POLL_S = 600, 0.5
@@ -60,6 +62,7 @@ class MeasuredShop:
         """Like `grow`, and also count the timers, events and flushes that the import defers.
 
         `net_cpu_s` is `settled_cpu_s` less what the shop would have used without the import.
+        Both lack the work of `timers_left`: release 0.5.0 fires only a few hundred in each poll.
         """
         await _wait_until(self._is_quiet)
         idle_share = await self.measure_idle(idle_s) / 100
@@ -71,6 +74,7 @@ class MeasuredShop:
         took_s = time.monotonic() - started_s
         figures |= {"settled_after_s": took_s, "settled_cpu_s": cpu_s}
         figures["net_cpu_s"] = cpu_s - idle_share * took_s
+        figures["timers_left"] = await self._count_stock_timers()
         return {name: round(value, 2) for name, value in figures.items()}
 
     async def check_results(self) -> None:
@@ -161,6 +165,11 @@ class MeasuredShop:
             figures["failed_pages"] = sum(not page.is_success for page in pages)
             figures["slowest_page_s"] = max(page.elapsed.total_seconds() for page in pages)
         return figures
+
+    async def _count_stock_timers(self) -> int:
+        async with connect(",".join(self._process.facts["seeds"])) as database:
+            timers = database.table(TIMERS.name).scan()
+            return sum([each.key.startswith(b"stock-level/") async for each in timers])
 
     async def _is_indexed(self) -> bool:
         status = await self._call("search.GetIndexStatus")
