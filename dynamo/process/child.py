@@ -6,13 +6,14 @@ Threads drain the pipes, so a busy or blocked event loop never stalls the child.
 import asyncio
 import json
 import os
+import signal
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
-from signal import SIGKILL, SIGTERM, Signals
+from signal import SIGTERM, Signals
 from subprocess import DEVNULL, PIPE, STDOUT, Popen
 from threading import Thread
 from typing import IO, Any
@@ -107,7 +108,7 @@ class ChildProcess:
         self.signal(SIGTERM)
         with suppress(TimeoutError):
             return await asyncio.wait_for(self.wait(), timeout_s)
-        self.signal(SIGKILL)
+        self.signal(signal.SIGKILL)  # Windows lacks it, and its clients import this module.
         return await self.wait()
 
     def _read_lines(self, pipe: IO[bytes], on_line: LineHandler) -> None:

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.process.child import describe_exit, python_command
+from dynamo.process.platforms import require_posix
 from dynamo.process.workers.cores import count_workers
 from dynamo_client._cluster.seeds import Seed
 from dynamo_client.backups.processes.channel import (
@@ -52,6 +53,8 @@ def choose_processes(db: Database | None, wanted: int | None, data_bytes: int) -
     """Return `wanted`, or a number that suits the cores and the data. Raises InvalidRequest."""
     is_embedded = db is not None and db._embedded is not None
     if wanted is None:
+        if sys.platform == "win32":
+            return 1
         # In a server that embeds Python, `sys.executable` is that server.
         if is_embedded or "python" not in os.path.basename(sys.executable or ""):
             return 1
@@ -60,6 +63,8 @@ def choose_processes(db: Database | None, wanted: int | None, data_bytes: int) -
         raise InvalidRequest(f"processes must be 1 to {PROCESS_COUNTS[-1]}, not {wanted!r}")
     if wanted > 1 and is_embedded:
         raise InvalidRequest(f"an embedded store cannot use {wanted} processes; omit the option")
+    if wanted > 1:
+        require_posix(f"processes={wanted}", InvalidRequest)
     return wanted
 
 
