@@ -60,7 +60,7 @@ def write_store_config(layout: ShopLayout) -> Path | None:
         "tables": tables,
         "timing": {"preset": "local"},
     }
-    file = layout.run / "store.yml"
+    file = layout.directory / ".store.yml"  # generated at each start
     file.write_text(yaml.safe_dump(config, sort_keys=False), encoding="utf-8")
     return file
 
