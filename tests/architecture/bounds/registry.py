@@ -882,6 +882,7 @@ OTHER_LIMITS: dict[str, str] = {
     **DDB_OTHER_LIMITS,
     **SHOP_ORDERS_OTHER_LIMITS,
     "dynamo_shop.gateway.route:Route.body_bytes_max": "an upload route's own body limit",
+    "dynamo_shop.services.pricing.updates:UNSAVED_PRODUCTS_MAX": "size of a batch of work",
     **SHOP_OTHER_LIMITS,
     **SHOP_DATA_OTHER_LIMITS,
     **SHOP_FULFILMENT_OTHER_LIMITS,
