@@ -37,6 +37,7 @@ from dynamo_client._cluster.connections import JITTER
 from dynamo_client._cluster.system_clocks import read_suspended_s, read_wall_offset_ms
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
 from dynamo_client._runtime.exit_guard import guard_exit, watch_block
+from dynamo_client.caching.own_writes import invalidate_all
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import LeaseLost as LeaseLost
 from dynamo_client.errors import OutcomeUnknown
@@ -200,6 +201,7 @@ class Lock:
                 await self._resolve_put()
                 await self._delete()
             raise
+        invalidate_all()  # the previous holder may have written to any table
         self._loss = None
         self._renewer = loop.create_task(self._keep_renewing(), name="dynamo-lock")
 

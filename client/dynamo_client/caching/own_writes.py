@@ -48,6 +48,12 @@ def invalidate_table(table: str) -> None:
         CACHED_SINCE_S[table] = time.monotonic()
 
 
+def invalidate_all() -> None:
+    """Invalidate every cache of this process, including the reads in flight."""
+    for table in list(CACHED_SINCE_S):
+        invalidate_table(table)
+
+
 def find_recent_w(table: str, marks: list[WriteMark], default: int) -> int | None:
     """Return the lowest W with which these items may just have been written, or None."""
     since_s, opened = time.monotonic() - RECENT_S, WriteMark(CACHED_SINCE_S[table], inf)
