@@ -171,6 +171,11 @@ class TableConfig:
         """Responses needed in addition to R and W while N changes (dynamo.model.schema)."""
         return 0
 
+    @cached_property
+    def n_least(self) -> int:
+        """The N to which R and W refer: while N changes, the smaller of the two."""
+        return self.n - self.extra
+
     @property
     def w_least(self) -> int:
         """The minimum number of owners that hold an acknowledged write."""
@@ -179,7 +184,7 @@ class TableConfig:
     @property
     def r_overlapping(self) -> int:
         """The smallest R that overlaps every write quorum."""
-        return max(self.n - self.w_least + 1 - self.extra, 1)
+        return max(self.n_least - self.w_least + 1, 1)
 
     def validate(self) -> None:
         """Raise ConfigError unless 1 <= R, W <= N and every field is legal."""

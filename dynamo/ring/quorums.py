@@ -37,6 +37,10 @@ class OwnerQuorum:
         """How many replicas it may take to replace a slow one: one in each ring."""
         return len(self.sides) or 1
 
+    def is_any(self, count: int) -> bool:
+        """Return whether any `count` owners are a quorum, so that a fast path may just count."""
+        return not self.sides and count >= self.needed
+
     def with_fallbacks(self, fallbacks: tuple[NodeId, ...]) -> "OwnerQuorum":
         """Return the quorum of a sloppy read, in which a fallback's hint counts in each ring."""
         return OwnerQuorum(self.needed, tuple([(at + fallbacks, size) for at, size in self.sides]))

@@ -52,6 +52,7 @@ class FirstRound:
         self._sent_ms = self._hedge_ms = self._slowest_ms = self._rtt_ms = 0.0
         self._links: list[Link] = []
         self._ranked_for: tuple[object, ...] = ()
+        """All that the quorum and the ranking depend on. A moving partition has more owners."""
         self._reads_left = 0
         self._has_spare_owner = False
 
@@ -140,13 +141,17 @@ class FirstRound:
     ) -> int:
         """Choose the owners. Return the timeout to send them, or 0 unless they are all healthy."""
         router, calls, now_ms = self._router, self._calls, self._calls.now_ms()
-        if now_ms >= deadline_ms or table.extra:  # while N changes, R owners are no quorum
+        if now_ms >= deadline_ms:
             return 0
         n, partial_table = table.serving, table.id if r + table.w <= table.n else None
-        ranked_for = calls.changes, n, r, partial_table, router.owner_set(partition, n)
+        owners = router.owner_set(partition, n)
+        ranked_for = calls.changes, n, table.n_least, r, partial_table, owners
         if not self._reads_left or ranked_for != self._ranked_for:
             self._reads_left = 0
-            if not self._choose_owners(partition, n, r, partial_table, now_ms):
+            quorum = router.view.rings.quorum(partition, table, n, r)
+            if not (
+                quorum.is_any(r) and self._choose_owners(partition, n, r, partial_table, now_ms)
+            ):
                 return 0
             self._ranked_for, self._reads_left = ranked_for, READS_PER_RANKING
         self._id, self._sent_ms, hedging = calls.reserve_id(), now_ms, calls.hedging
@@ -160,8 +165,6 @@ class FirstRound:
         self, partition: PartitionId, n: int, r: int, partial_table: TableId | None, now_ms: float
     ) -> bool:
         router = self._router
-        if router.view.rings.target is not None:  # otherwise any R are a quorum
-            return False
         if len(router.owners(partition, n)) != count_owners(n):
             return False
         best = rank_owners(router, partition, n, [], now_ms, partial_table)
