@@ -24,6 +24,8 @@ from dynamo.wire.tls.errors import PeerWithoutTls
 
 LOOPBACK: Final = "127.0.0.1"
 ACCEPT_BACKLOG: Final = 256
+SHUTTING_DOWN: Final = "shutting down"
+"""The reason in the goodbye of a process that stops."""
 
 Wrapper = Callable[[asyncio.Protocol], asyncio.Protocol]
 """Puts TLS between a socket and its protocol."""
@@ -69,7 +71,7 @@ class LinkSet:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self.close("shutting down")
+        await self.close(SHUTTING_DOWN)
 
     async def listen(self, host: str = LOOPBACK, port: int = 0, tls: Wrapper | None = None) -> int:
         """Accept connections, each through `tls`, and return the port; 0 picks a free one."""

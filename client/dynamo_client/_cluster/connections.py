@@ -5,7 +5,8 @@
       └─────────────────────────────────────┘
 
 A short-lived link is redialed only after the backoff, to avoid a tight loop against a node that
-accepts connections and then closes them.
+accepts connections and then closes them. When a node shuts down, the backoff of the others ends: in
+a rolling restart, the previous node has just returned.
 """
 
 import asyncio
@@ -25,6 +26,7 @@ from dynamo.operations.backoff import Backoff
 from dynamo.security.access_keys import AccessKey
 from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message, reason_of
+from dynamo.wire.endpoints import SHUTTING_DOWN
 from dynamo.wire.in_process import Attachment
 from dynamo.wire.tls import Credentials
 from dynamo_client._cluster.clones import CloneGuard
@@ -359,8 +361,19 @@ class ConnectionPool:
         peer.reason = "" if was_stable and self.is_kept(peer.node) else cause
         if peer.is_undecided:
             self._undecided.add(peer.node)
+        if cause.endswith(SHUTTING_DOWN):
+            self._redial_others(peer)
         self._listener.on_link_lost(peer, cause)
         self._notify()
+
+    def _redial_others(self, stopped: Peer) -> None:
+        """Dial the other unreachable members now. Requests wait for that only without any link."""
+        has_link = self.has_link()
+        for node in sorted(self.unreachable() - {stopped.node}):
+            if not has_link:
+                self.peers[node].reason = ""
+                self._undecided.add(node)
+            self._restart_redial(self.peers[node])
 
 
 def client_hello(access_key: AccessKey | None = None) -> Hello:
