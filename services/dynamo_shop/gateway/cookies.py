@@ -18,11 +18,15 @@ from dynamo_shop.gateway.scope import COOKIES
 ACCESS, REFRESH, GUEST = "shop_access", "shop_refresh", "shop_guest"
 RETIRED = "shop_retired"
 """Former guest cookies whose carts may have lines on a replica that was missing."""
+SIGNED_OUT = "shop_signed_out"
+"""The ids of sessions whose revocation is not confirmed. An id alone cannot be used to log in."""
 CSRF_HEADER, CSRF_FIELD = "x-csrf-token", "csrf_token"
 SIGNATURE_FIELD = "csrf_signature"
 LIFETIME_S = 30 * 24 * 3600
 RETIRED_MAX = 4
 """Each costs reads at every use of the cart. Beyond this, the oldest is no longer merged."""
+SIGNED_OUT_MAX = 4
+"""Each costs a call per request. Beyond this, only the gateway remembers the oldest."""
 
 
 class Cookies:
@@ -63,6 +67,15 @@ class Cookies:
         """Remember the guest cookie, which the caller then replaces."""
         kept = [*self.list_retired(), (now_ms, self.get(GUEST))][-RETIRED_MAX:]
         self.set(RETIRED, "|".join(f"{time_ms}:{secret}" for time_ms, secret in kept))
+
+    def list_signed_out(self) -> list[str]:
+        """Return the ids of the sessions that may still need revoking, the oldest first."""
+        return re.findall("[0-9a-f]{32}", self.get(SIGNED_OUT))[-SIGNED_OUT_MAX:]
+
+    def mark_signed_out(self) -> None:
+        """Remember the session of the login cookies, which the caller then deletes."""
+        ids = [*self.list_signed_out(), self.session_id]
+        self.set(SIGNED_OUT, "|".join(ids[-SIGNED_OUT_MAX:]))
 
     @property
     def session_id(self) -> str:

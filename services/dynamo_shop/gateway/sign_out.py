@@ -39,10 +39,13 @@ async def _end_browser_login(visit: Visit) -> None:
         verifier = gateway.verifiers.peek(None)
         if verifier and (claims := verifier.verify(token, now_ms=0)):
             gateway.revocations.schedule(claims.session_id)
+        elif session_id:
+            gateway.revocations.schedule_unchecked(session_id)
+        if session_id:
+            cookies.mark_signed_out()
     else:
         is_cart_retired = await _retire_cart(visit)
-        if session_id:
-            await gateway.revocations.revoke(session_id)
+        await gateway.revocations.revoke_login(cookies)
     if cookies.get(GUEST) and not is_guest(visit.user_id or read_unverified_user_id(token)):
         if not is_cart_retired:
             cookies.retire_guest(gateway.wall_ms())

@@ -138,6 +138,7 @@ class Gateway:
                 is_read = read_only or connection.scope.get("method") in ("GET", "HEAD")
                 can_repeat = action == "use_cart" or (action == "browse" and is_read)
                 try:
+                    await self.revocations.resume(visit.cookies)
                     with (
                         visit.quorum.watching(visit.check_silence) if can_repeat else nullcontext()
                     ):
@@ -416,8 +417,7 @@ class Visit:
             await self.retire_guest_cart(target)
             self.cookies.rotate_guest()  # or a copy from a revoked login could fill the cart
         if browser:
-            if replaced := self.cookies.session_id:  # signing out could no longer end it
-                await self.gateway.revocations.revoke(replaced)
+            await self.gateway.revocations.revoke_login(self.cookies)  # its cookies are replaced
             await self._keep(tokens)
 
     def forget_session(self) -> None:

@@ -19,9 +19,16 @@ SHOP_GATEWAY: tuple[Bound, ...] = (
     Bound(
         "revocations that wait for the store",
         ("dynamo_shop.gateway.revocations:PENDING_MAX",),
-        "a further one is tried once, and a warning is logged",
+        "a further one is retried only by its browser's requests",
         "",
         "unit/dynamo_shop/gateway/test_storefront_sign_out.py::test_pending_revocations_are_bounded",
+    ),
+    Bound(
+        "unconfirmed revocations that a browser remembers",
+        ("dynamo_shop.gateway.cookies:SIGNED_OUT_MAX",),
+        "only the gateway retries the oldest",
+        "",
+        "unit/dynamo_shop/gateway/test_storefront_sign_out.py::test_a_browser_remembers_few_sessions",
     ),
     Bound(
         "retired guest carts of a browser",

@@ -10,6 +10,10 @@ NOTICES = {
     "removed": "Removed.",
     "registered": "Welcome! Your account is ready.",
     "signed_out": "You are signed out.",
+    "signed_out_here": (
+        "You are signed out of this browser, but the shop could not end your session yet. "
+        "It keeps trying. To make sure, visit the shop again later from this browser."
+    ),
     "password": "Your password is changed. Sign in with the new one.",
     "reset_sent": "If that address has an account, a link to reset its password is on its way.",
     "link_sent": "A link is on its way. Open it to confirm the address.",

@@ -11,10 +11,10 @@ from shop_gateway import PASSWORD, Web
 from shop_pages import Shopper, running_storefront
 
 from dynamo.errors import Code, Failure
-from dynamo_protos.shop.session_pb2 import SESSION_STATE_REVOKED
+from dynamo_protos.shop.session_pb2 import SESSION_STATE_ACTIVE, SESSION_STATE_REVOKED
 from dynamo_shop.domain.errors import Busy
 from dynamo_shop.gateway import revocations
-from dynamo_shop.gateway.cookies import ACCESS, GUEST, REFRESH
+from dynamo_shop.gateway.cookies import ACCESS, GUEST, REFRESH, SIGNED_OUT, SIGNED_OUT_MAX
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.store.coalescer import WriteCoalescer
@@ -59,7 +59,7 @@ def remove_quorum(patch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("path", ["/logout", "/api/auth/logout"])
-@pytest.mark.parametrize("fault", ["quorum", "overload", "rate limit"])
+@pytest.mark.parametrize("fault", ["quorum", "overload", "rate limit", "rate limit, no keys"])
 async def test_cookies_are_deleted_and_the_session_ends(web: Web, fault: str, path: str) -> None:
     ann = await Shopper(web).register("ann")
     session_id, token = get_session_id(ann), ann.page.find_form("/logout")[1]["csrf_token"]
@@ -70,11 +70,36 @@ async def test_cookies_are_deleted_and_the_session_ends(web: Web, fault: str, pa
             patch.setattr(web.gateway.bulkheads, "admit", fail_with(Busy()))
         else:
             patch.setattr(web.gateway.rate_limit, "check", fail_with(HttpError(429, "", "")))
+        if fault.endswith("no keys"):
+            web.gateway.verifiers.clear()
         headers = {"x-csrf-token": token}
         response = await ann.client.post(path, headers=headers, follow_redirects=False)
     assert response.status_code == (303 if path == "/logout" else 200)
     assert not {ACCESS, REFRESH, GUEST} & set(ann.client.cookies)
     await wait_until_revoked(web, session_id)
+
+
+async def test_another_gateway_finishes_a_revocation_that_reached_no_replica(web: Web) -> None:
+    ann = await Shopper(web).register("ann")
+    session_id = get_session_id(ann)
+    web.gateway.revocations = revocations.Revocations(Peers())
+    assert "could not end your session yet" in (await ann.submit("/logout")).text
+    assert (await web.call("session.Get", session_id=session_id)).state == SESSION_STATE_ACTIVE
+    web.gateway.revocations = revocations.Revocations(web.gateway.peers)
+    kept = ann.client.cookies[SIGNED_OUT]
+    for forged in kept, f"{kept}.":
+        response = await web.guest().get("/api/me", headers={"cookie": f"{REFRESH}={forged}"})
+        assert response.status_code == 401
+    await ann.open("/")
+    assert (await web.call("session.Get", session_id=session_id)).state == SESSION_STATE_REVOKED
+    assert SIGNED_OUT not in ann.client.cookies
+
+
+async def test_a_browser_remembers_few_sessions(web: Web) -> None:
+    ids = [f"{number:032x}" for number in range(SIGNED_OUT_MAX + 1)]
+    web.gateway.revocations = queue = revocations.Revocations(Peers())
+    await web.guest().get("/api/me", headers={"cookie": f"{SIGNED_OUT}={'|'.join(ids)}"})
+    assert [id for id in ids if queue.is_pending(id)] == ids[1:]
 
 
 async def test_bearer_token_is_revoked_after_an_outage(web: Web) -> None:
@@ -138,5 +163,8 @@ async def test_password_is_kept_if_its_sessions_cannot_be_ended(web: Web) -> Non
 async def test_pending_revocations_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(revocations, "PENDING_MAX", 2)
     queue = revocations.Revocations(Peers())
+    for id in "xyz":
+        queue.schedule_unchecked(id)
+    assert [queue.is_pending(id) for id in "xyz"] == [True, True, False]
     assert not any([await queue.revoke(id) for id in "abc"])
     assert [queue.is_pending(id) for id in "abc"] == [True, True, False]

@@ -67,7 +67,8 @@ async def sign_out(view: View) -> Response:
         if error.reason != "UNAUTHENTICATED":  # another tab has already signed out
             raise
     view.visit.cookies.set(CURRENCY, "")
-    return view.redirect("/", "signed_out")
+    is_pending = view.visit.cookies.list_signed_out()
+    return view.redirect("/", "signed_out_here" if is_pending else "signed_out")
 
 
 async def choose_currency(view: View) -> Response:

@@ -24,8 +24,8 @@ async def request_reset(view: View) -> Response:
 
 async def reset_password(view: View) -> Response:
     await view.run(RESET_PASSWORD, token=_read_token(view), new_password=view.form["new_password"])
-    if session_id := view.visit.cookies.session_id:  # it may belong to another account
-        await view.visit.gateway.revocations.revoke(session_id)
+    # The browser's login may belong to another account.
+    await view.visit.gateway.revocations.revoke_login(view.visit.cookies)
     view.visit.forget_session()
     return view.redirect("/login", "password")
 
