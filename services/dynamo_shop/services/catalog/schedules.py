@@ -5,7 +5,8 @@ ordinary edit. A change applies only while the product has one of its schedule's
 price is a later decision by staff. Reads apply a change whose timer is late.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
 
 from dynamo_client import Write
@@ -33,6 +34,12 @@ class PriceSchedule(NamedTuple):
     first_price: Money
     changes: tuple[tuple[int, Money], ...]
     """The time in Unix ms and the new price, earliest first."""
+
+    def cover(self, price: Money) -> "PriceSchedule":
+        """Return a schedule that also applies to `price`, by listing it as a past change."""
+        if price in (NO_PRICE, self.first_price, *dict(self.changes).values()):
+            return self
+        return self._replace(changes=((0, price), *self.changes))
 
     def find_price(self, current: Money, at_ms: int, now_ms: int) -> Money | None:
         """Return the price that the change at `at_ms` sets, or None if it no longer applies."""
@@ -118,23 +125,31 @@ class PriceSchedules:
     def forget(self, *ids: str) -> None:
         self._cache.invalidate_all(ids)
 
-    async def replace(
+    @asynccontextmanager
+    async def replacing(
         self,
         ids: Sequence[str],
         schedules: Mapping[str, PriceSchedule],
-        edited: Collection[str],
+        edited: Mapping[str, Money],
         deadline: Deadline,
-    ) -> None:
-        """Call before writing the `edited` products, so that a sale price never lacks its end.
+    ) -> AsyncIterator[None]:
+        """Write the products within this context, so that a sale price never lacks its end.
 
-        Timers precede their schedule, so another product's equal schedule needs no write.
+        `edited` has their former prices. Until the context ends, a cancelled schedule stays, and
+        one that replaces another applies to the former price too. Timers precede their schedule,
+        so another product's equal schedule needs no write.
         """
         items = await read_batch(self._table, ids, None, deadline)
         written_ms = self._wall_ms() + round(deadline.left_ms())
-        writes, dues_ms = [], dict[str, int]()
+        writes, interim, dues_ms = [], [], dict[str, int]()
         for id, schedule in schedules.items():
             if id in edited or items[id].values != [_as_value(schedule)]:
-                writes.append(Write(id, _as_value(schedule), items[id].context))
+                first = (
+                    schedule.cover(edited[id]) if id in edited and items[id].values else schedule
+                )
+                if first != schedule:
+                    interim.append(id)
+                writes.append(Write(id, _as_value(first), items[id].context))
                 dues_ms |= {f"{ms}/{id}": max(ms, written_ms) for ms, _ in schedule.changes}
 
         async def delete(id: str) -> None:
@@ -142,6 +157,11 @@ class PriceSchedules:
 
         try:
             await self.timers.set_all(dues_ms, deadline)
+            await write_batch(self._table, writes, deadline)
+            self.forget(*ids)
+            yield
+            stored = await read_batch(self._table, interim, None, deadline) if interim else {}
+            writes = [Write(id, _as_value(schedules[id]), stored[id].context) for id in interim]
             await write_batch(self._table, writes, deadline)
             ended = [id for id in ids if items[id].values and id not in schedules]
             await for_each(ended, delete, WRITE_CONCURRENCY)

@@ -287,11 +287,10 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
             if after.product != before.product:
                 writes.append(Write(id, after.as_value(), item.context))
                 edits.append((before, after))
-        if priced:
-            edited = {new.product.product_id for _, new in edits}
-            await self.schedules.replace(list(priced), schedules, edited, deadline)
-        if writes:
-            await self._write_batch(writes, edits, deadline)
+        edited = {new.product.product_id: old.product.price for old, new in edits}
+        async with self.schedules.replacing(list(priced), schedules, edited, deadline):
+            if writes:
+                await self._write_batch(writes, edits, deadline)
         created = sum(not old.product.is_on_sale for old, _ in edits)
         return catalog_pb2.BatchPutProductsResponse(
             created=created, updated=len(edits) - created, unchanged=len(updates) - len(edits)

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import grpc
 import httpx
@@ -15,7 +16,7 @@ from shop_catalog import money, product
 from shop_server import FakeTables
 
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, inventory_pb2, inventory_pb2_grpc
-from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.errors import NotFound, PeerFailed
 from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.hosting.server import start_server
@@ -98,6 +99,29 @@ async def test_a_later_import_cancels_the_sale(shop: ImportingShop) -> None:
     await shop.load(SALE)
     await shop.load("sku,name,price\nmug,Mug,20")
     assert await shop.read_price_at(11) == 20
+
+
+@pytest.mark.parametrize("text", ["sku,name,price\nmug,Mug,20", SALE.replace(",15,", ",17,")])
+async def test_a_sale_ends_although_a_later_import_was_interrupted(
+    shop: ImportingShop, text: str
+) -> None:
+    await shop.load(SALE)
+    assert await shop.read_price_at(11) == 15
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(CatalogService, "_write_batch", AsyncMock(side_effect=NotFound("stopped")))
+        with pytest.raises(PeerFailed):
+            await shop.load(text)
+    assert await shop.read_price_at(21) == 20
+
+
+async def test_a_replaced_sale_price_can_be_set_by_staff(shop: ImportingShop) -> None:
+    await shop.load(SALE)
+    assert await shop.read_price_at(11) == 15
+    await shop.load(SALE.replace(",15,", ",17,"))
+    assert await shop.read_price_at(12) == 17
+    edit = catalog_pb2.PutProductRequest(product=product("mug", "Mug", "15"), only=["price"])
+    await shop.catalog.PutProduct(edit)
+    assert await shop.read_price_at(21) == 15
 
 
 async def test_a_sale_keeps_its_regular_price_until_the_price_is_edited(
