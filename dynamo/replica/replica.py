@@ -81,8 +81,8 @@ from dynamo.records.record import (
     was_applied,
 )
 
-PAGE_ITEMS_MAX: Final = 256
-PAGE_BYTES_MAX: Final = 1 << 20
+PAGE_ITEMS_MAX = 256
+PAGE_BYTES_MAX = 1 << 20
 LEGACY_SCAN_REFUSALS: Final = 20
 """Scans by protocol 9 peers, which cannot read partial pages, that a partition with a corrupt
 record declines. Raising it leaves more time for the repair; lowering it ends their wait sooner."""

@@ -11,6 +11,7 @@ from typing import NamedTuple
 import pytest
 from older_protocols import Releases
 from request_simulation.scenario import Plan, RequestScenario, draw_plan
+from tiny_limits import TinyLimits, apply_tiny_limits, draw_tiny_limits
 
 from cluster_simulation.exercised import observe_nodes
 from dynamo.kernel import cold_reads
@@ -53,6 +54,7 @@ class Setup(NamedTuple):
     plan: Plan
     """Model clients use only its cluster."""
     releases: Releases = Releases()
+    tiny_limits: TinyLimits = ()
 
     def describe(self) -> str:
         cluster, (protocol, old_nodes) = self.plan.cluster, self.releases
@@ -65,6 +67,7 @@ class Setup(NamedTuple):
         text += f"; {cluster.workers} workers" if cluster.workers > 1 else ""
         text += "; cold disks" if cluster.cold_disks else ""
         text += f"; protocol {protocol} on {', '.join(old_nodes)}" if old_nodes else ""
+        text += "".join(f"; {name}={value}" for name, value in self.tiny_limits)
         return f"seed {self.seed} ({self.family}): {text}"
 
     @contextmanager
@@ -72,6 +75,7 @@ class Setup(NamedTuple):
         """Apply the settings that a `ScenarioConfig` cannot hold."""
         with pytest.MonkeyPatch.context() as patch, self.releases.apply(counts):
             patch.setattr(cold_reads, "WARM_KEYS_MAX", WARM_KEYS)
+            apply_tiny_limits(patch, self.tiny_limits)
             yield
 
 
@@ -89,7 +93,9 @@ def choose_family(seed: int, regions: bool = False) -> Family:
 def draw_setup(seed: int, regions: bool = False) -> Setup:
     family, rng = choose_family(seed, regions), Random(f"{seed} setup")
     if regions:
-        return Setup(seed, family, Plan(draw_region_config(seed)))
+        return Setup(
+            seed, family, Plan(draw_region_config(seed)), tiny_limits=draw_tiny_limits(seed)
+        )
     # Model clients do not negotiate, and use the features of protocol 12.
     oldest = PROTOCOL_MIN if family is Family.REQUESTS else PROTOCOL_12
     protocol = rng.randrange(oldest, PROTOCOL_MAX) if rng.random() < OLDER_SHARE else PROTOCOL_MAX
@@ -106,7 +112,7 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
     names = [f"n{at + 1}" for at in range(cluster.nodes)]
     old_nodes = rng.sample(names, rng.randint(1, len(names))) if protocol < PROTOCOL_MAX else ()
     releases = Releases(protocol, tuple(sorted(old_nodes)))
-    return Setup(seed, family, plan._replace(cluster=cluster), releases)
+    return Setup(seed, family, plan._replace(cluster=cluster), releases, draw_tiny_limits(seed))
 
 
 def _draw_model_config(seed: int, family: Family, rng: Random) -> ScenarioConfig:
