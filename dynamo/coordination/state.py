@@ -323,7 +323,7 @@ class CoordinatorState:
             verb, api = ("is", "strong") if config.is_strong else ("is not", "key-value")
             message = f"the table {config.name} {verb} strong; use the {api} API"
             return Failure(Code.INVALID_REQUEST, message)
-        n = config.n - config.extra
+        n = config.n_least
         if not 0 <= quorum <= n:
             return Failure(Code.INVALID_QUORUM, f"a quorum of {quorum} is not within 1 to N={n}")
         return None

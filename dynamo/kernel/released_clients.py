@@ -133,7 +133,7 @@ class ReleasedClients:
             return raw
         assert isinstance(request, Get | BatchGet), "only gets are widened"
         table = self._state.tables.get(request.table)
-        if table is None or table.serving == table.placement or request.r != table.n - table.extra:
+        if table is None or table.serving == table.placement or request.r != table.n_least:
             return raw
         return tuple(request._replace(r=EVERY_OWNER))
 

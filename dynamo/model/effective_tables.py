@@ -57,12 +57,11 @@ class TransitionalTable(TableConfig):
 
     @cached_property
     def sides(self) -> tuple[Placement, Placement]:
-        least = self.n - self.extra
-        return (least, self.n) if self.n_before == least else (self.n, least)
+        return (self.n_least, self.n) if self.n_before == self.n_least else (self.n, self.n_least)
 
     @cached_property
     def established(self) -> Placement:
-        return self.n - self.extra
+        return self.n_least
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -235,7 +235,7 @@ class SessionReadCheck:
         """`r` is the caller's quorum, or None for the table's."""
         seen = session.seen(key)
         self._session, self._key, self._seen, self._default_r = session, key, seen or NEVER, table.r
-        self._overlapping_r, self._all_r = overlapping_r(table, r), table.n - table.extra
+        self._overlapping_r, self._all_r = overlapping_r(table, r), table.n_least
         self._rounds = cycle((self._overlapping_r, self._all_r))
         self.r = self._overlapping_r if seen is None else r
         """The quorum for the next attempt."""

@@ -145,6 +145,13 @@ class Rings:
             self._plain[needed] = OwnerQuorum(needed)
         return self._plain[needed]
 
+    def has_plain_quorums(self, table: TableConfig) -> bool:
+        """Return whether, in every partition, any R or W owners are a `quorum`.
+
+        After an eviction, a majority of a strong table is none until the table has settled.
+        """
+        return self.target is None and not (table.is_settling if table.is_strong else table.extra)
+
     def regional_quorum(self, partition: PartitionId, n: Placement, needed: int) -> OwnerQuorum:
         """Return a quorum of `needed` owners of one region in each ring, or all if they are fewer.
 

@@ -24,9 +24,8 @@ def as_quorum(letter: str, value: object, table: TableConfig) -> int:
     """Return a valid R or W; None selects the table's. Raises InvalidQuorum."""
     if value is None:
         return table.r if letter == "R" else table.w
-    n = table.n - table.extra
-    if type(value) is not int or not 1 <= value <= n:
-        raise InvalidQuorum(f"{letter}={value} is not within 1 to N={n}")
+    if type(value) is not int or not 1 <= value <= table.n_least:
+        raise InvalidQuorum(f"{letter}={value} is not within 1 to N={table.n_least}")
     return value
 
 

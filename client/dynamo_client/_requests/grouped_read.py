@@ -196,8 +196,8 @@ class ReadCoalescer:
         deadline_ms: float,
     ) -> Future | None:
         """Return the get's future, or None if it should be sent alone."""
-        if self._router.view.rings.target is not None:
-            return None  # while data moves, the quorum differs by partition
+        if self._router.view.rings.quorum(partition, table, table.serving, quorum).sides:
+            return None  # moving partitions with the same owners can have different quorums
         if not self._count and not self._begin_iteration():
             return None
         name = table.id, quorum, self._router.owner_set(partition, table.serving)

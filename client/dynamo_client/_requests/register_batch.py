@@ -5,7 +5,6 @@ from typing import Final
 
 from dynamo.messages.batch import BATCH_BYTES_MAX, ITEMS_AT_ONCE_MAX
 from dynamo.model.keys import partition_of_key
-from dynamo.model.placements import count_majority
 from dynamo.model.types import ItemKey, TableId
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
@@ -61,7 +60,7 @@ class RegisterBatch:
         if table is None:
             return []
         n, now_ms = table.serving, calls.now_ms()
-        quorum = 1 if self._asks_one else count_majority(n)
+        quorum = 1 if self._asks_one else table.r
         groups: dict[frozenset[Peer], list[int]] = {}
         for at in positions:
             owners = router.owner_set(partition_of_key(keys[at]), n)

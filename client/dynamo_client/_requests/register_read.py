@@ -40,12 +40,10 @@ UNREAD: Final = object()
 
 
 def find_direct_table(router: Router, id: TableId) -> TableConfig | None:
-    """Return a table's current settings, or None unless its quorum is a simple majority."""
+    """Return a table's current settings, or None unless its quorum is any R owners, a majority."""
     view = router.view
     table = view.tables.get(id)
-    if table is None or not table.is_strong or table.is_settling or view.rings.target is not None:
-        return None
-    return table
+    return table if table and table.is_strong and view.rings.has_plain_quorums(table) else None
 
 
 class RegisterRead(ReplicaRead):

@@ -227,8 +227,7 @@ class CachedReads:
             return None
         table = self._router.view.table_by_id(self._id)
         w = None if table.is_strong else find_recent_w(self._name, marks, table.w)
-        n = table.n - table.extra
-        return None if w is None or table.r + w > n else n - w + 1
+        return None if w is None or table.r + w > table.n_least else table.n_least - w + 1
 
     def _find_halfway_ms(self, deadline_ms: float) -> float:
         return deadline_ms - self._operations.left_ms(deadline_ms) / 2

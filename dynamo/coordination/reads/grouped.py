@@ -77,8 +77,7 @@ class GroupedGets(Component):
             and not request.blocking_repair
             and state.check_deadline_and_epoch(request.deadline_ms, request.epoch) is None
             and state.check_table(request.table, request.r) is None
-            and state.rings.target is None
-            and not state.tables[request.table].extra
+            and state.rings.has_plain_quorums(state.tables[request.table])
         )
 
     def begin(self, batch: PendingBatch, request: BatchGet, now: Instant) -> list[Decision]:

@@ -284,12 +284,10 @@ class GroupedPuts:
         state = self._state
         is_current = state.is_current(put.epoch) and put.deadline_ms >= 0
         table = state.tables[put.table]
-        is_plain = table.conflict_rule != "crdt" and not table.extra
+        is_plain = table.conflict_rule != "crdt" and state.rings.has_plain_quorums(table)
         none_silent = state.peers.silent.isdisjoint(state.peers.up)
         is_writable = state.check_table(table.id, put.w) is None and state.store.refusal() is None
-        return (
-            is_current and is_plain and none_silent and is_writable and state.rings.target is None
-        )
+        return is_current and is_plain and none_silent and is_writable
 
     def _payer(self, batch: PendingBatch) -> Source:
         """Return the source that admission control charges. Batches have a limit of their own."""

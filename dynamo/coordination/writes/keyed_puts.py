@@ -100,7 +100,7 @@ class KeyedPuts(Component):
             request = request._replace(operation=flag_increment(request.operation))
         w = request.w or table.w
         # An earlier attempt may have used the table's W, or this request's.
-        quorum = state.quorum(partition, table, table.n - table.extra - min(w, table.w) + 1)
+        quorum = state.quorum(partition, table, table.n_least - min(w, table.w) + 1)
         groups: list[OwnerQuorum] = []
         if request.strict and len(table.quorum_groups) > 1:
             least = min(w, table.w_least)

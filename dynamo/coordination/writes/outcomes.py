@@ -291,7 +291,7 @@ class OutcomeCoordinator(Component):
             quorum = state.quorum(lookup.partition, table, table.w)
             return self._replicate(id, lookup, record, APPLIED, quorum)
         # While the owners change, one may not know the watermark of collected tombstones.
-        is_moving = table.extra > 0 or table.sides[0] != table.sides[1]
+        is_moving = table.sides[0] != table.sides[1]
         removed = is_moving or may_be_forgotten(state.nothing(lookup.key), operation)
         if (
             removed

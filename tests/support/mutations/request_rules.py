@@ -26,8 +26,12 @@ EDITS: dict[str, tuple[Any, str, str]] = {
     "one replica is trusted": (find_unconfirmed, "found[at] != each", "False"),
     "quorums ignore a change of N": (count_needed, "table.extra", "0"),
     "quorums ignore a move": (Rings.quorum, "self.is_moving(partition, n)", "False"),
-    "gets are grouped during a move": (ReadCoalescer.add, "self._router.view.rings.target", "None"),
-    "strong reads ignore a move": (find_direct_table, "view.rings.target", "None"),
+    "gets are grouped during a move": (ReadCoalescer.add, ".sides", ".sides and False"),
+    "strong reads ignore a move": (
+        find_direct_table,
+        "view.rings.has_plain_quorums(table)",
+        "True",
+    ),
     "a failover forgets an attempt": (keep_open, "not is_open", "True"),
     "a single retry forgets its batch": (
         BatchOperations._put_alone,

@@ -33,6 +33,7 @@ from dynamo.messages.batch import (
 )
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
 from dynamo.messages.registry import parse
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import TableId
 from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.capacity import Capacity
@@ -231,7 +232,7 @@ class BatchOperations(Operations):
         doubtful = self._suspect_peers() | batch.refusing
         batch.is_partial = quorum + table.w <= table.n
         # With R = 1, read the first owner: it receives single writes before the others.
-        for group in self._group_by_owners(places, pending, n, quorum > 1):
+        for group in self._group_by_owners(places, pending, table, quorum > 1):
             partition = places.partitions[group[0]]
             needed = router.view.rings.quorum(partition, table, n, quorum)
             owners = [peer for peer in router.owners(partition, n) if peer.link is not None]
@@ -491,9 +492,9 @@ class BatchOperations(Operations):
         is_local = router.regions.is_local
         # Without overlapping quorums, write through the first owner, which readers prefer.
         any_owner = to_write and table.r + (options[0] or table.w) > table.n
-        for group in self._group_by_owners(places, pending, table.serving, any_owner):
+        for group in self._group_by_owners(places, pending, table, any_owner):
             owners = [*router.coordinators(table, places.partitions[group[0]])]
-            if any_owner and router.view.rings.target is None:
+            if any_owner and router.view.rings.has_plain_quorums(table):
                 owners.sort(
                     key=lambda each: (
                         not is_local(each),
@@ -520,14 +521,14 @@ class BatchOperations(Operations):
         return sub_batches
 
     def _group_by_owners(
-        self, places: BatchLocations, pending: list[int], n: int, in_any_order: bool
+        self, places: BatchLocations, pending: list[int], table: TableConfig, in_any_order: bool
     ) -> list[list[int]]:
-        """Group items by owners (by partition during a rebalance), in message-sized chunks.
+        """Group items by owners (by partition while they change), in message-sized chunks.
 
         `in_any_order` ignores the order of the preference list, which yields fewer messages.
         """
-        router = self._router
-        is_moving = router.view.rings.target is not None
+        router, n = self._router, table.serving
+        is_moving = not router.view.rings.has_plain_quorums(table)
         groups: dict[object, list[int]] = {}
         group_of: dict[object, list[int]] = {}
         for index in pending:
