@@ -262,5 +262,8 @@ class RecordStore(Protocol):
     def copy_room_bytes(self) -> int:
         """Return how much may be copied here before only the headroom for clients is left."""
 
+    def has_repair_reserve(self) -> bool:
+        """Return whether the copies that tombstone GC waits for still fit into the disk reserve."""
+
     def has_reserve(self) -> bool:
         """Return whether the records that accompany deletes still fit into the disk reserve."""

@@ -135,6 +135,8 @@ class Replica:
         self.on_patch_refused: Callable[[ItemKey], None] = lambda key: None
         self.is_paused: Callable[[ItemKey], bool] = lambda key: False
         """Returns whether the copying of an item's tree is paused for lack of space."""
+        self.may_unblock_gc: Callable[[PartitionId], bool] = lambda partition: False
+        """Returns whether a full disk takes a partition's values, as tombstone GC needs them."""
         self.awaited: dict[ItemKey, float] = {}
         """Items with a refused patch (`dynamo.repair.copies`), until a whole record arrives."""
 
@@ -242,10 +244,12 @@ class Replica:
     def _admits(self, cause: str, key: ItemKey, record: bytes) -> bool:
         """Return whether a record may use the reserve of a store that refuses writes.
 
-        It may if it adds no value, or if it logs a transactional change. Raises CorruptData.
+        It may if it adds no value, logs a transactional change or unblocks GC. Raises CorruptData.
         """
         if cause != DISK_FULL:
             return False
+        if self.may_unblock_gc(partition_of_key(key)) and not self.is_paused(key):
+            return True
         table = self._tables.get(table_of_key(key))
         if (
             table is not None

@@ -17,6 +17,8 @@ HEADROOM_SHARE = 0.1
 """The part of a node's capacity that copying leaves to clients' writes. Raising it gives more time
 to react to a paused copy; lowering it lets fuller disks take part in a change."""
 HEADROOM_BYTES = range(2 << 20, 10 << 30)
+REPAIR_RESERVE_SHARE = 3 / 8
+"""The least part of the disk reserve that the copies may use which tombstone GC waits for."""
 OVERHEAD_FACTOR = 2.0
 """Stored bytes beyond this multiple of the counted ones do not move, such as hints and metadata."""
 
@@ -32,6 +34,7 @@ class Disk(NamedTuple):
 
     data_bytes: int
     room_bytes: int
+    reserve_bytes: int = 0
 
     @property
     def capacity_bytes(self) -> int:
@@ -81,12 +84,14 @@ class NodeSpace(NamedTuple):
     holds_bytes: int
     is_relieved: bool
     replaces_dead: bool = False
-    """Such a node may use its headroom: no tombstone is collected until it has finished."""
+    """Such a node may use its headroom and part of its reserve, because tombstone GC waits."""
 
     @property
     def copy_room_bytes(self) -> int:
         assert self.disk is not None, "the node did not report its disk"
-        return self.disk.room_bytes if self.replaces_dead else self.disk.copy_room_bytes
+        if self.replaces_dead:
+            return self.disk.room_bytes + int(self.disk.reserve_bytes * REPAIR_RESERVE_SHARE)
+        return self.disk.copy_room_bytes
 
     def lacks_room(self, size_bytes: int) -> bool:
         """Return whether the node is known to be unable to copy that much."""
@@ -129,7 +134,7 @@ def estimate_space(
         gives = {name: sum(move.gives[at] for at in workers) for name, move in moves.items()}
         disk = _merge_disks([disks[at] for at in workers if at in disks])
         if disk is not None and holders.isdisjoint(workers):  # it has begun to copy, or is empty
-            disk = Disk(0, disk.capacity_bytes)
+            disk = Disk(0, disk.capacity_bytes, disk.reserve_bytes)
         relieved = all(is_relieved(at, moves.values()) for at in workers)
         spaces[node] = NodeSpace(
             disk,
@@ -146,4 +151,5 @@ def _merge_disks(workers: list[Disk]) -> Disk | None:
     """The workers of a node share its free space."""
     if not workers:
         return None
-    return Disk(sum(each.data_bytes for each in workers), min(each.room_bytes for each in workers))
+    fullest = min(workers, key=lambda each: each.room_bytes)
+    return fullest._replace(data_bytes=sum(each.data_bytes for each in workers))

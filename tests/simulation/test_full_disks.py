@@ -15,6 +15,7 @@ from dynamo.config import Limits, TableConfig
 from dynamo.model.types import TableId
 from dynamo.operations.overload import is_disk_full
 from dynamo.testing.cluster.store import DISK_BYTES
+from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo_client import (
     Action,
@@ -275,3 +276,42 @@ def test_a_strong_table_gains_no_replicas_on_a_full_disk() -> None:
         await db.alter_table("ledger", n=2)
 
     run(scenario)
+
+
+def list_rows(world: Simulation, nodes: list[str]) -> list[bytes]:
+    return [row for at in nodes for _, row in find_store(world, at).scan(b"", b"\xff" * 9, 1 << 20)]
+
+
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("recovery", ["restart", "rebuild", "replace"])
+def test_full_nodes_that_missed_writes_collect_what_expired_during_an_outage(
+    recovery: str, size: int
+) -> None:
+    """GC needs complete owners, so copying to a full one must not wait for GC."""
+
+    async def scenario(world: Simulation, db: Database) -> None:
+        session, machines = db.table("session"), world.cluster.machines
+        *nodes, dead, spare = machines
+        machines[dead].kill()
+        for number in range(30):
+            await session.put(f"expires {number}", SECRET, ttl="1s", timeout_ms=3000)
+        await fill(world, ("n1",))
+        for number in range(30):
+            await session.put(f"missed {number}", "missed", w=1, timeout_ms=3000)
+        await fill(world, (*nodes,))
+        await world.passing(2000)
+        if recovery == "replace":
+            joiner = MemberFaults(world.cluster).describe_joiner(spare)
+            assert (await db.change_members("replace", dead, *joiner)).verdict == "won"
+        else:
+            if recovery == "rebuild":
+                machines[dead].lose_disk()
+            machines[dead].start()
+        nodes.append(spare if recovery == "replace" else dead)
+        files = machines[nodes[-1]].disk.files
+        files.free_bytes = lambda: IN_RESERVE
+        await world.until(lambda: world.cluster.accepting(nodes[-1]) is not None)
+        await world.until(lambda: all(b"missed" in row for row in list_rows(world, nodes)))
+        assert all(find_store(world, node).disk_status()["full"] for node in nodes)
+
+    Simulation(1, SHAPE._replace(nodes=size, spares=1, limit_ms=30_000.0)).run(scenario)

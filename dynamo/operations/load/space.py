@@ -39,7 +39,7 @@ async def fetch_disks(members: Mapping[NodeId, Ask]) -> dict[NodeId, Disk]:
     requests = [ask(STATUS_REQUEST, STATUS_RESPONSE) for ask in members.values()]
     responses = await asyncio.gather(*(_attempt(each, RESPONSE_TIMEOUT_S) for each in requests))
     return {
-        member: Disk(disk["data_bytes"], disk["room_bytes"])
+        member: Disk(disk["data_bytes"], disk["room_bytes"], disk.get("reserve_bytes", 0))
         for member, response in zip(members, responses, strict=True)
         if response is not None
         and response.status.get("node") == member

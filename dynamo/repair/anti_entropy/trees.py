@@ -202,6 +202,10 @@ class MerkleTrees:
         """Return the trees that repair must not fill now."""
         return ()
 
+    def may_unblock_gc(self, partition: PartitionId) -> bool:
+        """Return whether a full disk takes a partition's values, as tombstone GC needs them."""
+        return False
+
     def place(self, table: TableConfig) -> int:
         """Return the placement whose owners compare a table."""
         return table.placement
@@ -553,6 +557,8 @@ class MerkleStore(MerkleTrees):
         self.register_forest: Forest = store.register_forest
         self.due_index: DueIndex = store.due_index
         self.feed: LogFeed = store.feed
+        self.gc_repairs_through = -1
+        """The last partition whose repair may use the disk reserve. Tombstone GC sets it."""
         self.tombstone_runs = TombstoneRuns()
         """For range reads. They are kept here because every write of an item passes through."""
 
@@ -616,6 +622,12 @@ class MerkleStore(MerkleTrees):
 
     def copy_room_bytes(self) -> int:
         return self._engine.copy_room_bytes()
+
+    def may_unblock_gc(self, partition: PartitionId) -> bool:
+        return partition <= self.gc_repairs_through and self.has_repair_reserve()
+
+    def has_repair_reserve(self) -> bool:
+        return self._engine.has_repair_reserve()
 
     def has_reserve(self) -> bool:
         return self._engine.has_reserve()

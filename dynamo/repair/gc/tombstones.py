@@ -16,6 +16,7 @@ keeps outcomes available for client retries; safety does not depend on it.
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from dynamo.component import Component, Decision, Handler
@@ -56,6 +57,9 @@ from dynamo.ring.ring import Ring
 
 EMPTY_ROOT = 1
 """Sent for an empty tree, because a root of 0 means that the tree is unavailable."""
+REPAIRED_TREES = 4
+"""The trees with waiting tombstones that a full node repairs at once. Raising it: GC frees space
+sooner, but the disk reserve may run out before any tree is complete."""
 
 
 class TombstoneGc(Component, DueJob):
@@ -198,8 +202,18 @@ class TombstoneGc(Component, DueJob):
             for name, writers in self._uncovered.items()
         }
         self._uncovered = {}
+        self._allow_repairs(up)
         effects = self._send_vectors(self._candidates.keys(), up)
         return effects + self._safety_check.start_round(self._candidates, up, self._round)
+
+    def _allow_repairs(self, up: set[NodeId]) -> None:
+        """Let a full disk take the writes that it refused, without which there is no proof.
+
+        Partitions take their turns in order. Full co-owners thus agree, and hints arrive that way.
+        """
+        provable = filter(partial(self._can_prove, up), sorted(self._candidates))
+        first = [partition for partition, _ in islice(provable, REPAIRED_TREES)]
+        self._trees.gc_repairs_through = max(first, default=-1)
 
     def _can_prove(self, up: set[NodeId], name: TreeName) -> bool:
         co_owners = self._in_sync.co_owners_of(name)

@@ -10,7 +10,7 @@ others include it, because an earlier incarnation of this node may have lost suc
 In a resize, only the resized tables are copied, and by the remaining owners too.
 
 Copying pauses before it takes the headroom for clients' writes, unless the change frees space here.
-The replacement of a dead member does not pause either, because tombstone GC waits for it.
+The replacement of a dead member even uses part of the reserve, because tombstone GC waits for it.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -93,6 +93,8 @@ class Transfers(Rebuild):
         def has_room() -> bool:
             if (refusal := store.refusal()) is None:
                 return not self._lacks_headroom(len(self._scans) * PAGE_ROOM_BYTES)
+            if self._replaces_dead() and store.has_repair_reserve():
+                return True
             return refusal != MEMORY_FULL and (is_small or (is_lowering and store.has_reserve()))
 
         super().__init__(me, old, (), missing, next_id, has_room, holds=holds, lost=lost)
@@ -145,8 +147,11 @@ class Transfers(Rebuild):
         paused = {"paused": True} if self._copied and self._lacks_headroom() else {}
         return {"transfers": {"copied": len(self.done), "of": self.total, **paused}}
 
+    def _replaces_dead(self) -> bool:
+        return not self._replaced <= self._up
+
     def _lacks_headroom(self, in_flight_bytes: int = 0) -> bool:
-        if not self._replaced <= self._up:
+        if self._replaces_dead():
             return False
         return self._keeps_headroom and self._store.copy_room_bytes() <= in_flight_bytes
 

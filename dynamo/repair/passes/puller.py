@@ -407,7 +407,8 @@ class Puller:
             mine = EMPTY_RECORD
         if supersedes(mine, strip_payloads(theirs)):
             return False
-        if self._trees.refusal() == DISK_FULL and adds_values(mine, theirs):
+        is_full = self._trees.refusal() == DISK_FULL and not self._trees.may_unblock_gc(name[0])
+        if is_full and adds_values(mine, theirs):
             self.failed.add(name)
             return False
         return True

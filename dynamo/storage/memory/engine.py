@@ -163,6 +163,10 @@ class MemoryEngine:
         """Return no limit: there is no disk to fill."""
         return sys.maxsize
 
+    def has_repair_reserve(self) -> bool:
+        """Return False: there is no disk, and so no reserve."""
+        return False
+
     def has_reserve(self) -> bool:
         """Return True: there is no disk to fill."""
         return True

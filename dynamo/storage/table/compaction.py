@@ -2,7 +2,7 @@
 
 A pass flushes the memtable so that deletes reach the table, punches holes over free pages (which
 needs no free space), and rewrites the file if that is worthwhile and a copy fits. Otherwise it
-repacks the heap's sparse segments in place.
+repacks the heap's sparse segments in place. A full disk also starts a walk that refills the leaves.
 Its steps run as slices after a checkpoint or in place of one, so they never overlap a table write.
 
 Under sustained writes a pass is *deferred* while there is room: free pages are about to be reused,
@@ -50,6 +50,9 @@ STEPS_PER_CHECKPOINT = 64
 """Raising it: a pass ends sooner on an idle node, and a shutdown waits longer."""
 REPACK_BYTES_MIN = 64 << 10
 """A step of repacking shrinks with the free space, down to this size."""
+REFILL_AFTER_SHARE = 1 / 64
+"""The share of the rows that must have changed before a full disk refills the leaves again.
+Lowering it: more walks that gain little."""
 SPARSE_SHARE = 7 / 8
 """A segment with a smaller live share is repacked. Raising it: less space, more copying."""
 DEFERRED_SPARSE_SHARE = 2 / 3
@@ -95,6 +98,11 @@ class Compactor:
         """The same for garbage in segments that were not sparse enough to repack."""
         self._repack_cursor: bytes | None = progress.cursor
         self._budget = RepackBudget()
+        self._refill_cursor: bytes | None = None
+        self._next_refill_rows = 0
+        """The table's count of written rows from which the next walk may begin."""
+        self._may_refill = True
+        """False from a step that found no space until the next check."""
         self._is_rewrite_postponed = False
         self._logged_bytes = self._busy_checks = 0
         self._was_deferring = False
@@ -124,6 +132,9 @@ class Compactor:
         self._is_low = is_full or self._spare_bytes() < 0
         if has_deletes or (has_writes and self._is_low):
             self._unflushed_checks += 1
+        self._may_refill = True
+        if is_full:
+            self._schedule_refill()
         self._checks += 1
         self._written_checks += has_writes
         step = 1 if logged_bytes - self._logged_bytes >= BUSY_BYTES else -1
@@ -171,7 +182,7 @@ class Compactor:
     def wants_checkpoint(self) -> bool:
         """Return whether a checkpoint should run even though the memtable has room."""
         has_work = self._pass is not None or self._is_wasteful or self._requested > self._completed
-        return self._has_waiting_deletes() or has_work
+        return self._has_waiting_deletes() or has_work or self._is_refilling()
 
     def needs_flush(self) -> bool:
         """Return False if the checkpoint that is wanted can leave the memtable as it is."""
@@ -191,7 +202,9 @@ class Compactor:
             yield from self._rescue(frozen)
         yield partial(create_ballast, self._files)
 
-    def unblock_log(self, frozen: Writes, unsynced: set[bytes | str]) -> Iterator[Slice]:
+    def unblock_log(
+        self, frozen: Writes, unsynced: set[bytes | str], on_rescued: Slice
+    ) -> Iterator[Slice]:
         """Yield steps that make room for the log, which a flush waits for.
 
         The last one raises DiskFull, because the memtable is not flushed.
@@ -199,6 +212,8 @@ class Compactor:
         yield from self._drop_rewrite()
         yield from self._rescue({key: frozen[key] for key in frozen if key not in unsynced})
         yield partial(release_ballast, self._files)
+        if not self._is_refilling():
+            yield on_rescued
         yield _defer_flush
 
     def _drop_rewrite(self) -> Iterator[Slice]:
@@ -213,6 +228,10 @@ class Compactor:
         yield from self._repack_for_room()
         yield from apply_shrinking_writes(self._table, self._files, frozen, self._codec)
         yield from self._repack_for_room()
+        self._schedule_refill()
+        if self._is_refilling():
+            yield partial(release_ballast, self._files)
+            yield from self._take_steps(self._refill_leaves(), lambda: False)
         yield from self._take_steps(self._punch_holes(), lambda: False)
 
     def _repack_for_room(self) -> Iterator[Slice]:
@@ -231,6 +250,7 @@ class Compactor:
             yield trim_log
         if self._pass is not None:
             yield from self._take_steps(self._pass, lambda: is_busy() and not self._is_urgent())
+        yield from self._take_steps(self._refill_leaves(), is_busy)
 
     def flush_failed(self) -> None:
         """Report that no pass can proceed because a checkpoint found no space."""
@@ -372,6 +392,28 @@ class Compactor:
         except DiskFull:
             self._warning = "no space to repack the table; free some space on this disk"
             self._repack_cursor = None
+        return size
+
+    def _schedule_refill(self) -> None:
+        written = self._table.written_rows
+        if self._refill_cursor is None and written >= self._next_refill_rows:
+            self._refill_cursor, rows = b"", self._table.count_rows()
+            self._next_refill_rows = written + 1 + int(rows * REFILL_AFTER_SHARE)
+
+    def _is_refilling(self) -> bool:
+        return self._refill_cursor is not None and self._may_refill
+
+    def _refill_leaves(self) -> Iterator[Slice]:
+        while self._is_refilling():
+            yield self._refill_slice
+
+    def _refill_slice(self) -> int:
+        assert self._refill_cursor is not None
+        size = min(SHORT_SLICE_BYTES, max(self.working_bytes() // 16, REPACK_BYTES_MIN))
+        try:
+            self._refill_cursor = self._table.refill(self._refill_cursor, size)
+        except DiskFull:
+            self._may_refill = False
         return size
 
     def _punch_holes(self) -> Iterator[Slice]:

@@ -21,6 +21,7 @@ from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
 from dynamo.storage.table import absence, long_keys, meta_rows
 from dynamo.storage.table.before_images import remove_before_images
 from dynamo.storage.table.heap import HEAD_BYTES, HEAP, Heap, RepackProgress, is_pointer, read_head
+from dynamo.storage.table.leaves import refill_leaves
 from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
 from dynamo.storage.table.pages import HEADER_PAGES, PAGE_HEADER_BYTES, PageFile, Roots, parse_tree
 from dynamo.storage.table.port import AFTER_ALL_KEYS, Items, TableUsage, ViewOwner
@@ -60,6 +61,10 @@ def _choose_format(file: str) -> dict[str, Any]:
     return {"lib_version": 0} if is_new and hasattr(lmdb.Environment, "lib_version") else {}
 
 
+class _Rollback(Exception):
+    """Aborts the enclosing transaction."""
+
+
 class LmdbTable:
     """`CheckpointTable` in a directory of its own."""
 
@@ -74,6 +79,8 @@ class LmdbTable:
         self._views: tuple[TableView, ...] = ()
         self._gate = ReaderGate()
         self._commits = 0
+        self.written_rows = 0
+        """Items passed to `write` so far."""
         self.gets = 0
         """Calls of `get` so far."""
         self._roots: Roots | None = None
@@ -193,6 +200,7 @@ class LmdbTable:
                 is_shadowed = view.owner.is_shadowed
                 self._preserve(view, [item for item in items if not is_shadowed(item[0])])
         self._commit(items, meta)
+        self.written_rows += len(items)
 
     def _preserve(self, view: TableView, items: Items) -> None:
         try:
@@ -284,6 +292,21 @@ class LmdbTable:
         if items:
             self._commit(items, {})  # no value changes, so views save nothing
         return last
+
+    def refill(self, after: bytes, size: int) -> bytes | None:
+        """Refill the leaves of about `size` bytes of rows. Returns and raises like `repack`."""
+        try:
+            with self._environment.begin(write=True) as writing:
+                last_key, may_commit = refill_leaves(writing, self._databases.keys, after, size)
+                if not may_commit:
+                    raise _Rollback
+            self._commits += 1
+            self._after_commit()
+        except _Rollback:
+            pass
+        except (lmdb.Error, OSError) as error:
+            self._raise(error)
+        return last_key
 
     def read_repack_progress(self) -> RepackProgress:
         try:

@@ -19,8 +19,9 @@ from dynamo.storage.wal.segment import Writes
 
 BALLAST = "ballast"
 BALLAST_BYTES = 2 << 20
-BATCH_KEYS = 64
-"""Keys per transaction; the pages that they touch must fit in the ballast's space."""
+BATCH_KEYS, SHORT_BATCH_KEYS = 64, 16
+"""Keys per transaction. The pages that they touch must fit in the ballast's space, or in the half
+that the log leaves of it."""
 
 
 def create_ballast(files: Files) -> int:
@@ -44,7 +45,8 @@ def apply_shrinking_writes(
 ) -> Iterator[Slice]:
     """Yield steps that apply only the deletes, and the overwrites that are smaller."""
     entries = iter(frozen.items())
-    while batch := list(islice(entries, BATCH_KEYS)):
+    count = BATCH_KEYS if files.free_bytes() >= BALLAST_BYTES else SHORT_BATCH_KEYS
+    while batch := list(islice(entries, count)):
         items: Items = []
         for key, record in batch:
             if isinstance(key, bytes) and (stored := table.get(key)) is not None:

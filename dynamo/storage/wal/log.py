@@ -97,6 +97,7 @@ class Log:
         self.appended_bytes = 0
         self.disk_full = False
         """Whether the last attempt to make a segment found no room."""
+        self._rescued_number: int | None = None
         self.is_blocked = False
         """Whether a group waits for that room. All earlier groups are then synced."""
 
@@ -223,6 +224,14 @@ class Log:
         finally:
             self._lock.release()
 
+    def note_rescued(self, number: int) -> int:
+        """Note that the table has had the deletes up to a group. A checkpoint slice: returns 0.
+
+        Once there are later groups, the log leaves the table room for their deletes.
+        """
+        self._rescued_number = number
+        return 0
+
     def retire_through(self, number: int) -> None:
         """Retire every file that exists when a group above `number` is appended."""
         self._retire_through = number
@@ -305,6 +314,10 @@ class Log:
         while self._spares:  # too small, and generations must be used in order
             self._files.remove(segment_name(self._spares.popleft().generation))
         segment_bytes = max(self._choose_size(), aligned(HEADER_BYTES + size))
+        takes_rest = self._files.free_bytes() - segment_bytes < SMALL_SEGMENT_BYTES
+        if takes_rest and self._rescued_number not in (None, self.last_number):
+            self.disk_full = True
+            raise DiskFull("the table needs the last free space to apply the logged deletes")
         self._spares.append(self._create_spare(segment_bytes, written=False))  # a group is waiting
         self._files.sync_directory()
 

@@ -277,6 +277,7 @@ class TrackedEngine:
         )
         self.refusal, self.damaged_keys = real.refusal, real.damaged_keys
         self.scan_keys, self.recent_keys = real.scan_keys, real.recent_keys
+        self.has_repair_reserve = real.has_repair_reserve
         self.has_reserve, self.recent_registers = real.has_reserve, real.recent_registers
         self.register_forest = real.register_forest
         self.may_hide, self.copy_room_bytes = real.may_hide, real.copy_room_bytes

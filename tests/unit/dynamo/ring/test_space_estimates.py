@@ -47,3 +47,6 @@ def test_only_the_replacement_of_a_dead_member_may_use_its_headroom() -> None:
     space = estimate_space(moves, disks, {})["n3"]
     assert [space.lacks_room(size * GIB) for size in (39, 41)] == [False, True]
     assert estimate_space(moves, {**disks, "n2": disks["n1"]}, {})["n3"].lacks_room(39 * GIB)
+    disks["n3"] = Disk(0, 40 * GIB, reserve_bytes=4 * GIB)
+    space = estimate_space(moves, disks, {})["n3"]
+    assert [space.lacks_room(size * GIB) for size in (41, 42)] == [False, True]

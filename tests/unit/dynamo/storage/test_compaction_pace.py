@@ -5,10 +5,11 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from real_store import OPTIONS, PACKED, RealStore
+from real_store import ALL, OPTIONS, PACKED, RealStore
 
 from dynamo.storage import open_engine
 from dynamo.storage.table import compaction
+from dynamo.storage.table.lmdb_table import LmdbTable
 
 pytestmark = pytest.mark.slow
 
@@ -132,4 +133,40 @@ def test_tombstones_free_their_values_although_the_memtable_has_room(tmp_path: P
     store.write(dict.fromkeys(store.model, b"tombstone"))
     store.idle(compaction.WRITES_FLUSH_AFTER_CHECKS + 2)
     assert store.file().st_blocks * 512 < 200_000
+    store.engine.close()
+
+
+def test_a_repack_lasts_for_hours_beside_writes_a_view_and_a_crash(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The engine's only clock is the disk check of each second. A step takes three minutes here."""
+    store, rng = Sessions(tmp_path, permanent=4000).store, Random(2)
+    monkeypatch.setattr(compaction, "STEPS_PER_CHECKPOINT", 1)
+    cursors, repack = [], LmdbTable.repack
+    monkeypatch.setattr(
+        LmdbTable, "repack", lambda *given: cursors.append(given[1]) or repack(*given)
+    )
+    store.write(dict.fromkeys(sorted(store.model)[::3]))
+    store.checkpoint()
+    garbage_bytes = store.engine.disk_status()["garbage_bytes"]
+
+    def run_for_hours(hours: int) -> None:
+        view, expected = store.engine.pinned(), dict(store.model)
+        for _ in range(20 * hours):
+            changed, deleted = rng.sample(sorted(store.model), 2)
+            store.write({changed: rng.randbytes(300), deleted: None, rng.randbytes(7): bytes(300)})
+            for _ in range(179):
+                store.engine.check_disk()
+            store.idle(1)
+        assert dict(view.scan(*ALL)) == expected
+
+    run_for_hours(3)
+    assert store.engine.disk_status()["compacting"]
+    store.kill()
+    store.reopen()
+    steps = len(cursors)
+    run_for_hours(5)
+    assert cursors[steps] in cursors[steps - compaction.STEPS_PER_SAVE : steps]
+    assert store.engine.disk_status()["garbage_bytes"] < garbage_bytes / 4
+    store.check()
     store.engine.close()

@@ -104,3 +104,51 @@ def test_synced_deletes_make_room_for_a_log_that_has_none(
     store.kill()
     store.reopen()  # The unsynced delete has not reached the table.
     store.engine.close()
+
+
+@pytest.mark.parametrize("remainder", [None, bytes(90)], ids=["removed", "tombstones"])
+def test_small_records_free_their_space_without_room_for_a_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remainder: bytes | None
+) -> None:
+    options = OPTIONS._replace(disk_reserve_bytes=8 * MIB, watch_writes_max=100)
+    store, rng = RealStore(tmp_path / "store", options, PACKED), Random(0)
+    store.write({rng.randbytes(16): bytes(240) for _ in range(20_000)})
+    store.write({rng.randbytes(size): bytes(size * 70) for size in range(1, 900, 60)})
+    store.checkpoint()
+    limit_disk(monkeypatch, store.path, 7 * MIB)
+    store.idle(3)
+    before = store.engine.disk_status()["used_bytes"]
+    small = sorted(key for key in store.model if len(key) == 16)
+    store.write(dict.fromkeys(small[:: 1 if remainder else 2], remainder))
+    store.idle()
+    assert store.engine.disk_status()["used_bytes"] < 0.7 * before
+    assert store.engine.refusal() is None
+    assert not store.engine.checkpoint_due()
+    store.kill()
+    store.reopen()
+    store.engine.close()
+
+
+def test_deletes_that_exceed_the_ballast_are_logged_on_a_disk_without_free_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, rng = RealStore(tmp_path / "store", OPTIONS, PACKED), Random(0)
+    store.write({rng.randbytes(400): bytes(200) for _ in range(8000)})
+    store.checkpoint()
+    limit_disk(monkeypatch, store.path, 0)
+    for key in sorted(store.model)[10:]:
+        store.engine.delete(key, None)
+        del store.model[key]
+    group = store.engine.take_group()
+    for _ in range(20):
+        with suppress(DiskFull):
+            while group is not None:
+                group.run()
+                store.engine.synced(group)
+                group = store.engine.take_group()
+        with suppress(DiskFull):
+            store.checkpoint()
+    assert group is None
+    store.kill()
+    store.reopen()
+    store.engine.close()
