@@ -30,7 +30,7 @@ HOLD_MS = 5000.0
 MARKER_SUFFIX = b"\x00\x00"
 """After a partition and table id, it sorts before every item. A page of selected tables has such a
 key, with an empty record, in place of each run of other records."""
-TOKEN_BYTES = 16
+TOKEN_BYTES, NONCE_BYTES = 16, 8
 PARTITION_ROOT = Struct(">HQ")
 
 TreeRoots = tuple[bytes, tuple[TableId, ...], bytes]
@@ -155,15 +155,23 @@ JOIN_SNAPSHOT = declare(
 
 
 class SurveySnapshot(NamedTuple):
-    """Request the Merkle roots of the pinned data, and what they leave out (protocol 14)."""
+    """Request the Merkle roots of the pinned data, and what they leave out (protocol 14).
+
+    The node logs the backup's random `nonce`, so that a later backup can detect a revert.
+    """
 
     kind: int
     id: int
     after: ItemKey
+    nonce: bytes
 
 
 SURVEY_SNAPSHOT = declare(
-    SurveySnapshot, 511, from_clients=True, permission=unaudited(READ_CLUSTER)
+    SurveySnapshot,
+    511,
+    check=lambda raw: len(raw[3]) == NONCE_BYTES,
+    from_clients=True,
+    permission=unaudited(READ_CLUSTER),
 )
 
 
@@ -171,6 +179,7 @@ class SnapshotSurvey(NamedTuple):
     """Only the first page has `trees`. `resume` is the next `after`, or empty at the end.
 
     `unhashed` has the key prefixes, up to the table id, of the rows outside those trees.
+    `nonces` joins those of the latest backups; only the first page has them.
     """
 
     kind: int
@@ -179,6 +188,7 @@ class SnapshotSurvey(NamedTuple):
     unhashed: tuple[bytes, ...]
     resume: ItemKey
     damaged: int
+    nonces: bytes
 
 
 SNAPSHOT_SURVEY = declare(SnapshotSurvey, 512, check=_check_survey)

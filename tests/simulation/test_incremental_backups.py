@@ -1,9 +1,11 @@
 """An incremental backup reads little, and yet has what a snapshot of the same views has."""
 
 import asyncio
+import os
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -56,6 +58,13 @@ async def write(db: Database, kind: str, number: int, value: int | None) -> None
         await (table.delete(key) if value is None else table.put(key, value))
 
 
+async def restart_all(simulation: Simulation) -> None:
+    for machine in simulation.cluster.machines.values():
+        machine.kill()
+        machine.start()
+    await simulation.passing(4000)
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_only_changed_records_are_read(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -81,6 +90,10 @@ def test_only_changed_records_are_read(
         assert (await back_up(range(0), 1), read.total()) == (0, 0)
         assert (await back_up(range(90, 110), 2), read["records"]) == (20, 3 * 20)
         assert read["keys"] <= items + 10
+        if kind == "siblings":
+            await backups.create_backup(db, tmp_path / "another location")
+            await restart_all(simulation)
+            assert (await back_up(range(0), 1), read["records"]) == (0, 0)
 
     monkeypatch.setattr(ViewReader, "ask", count)
     Simulation(0, FIVE).run(scenario)
@@ -169,7 +182,9 @@ def test_damage_in_a_large_chain_starts_a_new_one(
     file: str, backups_max: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(verification, "SAMPLE_BYTES", 1)
-    monkeypatch.setattr(verification, "SAMPLES", 4)
+    monkeypatch.setattr(verification, "PERIODS", (1, 4))
+    for module in verification, writer:  # Bit rot changes no modification time.
+        monkeypatch.setattr(module, "digest_stamps", lambda *_: "unchanged")
 
     async def scenario(_: Simulation, db: Database) -> None:
         async def back_up(value: int) -> Any:
@@ -183,3 +198,46 @@ def test_damage_in_a_large_chain_starts_a_new_one(
         assert open_source(str(tmp_path), None, None).manifest.items == 120
 
     Simulation(0, FIVE).run(scenario)
+
+
+def test_a_modified_ancestor_is_read_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(verification, "SAMPLE_BYTES", 1)
+
+    async def scenario(_: Simulation, db: Database) -> None:
+        await db.table("session").batch_put([(f"k{n}", n) for n in range(200)])
+        full = await backups.create_backup(db, tmp_path)
+        (file := tmp_path / full.id / "records.000005").touch()
+        assert (await backups.create_backup(db, tmp_path)).check.read_bytes == full.stored_bytes
+        sampled = (await backups.create_backup(db, tmp_path)).check
+        assert 0 < sampled.read_bytes < sampled.listed_bytes / 4
+        before = file.stat()
+        flip_bit(tmp_path, f"*/{file.name}")
+        os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+        assert (await backups.create_backup(db, tmp_path)).parent is None
+
+    Simulation(0, FIVE).run(scenario)
+
+
+@pytest.mark.parametrize("kind", ["siblings", "strong"])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_machines_that_were_reverted_with_their_memory_are_read_again(
+    kind: str, restarts: bool, tmp_path: Path
+) -> None:
+    """Two runs with one seed have the same memory and disks up to their first difference."""
+    places = tmp_path / "hourly", tmp_path / "daily"
+
+    async def scenario(value: str, simulation: Simulation, db: Database) -> None:
+        await create(db, kind)
+        await (db.strong if kind == "strong" else db.table)(kind).put("key", value)
+        await simulation.passing(2000)
+        if restarts and value == "latest":
+            await restart_all(simulation)
+        for place in places:
+            await backups.create_backup(db, place)
+            ((_, record),) = open_source(str(place), None, None).read_records()
+            assert value.encode() in record
+
+    for value in "undone", "latest":
+        Simulation(0, FIVE).run(partial(scenario, value))

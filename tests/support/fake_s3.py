@@ -107,6 +107,7 @@ class FakeS3:
                 fields = _build_xml(
                     Key=key,
                     Size=len(version.content or b""),
+                    ETag=md5(version.content or b"").hexdigest(),
                     VersionId=version.id,
                     IsLatest=str(version == self.versions[key][-1]).lower(),
                     StorageClass="GLACIER" if key in self.archived else "STANDARD",

@@ -26,6 +26,7 @@ from dynamo.messages.registry import Message
 from dynamo.messages.snapshot import (
     DIGESTS_RESPONSE,
     HOLD_MS,
+    NONCE_BYTES,
     SNAPSHOT_BEGUN,
     SNAPSHOT_PAGE,
     SNAPSHOT_SURVEY,
@@ -59,6 +60,10 @@ IDLE_MS = 60_000.0
 """Idle time after which a snapshot is released. A client that is busy reads empty pages."""
 BEGINNING = "a snapshot begins"
 """Refusal cause for handoffs while the nodes are pinning their stores."""
+NONCES = "backup nonces"
+"""Metadata name of the latest backups' nonces. A revert to an earlier state removes a nonce."""
+KEPT_NONCES = 1024
+"""Lowering it: a backup reads all records after fewer backups to other locations."""
 
 _PageRequest = ReadSnapshot | FetchSnapshot | HashSnapshot | SurveySnapshot
 
@@ -226,7 +231,19 @@ class SnapshotService(Component):
             return hash_records(view.pinned, request, trees.hash_item)
         roots = () if request.after else view.trees.pack_roots()
         runs, resume = view.trees.list_unhashed(view.pinned, request.after, PAGE_ITEMS_MAX)
-        return SnapshotSurvey(SNAPSHOT_SURVEY, request.id, roots, runs, resume, view.pinned.damaged)
+        nonces = b"" if request.after else self._log_nonce(request.nonce)
+        return SnapshotSurvey(
+            SNAPSHOT_SURVEY, request.id, roots, runs, resume, view.pinned.damaged, nonces
+        )
+
+    def _log_nonce(self, nonce: bytes) -> bytes:
+        """Return the earlier ones. No sync is needed: a lost nonce only makes a backup slower."""
+        try:
+            earlier = self._store.get_meta(NONCES) or b""
+        except CorruptData:
+            earlier = b""
+        self._store.put_meta(NONCES, (earlier + nonce)[-KEPT_NONCES * NONCE_BYTES :])
+        return earlier
 
     def _release(self) -> None:
         if self._view is not None:

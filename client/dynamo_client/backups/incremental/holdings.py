@@ -1,11 +1,12 @@
 """What the pinned views hold of each partition, as far as their Merkle roots tell."""
 
 import asyncio
+import secrets
 from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from dynamo.messages.snapshot import PARTITION_ROOT, SNAPSHOT_SURVEY, SURVEY_SNAPSHOT
+from dynamo.messages.snapshot import NONCE_BYTES, PARTITION_ROOT, SNAPSHOT_SURVEY, SURVEY_SNAPSHOT
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import NodeId, TableId
 from dynamo_client.backups.snapshots.merger import Merger
@@ -32,13 +33,23 @@ class Difference(NamedTuple):
     same_roots: frozenset[int]
 
 
-async def survey_holdings(views: ViewReader, merger: Merger) -> dict[int, list[Holding]]:
-    """Return the holdings that are not empty, by partition. Needs protocol 14."""
+class Survey(NamedTuple):
+    holdings: dict[int, list[Holding]]
+    """Those that are not empty, by partition."""
+    nonce: bytes
+    """What this backup has left on each node that answered."""
+    earlier_nonces: dict[NodeId, bytes]
+
+
+async def survey_holdings(views: ViewReader, merger: Merger) -> Survey:
+    """Ask every pinned node. Needs protocol 14."""
+    nonce, earlier = secrets.token_bytes(NONCE_BYTES), dict[NodeId, bytes]()
     found = defaultdict[int, list[Holding]](list)
 
     async def survey(node: NodeId) -> None:
         after = b""
-        while page := await views.ask(node, SURVEY_SNAPSHOT, SNAPSHOT_SURVEY, after):
+        while page := await views.ask(node, SURVEY_SNAPSHOT, SNAPSHOT_SURVEY, after, nonce):
+            earlier.setdefault(node, page.nonces)
             for prefix, tables, roots in page.trees:
                 area = Area(node, prefix)
                 for partition, root in PARTITION_ROOT.iter_unpack(roots):
@@ -54,7 +65,7 @@ async def survey_holdings(views: ViewReader, merger: Merger) -> dict[int, list[H
                 return
 
     await asyncio.gather(*map(survey, sorted({area.node for area in merger.areas})))
-    return dict(found)
+    return Survey(dict(found), nonce, earlier)
 
 
 def find_settled_roots(

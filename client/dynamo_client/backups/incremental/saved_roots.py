@@ -4,15 +4,15 @@ Invariant: if a backup lists a root, it has exactly the items that this root has
 """
 
 import struct
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from dynamo.model.types import ItemKey
+from dynamo.model.types import ItemKey, NodeId
 from dynamo_client.backups.incremental.holdings import (
     UNSETTLED,
     Difference,
-    Holding,
+    Survey,
     find_settled_roots,
 )
 from dynamo_client.backups.repository.streams import REMOVED, Row, StreamWriter
@@ -33,34 +33,36 @@ class Basis(msgspec.Struct, array_like=True, frozen=True):
     """A cluster that is founded again uses the same ballots again."""
     placements: dict[int, tuple[int, int]]
     """By table. They decide which tables share a tree."""
-    boots: dict[str, tuple[int, ...]]
-    """Each member's latest starts, oldest first; none if it was unreachable."""
+    nonce: bytes
+    surveyed: list[NodeId]
+    """The nodes that have logged the nonce."""
 
     def continues(self, earlier: "Basis") -> bool:
-        """Return whether equal hashes mean equal records in both."""
+        """Return whether equal hashes mean equal records in both, barring a revert."""
         rest = msgspec.structs.replace(
-            earlier, actors=self.actors, placements=self.placements, boots=self.boots
+            earlier,
+            actors=self.actors,
+            placements=self.placements,
+            nonce=self.nonce,
+            surveyed=self.surveyed,
         )
         return (
             rest == self
-            and not self._may_be_reverted(earlier)
             and not set(self.actors).isdisjoint(earlier.actors)
             and all(earlier.placements.get(id, now) == now for id, now in self.placements.items())
         )
 
-    def _may_be_reverted(self, earlier: "Basis") -> bool:
-        """Disks that are all reverted to images issue the same dots and ballots for other values.
+    def may_be_undone(self, nonces: Mapping[NodeId, bytes]) -> bool:
+        """Return whether nodes with these nonces may have been reverted to before this backup.
 
-        That is ruled out if one member has run throughout, or if none has forgotten a start.
+        They would issue its dots and ballots again for other values. A node that has the nonce is
+        also a witness to the revert of an absent one (decision 070).
         """
-        last = {node: boots[-1] for node, boots in earlier.boots.items() if boots}
-        if any(last.get(node) in boots[-1:] for node, boots in self.boots.items()):
-            return False
-        members = self.boots.keys() | earlier.boots.keys()
-        return any(last.get(node) not in self.boots.get(node, ()) for node in members)
+        kept = [self.nonce in nonces[node] for node in self.surveyed if node in nonces]
+        return not (kept and all(kept))
 
 
-def _describe_basis(snapshot: Snapshot) -> Basis:
+def _describe_basis(snapshot: Snapshot, survey: Survey) -> Basis:
     manifest, merger = snapshot.manifest, snapshot.merger
     sources = {each.restored_from for each in snapshot.statuses.values() if each.restored_from}
     return Basis(
@@ -70,26 +72,26 @@ def _describe_basis(snapshot: Snapshot) -> Basis:
         restores=(sorted(sources), sorted(snapshot.view.restored)),
         actors=sorted(manifest.writers.values()),
         placements={id: (each.placement, each.sides[0]) for id, each in merger.tables.items()},
-        boots={
-            node: each.store.boots if each.store else () for node, each in snapshot.statuses.items()
-        },
+        nonce=survey.nonce,
+        surveyed=sorted(survey.earlier_nonces),
     )
 
 
 class RootComparison:
     """The roots of a snapshot, and the stream of its parent."""
 
-    def __init__(
-        self, snapshot: Snapshot, holdings: Mapping[int, Sequence[Holding]], saved: Iterable[Row]
-    ) -> None:
+    def __init__(self, snapshot: Snapshot, survey: Survey, saved: Iterable[Row]) -> None:
         """Blocks while it reads `saved`."""
-        self._basis, self._nodes = _describe_basis(snapshot), snapshot.nodes
-        self._holdings, self._saved = holdings, dict(saved)
+        self._basis, self._nodes = _describe_basis(snapshot, survey), snapshot.nodes
+        self._holdings, self._saved = survey.holdings, dict(saved)
+        self._nonces = survey.earlier_nonces
 
     def list_differences(self) -> dict[int, Difference] | None:
         """Return them by partition, or None if the parent's hashes prove nothing."""
-        basis = self._saved.get(_BASIS)
-        if basis is None or not self._basis.continues(msgspec.msgpack.decode(basis, type=Basis)):
+        if _BASIS not in self._saved:
+            return None
+        earlier = msgspec.msgpack.decode(self._saved[_BASIS], type=Basis)
+        if earlier.may_be_undone(self._nonces) or not self._basis.continues(earlier):
             return None
         differences = {}
         for partition in range(self._basis.partitions):

@@ -25,6 +25,8 @@ class StoredFile(NamedTuple):
     size: int
     is_archived: bool = False
     """Whether it is in a storage class that must be restored before a read."""
+    stamp: str = ""
+    """Changes when the file is written again: its times, or its ETag. Empty if unknown."""
 
 
 def check_size(location: str, file: str, size: int) -> None:

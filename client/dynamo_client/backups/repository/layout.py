@@ -37,12 +37,22 @@ GATEWAY_RECOVERY = "dynamodb-recovery"
 
 _ID = r"[0-9]{6,}-[0-9]{8}T[0-9]{6}Z"
 _TIME = "%Y%m%dT%H%M%SZ"
-_FULL, _EXTENTS = "full", "extents"
+_FULL, _EXTENTS, _CHECK = "full", "extents", "check"
 _CLAIM = rf"claim\.(?P<series>[0-9a-f]{{8}}-[0-9a-f]{{6}})\.(?P<parent>{_FULL}|{_ID})\.[0-9a-f]+"
 _FILE = re.compile(
     rf"{_ID}/\.?({_CLAIM}|(damaged\.)?((backup|log)\.json|(records|index|roots|users)\.[0-9]+))"
     r"(\.[0-9a-f]{8})?"
 )
+
+
+@dataclass(frozen=True)
+class ChainCheck:
+    """What a backup has examined of its ancestors."""
+
+    listed_bytes: int = 0
+    read_bytes: int = 0
+    stamps: dict[str, str] = field(default_factory=dict)
+    """For each ancestor and the backup itself, a digest of its files' stamps at that time."""
 
 
 @dataclass(frozen=True)
@@ -62,6 +72,8 @@ class Backup:
     extents: dict[str, list[Extent]] = field(default_factory=dict)
     """One for each part; none up to release 0.5.0. They are stored as text within `parts`, where
     those releases ignore them."""
+    check: ChainCheck = field(default_factory=ChainCheck)
+    """Stored within `parts` too."""
 
     @property
     def stored_bytes(self) -> int:
@@ -90,6 +102,7 @@ class Backup:
             stream: " ".join(":".join(map(str, extent)) for extent in extents)
             for stream, extents in fields.pop(_EXTENTS).items()
         }
+        fields["parts"][_CHECK] = fields.pop(_CHECK)
         return encode_fields(fields)
 
 
@@ -114,6 +127,7 @@ def decode_backup(id: str, content: bytes) -> Backup:
             ]
             for stream, text in fields["parts"].get(_EXTENTS, {}).items()
         }
+        fields[_CHECK] = ChainCheck(**fields["parts"].get(_CHECK, {}))
         fields["parts"] = {
             stream: [Part(*part) for part in fields["parts"][stream]]
             for stream in (RECORDS, INDEX, *sorted(fields["parts"].keys() & {ROOTS, USERS}))

@@ -89,7 +89,7 @@ class DirectoryLocation:
         with self._translate_errors("list", folder), suppress(FileNotFoundError):
             for path in (self._root / folder).iterdir():
                 with suppress(FileNotFoundError):
-                    files[f"{folder}/{path.name}"] = StoredFile(path.stat().st_size)
+                    files[f"{folder}/{path.name}"] = _describe_file(path)
         return files
 
     def read(self, file: str) -> bytes:
@@ -146,7 +146,7 @@ class DirectoryLocation:
         try:
             for name in os.listdir(backup):
                 with suppress(FileNotFoundError):
-                    files[f"{backup.name}/{name}"] = StoredFile((backup / name).stat().st_size)
+                    files[f"{backup.name}/{name}"] = _describe_file(backup / name)
         except (FileNotFoundError, NotADirectoryError):
             return {}
         except OSError:  # Reading the manifest then reports the cause, for this backup alone.
@@ -162,3 +162,9 @@ class DirectoryLocation:
                 f"cannot {verb} {self._root / file}: {error.strerror}; "
                 "check the path, its permissions and the free space"
             ) from None
+
+
+def _describe_file(path: Path) -> StoredFile:
+    """Copying tools can keep the modification time, but not the change time."""
+    status = path.stat()
+    return StoredFile(status.st_size, stamp=f"{status.st_mtime_ns} {status.st_ctime_ns}")

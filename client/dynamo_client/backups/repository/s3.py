@@ -120,7 +120,9 @@ class S3Location:
         for page in self._list_pages("list_objects_v2", start):
             yield {
                 entry["Key"].removeprefix(self._prefix): StoredFile(
-                    entry["Size"], entry.get("StorageClass") in _ARCHIVE_CLASSES
+                    entry["Size"],
+                    entry.get("StorageClass") in _ARCHIVE_CLASSES,
+                    stamp=f"{entry.get('ETag', '')}{entry.get('LastModified', '')}",
                 )
                 for entry in page.get("Contents", ())
             }

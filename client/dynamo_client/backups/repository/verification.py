@@ -1,20 +1,29 @@
 """Read a backup's files back, and record any damage in the location for later commands."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from hashlib import blake2b
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData
 from dynamo.inputs.errors import warn
 from dynamo_client.backups.repository.catalog import Catalog
-from dynamo_client.backups.repository.files import LocationError
-from dynamo_client.backups.repository.layout import INDEX, RECORDS, ROOTS, USERS, Backup, name_mark
+from dynamo_client.backups.repository.files import LocationError, StoredFile
+from dynamo_client.backups.repository.layout import (
+    INDEX,
+    RECORDS,
+    ROOTS,
+    USERS,
+    Backup,
+    ChainCheck,
+    name_mark,
+)
 from dynamo_client.backups.repository.locations import MANIFEST
 from dynamo_client.backups.repository.streams import DamagedPart, read_part
 
-SAMPLE_BYTES, SAMPLES = 8 << 20, 23
-"""A chain is divided into samples of at least about this size: at most one for each incremental
-backup of a chain of the default length."""
+SAMPLE_BYTES, PERIODS = 8 << 20, (1, 3, 7, 21)
+"""A chain is read in the fewest samples of about this size. Each period divides the last, so that
+many consecutive backups read every file even while the chain grows."""
 
 
 def verify_backup(
@@ -39,17 +48,28 @@ def verify_backup(
                 warn(catalog.location.name, f"{each.id} stays listed as damaged: {error}")
 
 
-def check_sample(catalog: Catalog, backup: Backup) -> None:
-    """Check the checksums of some files of a chain: other ones each time that it has grown.
+def check_chain(catalog: Catalog, backup: Backup) -> ChainCheck:
+    """Check the checksums of a chain's backups whose files were modified, and a sample of the rest.
 
     Blocks. Raises DamagedPart, LocationError.
     """
     chain = catalog.chain(backup)
-    parts = [part for each in reversed(chain) for part in each.list_parts().items()]
-    samples = min(SAMPLES, 1 + sum(each.stored_bytes for each in chain) // SAMPLE_BYTES)
+    stamps = {each.id: digest_stamps(each, catalog.files[each.id]) for each in chain}
+    unmodified = {id for id, stamp in stamps.items() & backup.check.stamps.items() if stamp}
+    listed_bytes, read_bytes = sum(each.stored_bytes for each in chain), 0
+    period = next((each for each in PERIODS if listed_bytes <= each * SAMPLE_BYTES), PERIODS[-1])
+    parts = ((each.id, *part) for each in reversed(chain) for part in each.list_parts().items())
     with recording_damage(catalog, backup):
-        for file, part in parts[len(chain) % samples :: samples]:
-            read_part(catalog.location, file, part)
+        for number, (id, file, part) in enumerate(parts, 1):
+            if id not in unmodified or number % period == len(chain) % period:
+                read_bytes += len(read_part(catalog.location, file, part))
+    return ChainCheck(listed_bytes, read_bytes, stamps)
+
+
+def digest_stamps(backup: Backup, files: Mapping[str, StoredFile]) -> str:
+    """Return what changes when one of a backup's parts is modified; empty if that is unknown."""
+    stamps = [files[file].stamp if file in files else "" for file in sorted(backup.list_parts())]
+    return blake2b("\n".join(stamps).encode(), digest_size=8).hexdigest() if all(stamps) else ""
 
 
 @contextmanager

@@ -46,6 +46,7 @@ from dynamo_client.backups.repository.layout import (
     SUMMARY,
     USERS,
     Backup,
+    ChainCheck,
     build_id,
     describe_key,
     name_claim,
@@ -68,7 +69,11 @@ from dynamo_client.backups.repository.spans import (
     read_summary,
 )
 from dynamo_client.backups.repository.streams import Extent, Part, StreamWriter
-from dynamo_client.backups.repository.verification import check_sample, recording_damage
+from dynamo_client.backups.repository.verification import (
+    check_chain,
+    digest_stamps,
+    recording_damage,
+)
 from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.backups.snapshots.restarts import repeat_after_restarts
 from dynamo_client.backups.snapshots.snapshot_writer import Snapshot, open_snapshot
@@ -139,7 +144,7 @@ async def _try_backup(
 ) -> Backup:
     catalog = await asyncio.to_thread(Catalog, location)
     identity, progress.count = identify(await db.status()), 0
-    parent = await asyncio.to_thread(_choose_parent, catalog, identity, keyring, full_every)
+    parent, check = await asyncio.to_thread(_choose_parent, catalog, identity, keyring, full_every)
     writer, attach_span = None, begin_span() if begin_span else None
     try:
         # The id is claimed while the nodes serve no other snapshot, so a cluster's ids are in the
@@ -155,7 +160,7 @@ async def _try_backup(
                 attach_span(id, manifest)
             await asyncio.to_thread(writer.store_users, users)
             await writer.store_items(db, snapshot, processes, progress.add)
-        return await asyncio.to_thread(writer.commit, manifest)
+        return await asyncio.to_thread(writer.commit, manifest, check if parent else ChainCheck())
     except DynamoError as error:
         if writer is not None:
             await asyncio.to_thread(writer.discard)
@@ -171,22 +176,22 @@ def _record_index_damage(catalog: Catalog, backup: Backup, keyring: Keyring | No
 
 def _choose_parent(
     catalog: Catalog, identity: Identity, keyring: Keyring | None, full_every: int
-) -> Backup | None:
+) -> tuple[Backup | None, ChainCheck]:
     """Return the backup to build on. A chain has one key, so that retention can retire it."""
     newest = _find_latest(catalog, Clusters(catalog), identity)
     if newest is None or newest.key != describe_key(keyring):
-        return None
+        return None, ChainCheck()
     if len(catalog.chain(newest)) >= full_every:
-        return None
+        return None, ChainCheck()
     try:
         _check_logs(catalog, newest)
-        check_sample(catalog, newest)
+        check = check_chain(catalog, newest)
         with recording_damage(catalog, newest):
             catalog.verify(newest, ROOTS, keyring)
     except (CorruptData, LocationError) as error:
         warn(catalog.location.name, f"starting a new chain, because {newest.id} failed: {error}")
-        return None
-    return newest
+        return None, ChainCheck()
+    return newest, check
 
 
 def _check_logs(catalog: Catalog, newest: Backup) -> None:
@@ -274,9 +279,9 @@ class _BackupWriter:
         if all(each.protocol.active < PROTOCOL_14 for each in snapshot.statuses.values()):
             await self._store_ranges(db, snapshot, None, 1, report)
             return
-        holdings, parent = await survey_holdings(snapshot.nodes, snapshot.merger), self._parent
+        survey, parent = await survey_holdings(snapshot.nodes, snapshot.merger), self._parent
         saved = self._catalog.read(parent, ROOTS, self._keyring) if parent else ()
-        roots = await asyncio.to_thread(RootComparison, snapshot, holdings, saved)
+        roots = await asyncio.to_thread(RootComparison, snapshot, survey, saved)
         # A parent that an earlier release has written inherits roots that do not describe it.
         differences = roots.list_differences() if parent and ROOTS in parent.parts else None
         if parent and differences is not None:
@@ -313,7 +318,7 @@ class _BackupWriter:
             self._totals.items += each.totals.items
             self._totals.bytes += each.totals.bytes
 
-    def commit(self, manifest: Manifest) -> Backup:
+    def commit(self, manifest: Manifest, check: ChainCheck) -> Backup:
         identity = sha256(repr((manifest.cluster, self._id, self._parts)).encode()).hexdigest()
         totals = self._totals
         backup = Backup(
@@ -326,6 +331,8 @@ class _BackupWriter:
             format=self._format,
             extents=self._extents,
         )
+        own = {self._id: digest_stamps(backup, self._location.list_folder(self._id))}
+        backup = replace(backup, check=replace(check, stamps=check.stamps | own))
         self._location.write(f"{self._id}/{MANIFEST}", backup.encode())
         catalog = self._catalog.reload()
         if self._id in catalog.problems:

@@ -475,6 +475,11 @@ def _report_backup(made: Backup, pruned: list[str]) -> CommandResult:
         f"{made.id}: {report['kind']}, {format_count(made.snapshot.items, 'item')}, "
         f"{format_count(made.changes, 'change')}, {made.stored_bytes:,} bytes"
     )
+    listed, read = made.check.listed_bytes, made.check.read_bytes
+    report |= {"ancestor_bytes": listed, "ancestor_bytes_verified": read}
+    if made.parent:
+        line += f"; verified {read:,} of its ancestors' {listed:,} bytes"
+        line += ", and the sizes and modification times of the rest" if read < listed else ""
     lines = [line, *(f"deleted {id}" for id in pruned)]
     return CommandResult(DONE, report, lines, describe_lacking(made.snapshot))
 

@@ -232,8 +232,10 @@ SAMPLES: list[Any] = [
     s.SelectTables(s.SELECT_TABLES, 29, (1, 2)),  # type: ignore[arg-type]
     s.SnapshotPage(s.SNAPSHOT_PAGE, 29, ((KEY, b"record"),), True, 0),  # type: ignore[arg-type]
     s.JoinSnapshot(s.JOIN_SNAPSHOT, 29, bytes(16)),
-    s.SurveySnapshot(s.SURVEY_SNAPSHOT, 29, KEY),
-    s.SnapshotSurvey(s.SNAPSHOT_SURVEY, 29, ((b"", (1,), bytes(10)),), (KEY[:6],), KEY, 0),
+    s.SurveySnapshot(s.SURVEY_SNAPSHOT, 29, KEY, bytes(8)),
+    s.SnapshotSurvey(
+        s.SNAPSHOT_SURVEY, 29, ((b"", (1,), bytes(10)),), (KEY[:6],), KEY, 0, bytes(8)
+    ),
     s.HashSnapshot(s.HASH_SNAPSHOT, 29, b"", KEY, KEY, (1,)),
     s.SnapshotHashes(s.SNAPSHOT_HASHES, 29, (KEY,), bytes(8), KEY, 0),
     s.FetchSnapshot(s.FETCH_SNAPSHOT, 29, (KEY,)),
