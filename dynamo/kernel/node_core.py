@@ -28,7 +28,7 @@ from dynamo.coordination.request_ids import RequestIds
 from dynamo.errors import DynamoError
 from dynamo.kernel.diagnostics import DiagnosticsService
 from dynamo.kernel.kernel import Kernel
-from dynamo.kernel.recovery_guard import check_request, downgrade_acks
+from dynamo.kernel.recovery_guard import add_remedy, check_request, downgrade_acks
 from dynamo.kernel.transaction_port import TransactionPort
 from dynamo.kernel.wiring import EpochContext
 from dynamo.membership.reconfiguration.epochs import (
@@ -201,8 +201,9 @@ class NodeCore:
             store,
             upgrades.versions.links,
             has_recovered=self._has_recovered,
+            is_owner=lambda: identity.node in self.topology.ring.names,
         )
-        self.reconfiguration.reverted = self._reverted.members
+        self.reconfiguration.reverted = self._reverted.mergeable
         self.epoch = self.topology.epoch
         self._applied = self.topology
         """The topology that the kernel works with."""
@@ -216,8 +217,9 @@ class NodeCore:
         """The current members and rings."""
         return self.reconfiguration.topology
 
-    def guard_against_rollback(self, boot: Boot) -> None:
+    def guard_against_rollback(self, boot: Boot, *, has_quarantined_store: bool = False) -> None:
         """Start sending marks and waiting for witnesses. Call it before the first event."""
+        self._reverted.has_quarantined_store = has_quarantined_store
         if self.config.node(self._identity.node).durability == "fsync":
             self.marks.begin(boot)
         if boot.boot_count > 1 and boot.missing:  # Writes are merged into the image's records.
@@ -280,6 +282,8 @@ class NodeCore:
             effects = downgrade_acks(effects)
         while self.reconfiguration.adopted is not None:
             effects = effects + self._adopt(now)
+        if self._reverted.members:
+            return add_remedy(refused + effects, self._explain_wait)
         return refused + effects if refused else effects
 
     def answer_read(self, client: int, raw: Any, age_ms: float, local: Instant) -> Message | None:
@@ -426,6 +430,11 @@ class NodeCore:
         """Return the co-owners, except the workers that share this node's disk."""
         peers = kernel.components.repair.in_sync.co_owners()
         return [peer for peer in peers if node_of(peer) != node_of(self._identity.node)]
+
+    def _explain_wait(self) -> str:
+        topology, linked = self.topology, self.reconfiguration.incarnations
+        absent = {*topology.members}.difference(linked, topology.lost, [self._identity.node])
+        return self._reverted.explain_wait(absent)
 
     def _has_recovered(self) -> bool:
         return not (self._waits_for_vote or self.kernel.missing_partitions())

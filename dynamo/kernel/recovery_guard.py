@@ -8,11 +8,12 @@ no strict quorum. It refuses requests according to their declared `Recovery` pol
 replica writes but acknowledges them as UNSURE, which only a sloppy write counts.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from dynamo.coordination.request_ids import DURABLE_GETS, EXPIRY, OUTCOMES, PUTS, SHARED, TAG_MASK
 from dynamo.errors import Code, Failure, ProtocolViolation
-from dynamo.messages.batch import ReplicaPutsStored
+from dynamo.messages.batch import BatchResponse, ReplicaPutsStored
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.kv import (
     REPLICA_REFUSED,
@@ -21,13 +22,15 @@ from dynamo.messages.kv import (
     ReplicaRefused,
     ReplicaStored,
     failed,
+    failure_of,
 )
 from dynamo.messages.registry import SPECS, Recovery, parse
 from dynamo.model.types import TableId
-from dynamo.ports import UNSURE
+from dynamo.ports import NOT_READY, UNSURE
 
 _QUORUM_TAGS = (PUTS, OUTCOMES, DURABLE_GETS, EXPIRY, SHARED)
 """Tags of the writes whose acknowledgements may count towards a quorum."""
+_REBUILD_CAUSES = frozenset([UNSURE, NOT_READY, "rebuilding"])
 _RECOVERING = Failure(
     Code.NOT_SERVING, f"this node lost its disk and is {UNSURE}; use another node"
 )
@@ -59,6 +62,32 @@ def downgrade_acks(effects: list[Effect]) -> list[Effect]:
     for effect in effects:
         downgraded += _downgrade(effect) if isinstance(effect, Send) else [effect]
     return downgraded
+
+
+def add_remedy(effects: list[Effect], explain: Callable[[], str]) -> list[Effect]:
+    """Append an explanation, if there is one, to the clients' errors that a rebuild causes."""
+
+    def extend(text: str) -> str:
+        return "; ".join(filter(None, (text, explain())))
+
+    def amend(message: Any) -> Any:
+        if isinstance(message, BatchResponse):
+            return message._replace(answers=tuple(map(amend, message.answers)))
+        if isinstance(message, ReplicaRefused) and message.cause in _REBUILD_CAUSES:
+            return message._replace(cause=extend(message.cause))
+        if isinstance(message, Failed) and (
+            UNSURE in message.message or any(why in _REBUILD_CAUSES for _, why in message.causes)
+        ):
+            problem = Failure(failure_of(message).code, message.message).sentence()
+            return message._replace(message=extend(problem))
+        return message
+
+    return [
+        Send(each.to, amend(each.message))
+        if isinstance(each, Send) and isinstance(each.to, int)
+        else each
+        for each in effects
+    ]
 
 
 def _downgrade(effect: Send) -> list[Effect]:

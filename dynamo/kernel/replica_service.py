@@ -145,7 +145,10 @@ class ReplicaService(Component):
             and (verified := self._floors.encode_verified())
         ):
             page = page._replace(items=((VERIFIED_FLOORS_ROW, verified), *page.items))
-        omits_nothing = (page.whole or is_sound_image) and page.kind == REPLICA_PAGE
+        is_merged = (
+            message.partition in self._reverted.merged and not self._state.store.damaged_keys
+        )
+        omits_nothing = (page.whole or is_sound_image or is_merged) and page.kind == REPLICA_PAGE
         if protocol >= PROTOCOL_13 and omits_nothing and not isinstance(message, RegisterScan):
             listed = self._state.tables if tables is None else tables
             page = attach_vectors(page, self._vectors, message.partition, listed)

@@ -258,3 +258,14 @@ class DiskReverted(NamedTuple):
 
 
 DISK_REVERTED = declare(DiskReverted, 500)
+
+
+class DiskLost(NamedTuple):
+    """The sender rebuilds without an image, and has heard a `DiskReverted`. Protocol 14."""
+
+    kind: int
+    is_rebuilding: bool
+    has_quarantined_store: bool
+
+
+DISK_LOST = declare(DiskLost, 560)

@@ -51,7 +51,7 @@ class ImageMerge(Rebuild):
         A source that has stopped since it was read may have been found to be reverted.
         """
         sources = (node for nodes, _ in self._required_sources(partition) for node in nodes)
-        if any(map(self._disks.merges_with, sources)) or self._copied[partition] - self._up:
+        if any(map(self._disks.accepts_source, sources)) or self._copied[partition] - self._up:
             self._with_images.add(partition)
         return partition in self._with_images or partition in self._disks.merged
 
@@ -68,7 +68,7 @@ class ImageMerge(Rebuild):
         partition, after = self.requested(page.id)
         if not after:
             self._on_image.discard(partition)
-        is_image = not (page.whole or self.is_given_up(node)) and self._disks.merges_with(node)
+        is_image = not (page.whole or self.is_given_up(node)) and self._disks.accepts_source(node)
         if is_image and partition not in self._disks.merged:
             self._on_image.add(partition)
         decisions = super().page(node, page, now_ms)
@@ -86,7 +86,7 @@ class ImageMerge(Rebuild):
         return status
 
     def _list_awaited(self) -> list[NodeId]:
-        return [node for node in super()._list_awaited() if not self._disks.merges_with(node)]
+        return [node for node in super()._list_awaited() if not self._disks.accepts_source(node)]
 
     def _accepts_incomplete(self, partition: PartitionId, node: NodeId) -> bool:
         return partition in self._on_image or super()._accepts_incomplete(partition, node)

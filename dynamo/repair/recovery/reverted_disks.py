@@ -1,17 +1,20 @@
 """Tracks which members are rebuilding on a disk that was reverted to an image (decision 070).
 
 When every volume is restored from its own snapshot, all but the newest count as rolled back. No
-quorum of intact disks remains, but unlike an empty disk, an image has nothing to wait for:
+quorum of intact disks remains, but an image has nothing to wait for:
 
     votes            return by a unanimous epoch, once all members are linked
     plain tables     serve once a partition is *merged* from all of its co-owners
     strong tables    have lost votes, and wait for `dynamo member force`
 
+One node with an empty disk counts as the oldest image, unless it has a quarantined store. A member
+that is down may have the only record of a delete or an epoch, so it is awaited.
+
 Invariant: a merged partition stays missing while there is a strong table. It casts no vote, and is
 no complete source for a copy or a backup.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import Any
@@ -21,9 +24,9 @@ import msgpack
 from dynamo.component import Component, Handler
 from dynamo.errors import CorruptData
 from dynamo.messages.events import Broadcast, Effect
-from dynamo.messages.membership import DISK_REVERTED, DiskReverted
+from dynamo.messages.membership import DISK_LOST, DISK_REVERTED, DiskLost, DiskReverted
 from dynamo.model.types import Instant, NodeId, PartitionId
-from dynamo.model.workers import node_of
+from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_14, PROTOCOL_MIN
 
@@ -50,12 +53,21 @@ class RevertedDisks(Component):
         store: RecordStore,
         link_versions: Mapping[NodeId, int],
         has_recovered: Callable[[], bool],
+        is_owner: Callable[[], bool],
     ) -> None:
-        """`has_recovered` returns whether this node has its vote and no missing partition."""
+        """`has_recovered` returns whether this node has its vote and no missing partition.
+        `is_owner` returns False while it joins."""
+        self._is_owner = is_owner
         self._me, self._incarnation, self._store = me, incarnation, store
         self._link_versions, self._has_recovered = link_versions, has_recovered
         self.members: set[NodeId] = set()
         """The reverted ones among this node and its linked peers."""
+        self._lost: dict[NodeId, bool] = {}
+        """The members that rebuild without an image, and whether each has a quarantined store."""
+        self.has_quarantined_store = False
+        """Whether an operator could recover more of this node's data. The runtime sets it."""
+        self.mergeable: set[NodeId] = set()
+        """`members`, and the workers of one empty node. It is updated in place."""
         self.intact: set[PartitionId] = set()
         """The partitions that were complete when the local image was taken."""
         self.merged: set[PartitionId] = set()
@@ -66,6 +78,7 @@ class RevertedDisks(Component):
                 recorded_by, intact, merged = msgpack.unpackb(stored)
                 if recorded_by == incarnation:
                     self.members, self.intact, self.merged = {me}, set(intact), set(merged)
+        self._update_mergeable()
 
     @property
     def is_reverted(self) -> bool:
@@ -75,6 +88,10 @@ class RevertedDisks(Component):
     def merges_with(self, peer: NodeId) -> bool:
         """Return whether both this node and a peer are rebuilding on images."""
         return peer in self.members and self.is_reverted
+
+    def accepts_source(self, peer: NodeId) -> bool:
+        """Return whether this node's merge counts a peer although that is rebuilding."""
+        return peer in self.mergeable and self.is_reverted
 
     def record_merge(self, partition: PartitionId) -> None:
         """Log that a partition is merged, after its records."""
@@ -91,48 +108,100 @@ class RevertedDisks(Component):
 
     def explain_abstention(self) -> str:
         """Return why a merged partition has no vote, with the command that restores it."""
-        nodes = " ".join(sorted({node_of(member) for member in self.members}))
+        command = self._name_command(())
         return (
-            "was reverted to a snapshot; to accept the loss of later strong writes, run "
-            f"`dynamo member force {nodes}`"
+            f"was reverted to a snapshot; to accept the loss of later strong writes, run {command}"
+        )
+
+    def explain_wait(self, absent: Collection[NodeId]) -> str:
+        """Return how to end a wait for absent members or lost disks; empty if there are none."""
+        if absent:
+            step = f"start {_name_nodes(absent)}"
+        elif quarantined := [member for member, has_store in self._lost.items() if has_store]:
+            step = f"run `dynamo-node recover` on {_name_nodes(quarantined)}"
+        elif self._lost:
+            step = f"if this lasts, restore the volume of {_name_nodes(self._lost)}"
+        else:
+            return ""
+        return (
+            f"disks were reverted to snapshots: {step}, or give up the writes and deletes that are "
+            f"only there with {self._name_command(absent)}"
         )
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return {DiskReverted: self._on_report}
+        return {DiskReverted: self._on_report, DiskLost: self._on_loss}
 
     def deadline(self) -> float | None:
-        return self._due_ms if self.is_reverted else None
+        return self._due_ms if self.is_reverted or self._me in self._lost else None
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        if not self.is_reverted:
+        self._check_own_loss()  # An empty node may learn only from a new epoch that it is an owner.
+        if self.deadline() is None:
             return []
-        self._due_ms = now_ms + CHECK_MS
+        self._due_ms, has_image = now_ms + CHECK_MS, self.is_reverted
         if self._has_recovered():
-            self.members.remove(self._me)
+            self.members.discard(self._me)
+            self._lost.pop(self._me, None)
+            self._update_mergeable()
             self.intact.clear()
             self.merged.clear()
             self._store.put_meta(REVERTED, b"")
-            peers = self._informed
+            peers, self._informed = self._informed, set()
         else:
             versions = self._link_versions
             peers = {
                 at for at in up - self._informed if versions.get(at, PROTOCOL_MIN) >= PROTOCOL_14
             }
             self._informed |= peers
-        report = DiskReverted(DISK_REVERTED, self.is_reverted)
+        report = (
+            DiskReverted(DISK_REVERTED, self.is_reverted)
+            if has_image
+            else DiskLost(DISK_LOST, self._me in self._lost, self.has_quarantined_store)
+        )
         return [Broadcast(tuple(sorted(peers)), report)] if peers else []
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         self.members.discard(node)
         self._informed.discard(node)
+        self._lost.pop(node, None)
+        self._update_mergeable()
         return []
 
     def _on_report(self, source: NodeId, message: DiskReverted, now: Instant) -> list[Effect]:
         (self.members.add if message.is_rebuilding else self.members.discard)(source)
+        self._check_own_loss()
+        self._update_mergeable()
         return []
+
+    def _on_loss(self, source: NodeId, message: DiskLost, now: Instant) -> list[Effect]:
+        if message.is_rebuilding:
+            self._lost[source] = message.has_quarantined_store
+        else:
+            self._lost.pop(source, None)
+        self._update_mergeable()
+        return []
+
+    def _check_own_loss(self) -> None:
+        if self.members and self._is_owner() and not (self.is_reverted or self._has_recovered()):
+            self._lost[self._me] = self.has_quarantined_store
+            self._update_mergeable()
+
+    def _update_mergeable(self) -> None:
+        """Two empty disks may have had all copies of a write that is older than every image."""
+        self.mergeable.clear()
+        self.mergeable.update(self.members)
+        if self.members and count_nodes(self._lost) == 1 and not any(self._lost.values()):
+            self.mergeable.update(self._lost)
+
+    def _name_command(self, absent: Iterable[NodeId]) -> str:
+        return f"`dynamo member force {_name_nodes([*self.members, *self._lost, *absent], ' ')}`"
 
     def _save(self) -> None:
         self._store.put_meta(REVERTED, encode_reverted(self._incarnation, self.intact, self.merged))
+
+
+def _name_nodes(members: Iterable[NodeId], separator: str = ", ") -> str:
+    return separator.join(sorted({node_of(member) for member in members}))
 
 
 class CompletePartitions(AbstractSet[PartitionId]):

@@ -67,6 +67,7 @@ from dynamo_node.observability.load import LoadSource
 from dynamo_node.observability.traffic import TrafficHistory
 from dynamo_node.observability.vitals.monitor import VitalsMonitor
 from dynamo_node.recovery.erasure import RecoveredStores
+from dynamo_node.recovery.quarantine import list_stores
 from dynamo_node.recovery.reinstate import reinstate_registers
 from dynamo_node.runtime.changed_settings import SettingsCheck
 from dynamo_node.runtime.directory import CannotStart, identify_host_boot, identify_place
@@ -257,7 +258,8 @@ async def _open_core(
         core.archive.identify_store(
             place, (*this_boot.history, this_boot.number), identify_host_boot()
         )
-        core.guard_against_rollback(this_boot)
+        quarantined = list_stores(Path(me.data)) if me.data else []
+        core.guard_against_rollback(this_boot, has_quarantined_store=bool(quarantined))
         core.guard_against_clock_steps(identify_host_boot())
         core.transactions.rules = catalog_rules
         return store, this_boot, core, roster

@@ -1,15 +1,17 @@
 """P6: a cluster whose volumes are all restored, from snapshots of different times, serves again."""
 
 from dataclasses import replace
+from functools import partialmethod
 from random import Random
 
 import pytest
 from simulated_regions import THREE_REGIONS, RegionSimulation
-from simulated_table import SimulatedTable, run_on_table
+from simulated_table import SimulatedTable, collect_errors, run_on_table
 from table_kinds import EVENTUAL_KINDS, Sibling, Strong, TableKind
 from test_reverted_disks import SHORT_DAYS, expect_copies, revert, take_images
 
 from dynamo.config import Limits
+from dynamo.kernel.node_core import NodeCore
 from dynamo.model.workers import node_of
 from dynamo.replica import replica
 from dynamo_client import Database, Unavailable
@@ -28,14 +30,18 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica, "PAGE_ITEMS_MAX", 2)
 
 
-async def restore_all(table: SimulatedTable, seed: int = 0) -> tuple[list[str], list[str]]:
+async def restore_all(
+    table: SimulatedTable, seed: int = 0, last: str = "restored"
+) -> tuple[list[str], list[str]]:
     """Image the nodes in turn, with deletes and their collection in between, and revert them all.
 
     Return the keys whose delete is in some owner's image, and the others that were deleted.
+    The volume that is imaged `last` may instead be "empty", or its node stay "down".
     """
     rng, images, gone, undecided = Random(seed), {}, [], []
     nodes = sorted({node_of(name) for name in table.machines})
     rng.shuffle(nodes)
+    unread = set() if last == "restored" else {*take_images(table, nodes[-1])}
     for key in KEPT:
         await table.client.put(key, key)
     for node in nodes[:-1]:
@@ -45,16 +51,21 @@ async def restore_all(table: SimulatedTable, seed: int = 0) -> tuple[list[str], 
         await expect_copies(table, KEPT + keys)
         images |= take_images(table, node)
         for key in keys:
-            (gone if {*table.list_holders(key)} - images.keys() else undecided).append(key)
+            (gone if {*table.list_holders(key)} - images.keys() - unread else undecided).append(key)
             await table.client.delete(key)
         await expect_copies(table, KEPT)
         await table.simulation.passing(2000)
-    revert(table, images | take_images(table, nodes[-1]))
+    revert(
+        table,
+        images | take_images(table, nodes[-1]) | dict.fromkeys(unread if last == "empty" else ()),
+    )
     for name in rng.sample(sorted(table.machines), len(table.machines)):
-        table.machines[name].start()
+        if last != "down" or name not in unread:
+            table.machines[name].start()
         await table.simulation.passing(rng.choice((1, 3000)) if seed % 2 else 1)
     await table.simulation.passing(5000)
-    await table.wait_for_links()
+    if last == "restored":
+        await table.wait_for_links()
     return gone, undecided
 
 
@@ -122,20 +133,72 @@ def test_collected_strong_items_stay_deleted(shape: dict[str, int], seed: int) -
     run_on_table(Strong, scenario, seed=seed, **SHORT_DAYS, **shape)
 
 
-def test_an_empty_disk_is_not_merged_without_consent() -> None:
+@shapes
+@pytest.mark.parametrize(
+    "seed", [*range(2), *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 8))]
+)
+def test_plain_tables_serve_beside_one_empty_volume(shape: dict[str, int], seed: int) -> None:
+    has_strong_table = seed % 4 in (0, 3)
+
+    async def scenario(table: SimulatedTable) -> None:
+        db = table.client.db
+        if has_strong_table:
+            await db.create_table("ledger", conflict_rule="strong")
+            await db.strong("ledger").batch_put([(key, key) for key in KEPT])
+        gone, undecided = await restore_all(table, seed, last="empty")
+        await table.simulation.passing(5000)
+        assert [each for key in gone + KEPT for each in await table.client.get(key)] == KEPT
+        await table.client.replace(KEPT[0], KEPT[0])
+        if has_strong_table:
+            await consent(table, KEPT, "ledger")
+        await table.wait_for_links()
+        await expect_items(table, gone, undecided)
+        if has_strong_table:
+            assert [(await db.strong("ledger").get(key)).value for key in KEPT] == KEPT
+
+    kind: type[TableKind] = EVENTUAL_KINDS[seed % len(EVENTUAL_KINDS)]
+    run_on_table(kind, scenario, seed=seed, **SHORT_DAYS, **shape)
+
+
+@shapes
+def test_errors_name_the_command_while_a_member_is_down(shape: dict[str, int]) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        gone, _ = await restore_all(table, last="down")
+        items = table.client.db.table("items")
+        errors = await collect_errors(
+            [items.get(KEPT[0]), items.put("new", 1), anext(aiter(items.scan()))]
+        )
+        errors += await items.batch_get(KEPT[:2]) + await items.batch_put([("a", 1), ("b", 2)])
+        assert [error for error in errors if "`dynamo member force" not in str(error)] == []
+        nodes = str(errors[0]).split("`")[1].split()[3:]
+        assert (await force(table.client.db, nodes, yes=True)).status == 0
+        await table.simulation.passing(10_000)
+        assert [each for key in gone + KEPT for each in await table.client.get(key)] == KEPT
+
+    run_on_table(Sibling, scenario, **SHORT_DAYS, **shape)
+
+
+@pytest.mark.parametrize("lost", [["n3"], ["n3", "n4"]], ids=["quarantined", "two empty"])
+def test_other_lost_disks_are_not_merged_without_consent(
+    lost: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    guard = partialmethod(NodeCore.guard_against_rollback, has_quarantined_store=len(lost) == 1)
+    monkeypatch.setattr(NodeCore, "guard_against_rollback", guard)
+
     async def scenario(table: SimulatedTable) -> None:
         images = take_images(table, "n2")
-        await table.client.put("key", "value")
+        for key in KEPT:
+            await table.client.put(key, key)
         await table.simulation.passing(2000)
-        revert(table, images | {"n3": None})
-        for name in "n2", "n3":
+        revert(table, images | dict.fromkeys(lost))
+        for name in "n2", *lost:
             table.machines[name].start()
         await table.simulation.passing(10_000)
-        with pytest.raises(Unavailable):
-            await table.client.get("key")
+        with pytest.raises(Unavailable, match=f"`dynamo member force n2 {' '.join(lost)}`"):
+            await table.client.get(KEPT[0])
         assert table.machines["n2"].process.core.reconfiguration.waits_for_vote
 
-    run_on_table(Sibling, scenario, **SHORT_DAYS)
+    run_on_table(Sibling, scenario, **SHORT_DAYS, nodes=2 + len(lost))
 
 
 @pytest.mark.long

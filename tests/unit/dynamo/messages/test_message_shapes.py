@@ -180,6 +180,7 @@ SAMPLES: list[Any] = [
     c.ConfirmEpoch(c.CONFIRM_EPOCH, 25),
     c.EpochConfirmed(c.EPOCH_CONFIRMED, 25),
     c.JoinQuery(c.JOIN_QUERY, 25, 3),
+    c.DiskLost(c.DISK_LOST, True, False),
     c.DiskReverted(c.DISK_REVERTED, True),
     c.ProgressMark(c.PROGRESS_MARK, 1 << 41, 3),
     c.JoinAnswer(c.JOIN_ANSWER, 25),
