@@ -36,9 +36,11 @@ class BackupWorker:
             if is_last and not (table and table.transition and table.transition.job == job.id):
                 raise JobFailed(CANCELLED, f"the deletion of {job.table} did not begin")
             await self._library.check_encryption()
-            async with self._snapshots.read(job) as (time_ms, items):
-                backup = await archive.write(job.id, job.attempt, time_ms, job.task, items)
-            await lease.renew()
+            with lease.tolerate_lapses():
+                async with self._snapshots.read(job) as (time_ms, items):
+                    paced = lease.pace(items)
+                    backup = await archive.write(job.id, job.attempt, time_ms, job.task, paced)
+                await lease.renew()
             await archive.commit(backup)
         with suppress(LocationError):  # The credentials may not allow deletes.
             await archive.delete(job.id, before_attempt=attempt or job.attempt)

@@ -5,7 +5,7 @@ long it is CREATING and refuses requests. If the job fails, it is dropped.
 """
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -14,6 +14,7 @@ from dynamo.dynamodb.definition import TableDefinition
 from dynamo_client import Database, TableNotReady, UnknownTable
 from dynamo_client.backups.single_table import Batches, discard_table, fill_table
 from dynamo_ddb.errors import ResourceNotFoundException
+from dynamo_ddb.jobs.checkpoints import read_unwritten
 from dynamo_ddb.jobs.runner import CANCELLED, Lease
 from dynamo_ddb.jobs.store import Job, JobStore
 from dynamo_ddb.tables.catalog import Catalog
@@ -33,7 +34,8 @@ class NewTables:
             raise UnknownTable(lease.job.table)
         if table.transition is not None:
             await lease.renew(table_id=table.info.id)
-            await fill_table(self._database, table.info, read(table), lease.is_held)
+            async with aclosing(read_unwritten(lease, lambda: read(table))) as batches:
+                await fill_table(self._database, table.info, batches, lease.is_held)
             await lease.renew()
             await end_transition(self._catalog, table.name, lease.job.id)
 

@@ -6,27 +6,39 @@ are compared. A gateway runs no job on a table that its region may not copy (dec
 """
 
 import asyncio
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any, Protocol
 
 import structlog
 from msgspec.structs import replace
 
 from dynamo.process import real_time as time
-from dynamo_client import ConditionFailed, DynamoError, InvalidRequest, Unavailable, UnknownTable
-from dynamo_client.backups.single_table import LocationError
+from dynamo_client import (
+    ConditionFailed,
+    DynamoError,
+    InvalidRequest,
+    TransactionConflict,
+    Unavailable,
+    UnknownTable,
+)
+from dynamo_client.backups.single_table import Batches, LocationError
 from dynamo_ddb.errors import DynamoDBError
 from dynamo_ddb.jobs.store import ARCHIVE_ID, Job, JobStore, Kind
 
 LEASE_S = 15.0
 """Raising it delays the jobs of a dead gateway; lowering it restarts jobs after shorter stalls."""
+LAPSE_S = 300.0
+"""How long a paused attempt tries to renew its lease. Raising it: a cut-off gateway may keep the
+nodes' snapshot from its successor for longer; lowering it restarts jobs after shorter outages."""
 POLL_S = 2.0
 """How often a gateway looks for jobs, and renews its leases."""
 RUNNING_JOBS_MAX = 8
 """Jobs on one gateway, besides the continuous backup. The others wait, or run elsewhere."""
 SETBACKS_MAX = 8
-"""Attempts that may end badly before the job fails."""
+"""Attempts that may end badly before the job fails. A new checkpoint resets the count."""
+BACKOFF_S = 60.0
+"""The longest pause after such an attempt. All pauses add up to about five minutes."""
 OTHER_REGION_LEASES = 4
 """Leases for which a job waits for its own region, before another that has its table takes it."""
 INVALID = "ItemValidationError"
@@ -49,19 +61,70 @@ class Lease:
     def __init__(self, store: JobStore, job: Job, since: tuple[float, float]) -> None:
         self.store, self.job, self._since = store, job, since
         self._updating = asyncio.Lock()
+        self._deferred: dict[str, Any] = {}
+        self._tolerates_lapses = False
 
     def is_held(self) -> bool:
-        ages_s = (now - then for now, then in zip(_read_clocks(), self._since, strict=True))
-        return max(ages_s) < 0.8 * LEASE_S
+        return self._measure_age_s() < 0.8 * LEASE_S
+
+    def may_continue(self) -> bool:
+        """Return False if the attempt must be cancelled."""
+        return self._measure_age_s() < LAPSE_S if self._tolerates_lapses else self.is_held()
+
+    @contextmanager
+    def tolerate_lapses(self) -> Iterator[None]:
+        """Keep the attempt through an outage. The block must check the lease before each effect."""
+        self._tolerates_lapses = True
+        try:
+            yield
+        finally:
+            self._tolerates_lapses = False
+
+    async def wait_until_held(self) -> None:
+        """Raises like `renew`."""
+        while not self.is_held():
+            await self.renew()
+
+    async def pace(self, batches: Batches) -> Batches:
+        """Yield each batch once the lease is held."""
+        async for batch in batches:
+            await self.wait_until_held()
+            yield batch
+
+    def defer(self, **changes: Any) -> None:
+        """Change fields of the job with the next renewal."""
+        self._deferred |= changes
+        self.job = replace(self.job, **changes)
 
     async def renew(self, **changes: Any) -> None:
-        """Extend the lease, and change fields of the job. Raises LeaseLost or DynamoError."""
+        """Extend the lease, and change fields of the job. Raises LeaseLost or DynamoError.
+
+        It retries for as long as the attempt may continue.
+        """
+        self._deferred = {
+            name: each for name, each in self._deferred.items() if name not in changes
+        }
+        while True:
+            try:
+                return await self._update(changes)
+            except (TransactionConflict, Unavailable):
+                if not self.may_continue():
+                    raise
+            await asyncio.sleep(POLL_S / 4)
+
+    async def release(self) -> None:
+        await self.store.update(self.job, **self._deferred, is_leased=False)
+
+    async def _update(self, changes: dict[str, Any]) -> None:
         async with self._updating:
             since = _read_clocks()
-            job = await self.store.update(self.job, **changes)
+            job = await self.store.update(self.job, **self._deferred | changes)
             if job is None:
                 raise LeaseLost()
-            self.job, self._since = job, since
+            self.job, self._since = replace(job, **self._deferred), since
+
+    def _measure_age_s(self) -> float:
+        return max(now - then for now, then in zip(_read_clocks(), self._since, strict=True))
 
 
 class Worker(Protocol):
@@ -110,7 +173,9 @@ class JobRunner:
 
     async def _poll(self) -> None:
         started_s = time.monotonic()
-        jobs, seen = await self.store.list_open(), self._seen
+        # A failed read restarts the count, because the holders could not renew either.
+        seen, self._seen = self._seen, {}
+        jobs = await self.store.list_open()
         now_s = time.monotonic()
         self._seen = {
             job.id: seen[job.id] if job.id in seen and seen[job.id][0] == job else (job, now_s)
@@ -156,27 +221,30 @@ class JobRunner:
     async def _hold(self, lease: Lease) -> None:
         """Renew the lease during one attempt, and release it if the job is unfinished."""
         attempt = asyncio.create_task(self._attempt(lease))
-        setbacks = lease.job.setbacks
         try:
-            while lease.is_held() and not (await asyncio.wait([attempt], timeout=POLL_S))[0]:
+            while lease.may_continue() and not (await asyncio.wait([attempt], timeout=POLL_S))[0]:
                 with suppress(DynamoError, TimeoutError):
                     await asyncio.wait_for(lease.renew(), LEASE_S / 5)
-            if attempt.done():
-                return attempt.result()
-        except (ConditionFailed, LeaseLost):
+        except LeaseLost:
             pass
-        except Exception as error:
-            setbacks += 1
-            _log(lease.job).warning("job interrupted", why=str(error))
-            await asyncio.sleep(min(setbacks * POLL_S, LEASE_S / 2))
         finally:
             attempt.cancel()
             await asyncio.gather(attempt, return_exceptions=True)
             with suppress(DynamoError, TimeoutError):
-                released = self.store.update(lease.job, is_leased=False, setbacks=setbacks)
-                await asyncio.wait_for(released, LEASE_S / 5)
+                await asyncio.wait_for(lease.release(), LEASE_S / 5)
 
     async def _attempt(self, lease: Lease) -> None:
+        """After an error, keep the lease for a pause, so that no gateway retries at once."""
+        try:
+            await self._complete(lease)
+        except (ConditionFailed, LeaseLost):
+            pass
+        except Exception as error:
+            lease.defer(setbacks=lease.job.setbacks + 1)
+            _log(lease.job).warning("job interrupted", why=str(error))
+            await asyncio.sleep(min(lease.job.setbacks**2 * POLL_S, BACKOFF_S))
+
+    async def _complete(self, lease: Lease) -> None:
         worker = self._workers[lease.job.kind]
         if lease.job.failure is None and (failure := await _find_failure(worker, lease)):
             _log(lease.job).warning("job failed", code=failure[0], why=failure[1])
@@ -213,7 +281,7 @@ async def _find_failure(worker: Worker, lease: Lease) -> tuple[str, str] | None:
     except UnknownTable:
         return CANCELLED, f"the table {lease.job.table} was deleted"
     except (DynamoError, DynamoDBError) as error:
-        is_transient = isinstance(error, Unavailable | LocationError)
+        is_transient = isinstance(error, Unavailable | LocationError | TransactionConflict)
         if is_transient and lease.job.setbacks < SETBACKS_MAX:
             raise
         return "InternalServerError", str(error)

@@ -68,6 +68,8 @@ class Job(msgspec.Struct, frozen=True):
     """Attempts that ended in an error, or with the death of their gateway."""
     region: str = ""
     """That of the gateway that added it. Other regions may have other locations and buckets."""
+    checkpoint: tuple[int, str] | None = None
+    """The number and the digest of the items that a restore or an import has written."""
 
     @property
     def started_ms(self) -> int:

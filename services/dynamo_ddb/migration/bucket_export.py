@@ -63,12 +63,13 @@ class ExportWorker:
             return
         with closing(await self._open(job)) as writer:
             await asyncio.to_thread(writer.begin)
-            async with self._read(job) as (time_ms, batches):
-                async for batch in batches:
-                    await asyncio.to_thread(writer.write, batch)
-            await lease.renew()
-            result = await asyncio.to_thread(writer.finish, time_ms)
-        await lease.renew(result=result)
+            with lease.tolerate_lapses():
+                async with self._read(job) as (time_ms, batches):
+                    async for batch in lease.pace(batches):
+                        await asyncio.to_thread(writer.write, batch)
+                await lease.renew()
+                result = await asyncio.to_thread(writer.finish, time_ms)
+                await lease.renew(result=result)
 
     async def clean_up(self, job: Job) -> None:
         """Data files without a manifest could be taken for the whole table."""

@@ -87,7 +87,7 @@ class ImportWorker:
             entries = chain.from_iterable([file.read(parse) for file in files])
             count = size = 0
             async for batch in read_batches(entries, table.check):
-                yield batch.records
+                yield batch.parsed
                 count, size = count + batch.item_count, size + batch.item_bytes
                 progress = {"ProcessedItemCount": count, "ProcessedSizeBytes": size}
                 await lease.renew(result=progress | mismatch)

@@ -52,28 +52,36 @@ class ImportedItem(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """The last item of each key, and the number and size of all."""
+    """Items in the order of their input, and their size."""
 
-    records: list[Record]
-    item_count: int
+    parsed: list[Record]
     item_bytes: int
+
+    @property
+    def item_count(self) -> int:
+        return len(self.parsed)
+
+    @property
+    def records(self) -> list[Record]:
+        """The last item of each key."""
+        return [*{record[:2]: record for record in self.parsed}.values()]
 
 
 async def read_batches(entries: Iterator[ImportedItem], check: ItemCheck) -> AsyncIterator[Batch]:
     """Yield the checked items, which a thread parses. Raises InputError."""
-    while (batch := await asyncio.to_thread(_take_batch, entries, check)).records:
+    while (batch := await asyncio.to_thread(_take_batch, entries, check)).parsed:
         yield batch
 
 
 def _take_batch(entries: Iterator[ImportedItem], check: ItemCheck) -> Batch:
-    records, count, size, deadline_s = {}, 0, 0, time.monotonic() + BATCH_S
+    records, size, deadline_s = [], 0, time.monotonic() + BATCH_S
     for entry in entries:
         record = entry.parse(check.build_record)
-        records[record.key, record.sort_key] = record
-        count, size = count + 1, size + item_size(record.value)
+        records.append(record)
+        size += item_size(record.value)
         if size >= BATCH_BYTES or time.monotonic() >= deadline_s:
             break
-    return Batch([*records.values()], count, size)
+    return Batch(records, size)
 
 
 def find_files(paths: Sequence[Path]) -> list[DataFile]:
