@@ -11,24 +11,33 @@ from dynamo.util.quantities import format_bytes, format_elapsed
 
 HOUR_S = 3600
 FULL_CRITICAL_S, FULL_WARNING_S = HOUR_S, 6 * HOUR_S
+OUTAGE_WARNING_S = 7 * 24 * HOUR_S
+"""Replaces FULL_WARNING_S while a node is down: its replacement can take days."""
 YEAR_S = 365 * 24 * HOUR_S
 
 
 def check_backlogs(cluster: ClusterReport) -> Iterator[Finding]:
-    """Find jobs whose lag exceeds their limit, and disks that fill up within hours."""
+    """Find jobs whose lag exceeds their limit, and disks that fill up soon."""
     for name, lags in group_lags(cluster).items():
         if late := {at: each for at, each in lags.items() if each.lag_s > find_job(name).limit_s}:
             yield _describe_backlog(cluster, name, late)
+    warning_s, critical_s = FULL_WARNING_S, FULL_CRITICAL_S
+    remedy = (
+        "Give the node more space, add nodes, or write less. A deleted or expired item "
+        "leaves a tombstone for `tombstone_age_ms`."
+    )
+    if down := cluster.of_workers.list_down():
+        warning_s, critical_s = OUTAGE_WARNING_S, FULL_WARNING_S
+        remedy = (
+            f"Start {format_names(down)}, or run `dynamo member commit replace` in time for the "
+            "copy to finish: deleted and expired items keep their tombstones while an owner is "
+            "down. Otherwise add disk space, or write less."
+        )
     for node, backlogs in cluster.backlogs():
         left_s = predict_full_s(cluster, node)
-        if backlogs.observed_s >= GROWTH_WINDOW_S and left_s and left_s < FULL_WARNING_S:
-            yield Finding(
-                "critical" if left_s < FULL_CRITICAL_S else "warning",
-                _describe_disk(cluster, [node]),
-                "Give the node more space, add nodes, or write less. A deleted or expired item "
-                "leaves a tombstone for `tombstone_age_ms`.",
-                node,
-            )
+        if backlogs.observed_s >= GROWTH_WINDOW_S and left_s and left_s < warning_s:
+            problem = _describe_disk(cluster, [node])
+            yield Finding("critical" if left_s < critical_s else "warning", problem, remedy, node)
 
 
 def group_lags(cluster: ClusterReport) -> dict[str, dict[str, JobLag]]:

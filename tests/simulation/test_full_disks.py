@@ -14,6 +14,7 @@ from transaction_simulation.upkeep import run_upkeep
 from dynamo.config import Limits, TableConfig
 from dynamo.model.types import TableId
 from dynamo.operations.overload import is_disk_full
+from dynamo.testing.cluster.disk import SimulatedFiles
 from dynamo.testing.cluster.store import DISK_BYTES
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
@@ -244,7 +245,7 @@ def test_values_expire_although_a_full_owner_misses_writes(then_full: tuple[str,
         await session.put("touched", "extended", ttl=timedelta(hours=1))
         for number in range(64):
             await session.put(f"missed {number}", "missed")
-        await fill(world, then_full)
+        await fill(world, then_full, NEARLY_NONE)  # no reserve for the repair that GC needs
         await world.until(lambda: count_rows(world, SECRET) == 0)
         await world.passing(2000)
         assert (await session.get("touched", r=3)).value == "extended"
@@ -285,7 +286,7 @@ def list_rows(world: Simulation, nodes: list[str]) -> list[bytes]:
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("recovery", ["restart", "rebuild", "replace"])
 def test_full_nodes_that_missed_writes_collect_what_expired_during_an_outage(
-    recovery: str, size: int
+    recovery: str, size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """GC needs complete owners, so copying to a full one must not wait for GC."""
 
@@ -298,7 +299,7 @@ def test_full_nodes_that_missed_writes_collect_what_expired_during_an_outage(
         await fill(world, ("n1",))
         for number in range(30):
             await session.put(f"missed {number}", "missed", w=1, timeout_ms=3000)
-        await fill(world, (*nodes,))
+        monkeypatch.setattr(SimulatedFiles, "free_bytes", lambda _: IN_RESERVE)
         await world.passing(2000)
         if recovery == "replace":
             joiner = MemberFaults(world.cluster).describe_joiner(spare)
@@ -308,9 +309,7 @@ def test_full_nodes_that_missed_writes_collect_what_expired_during_an_outage(
                 machines[dead].lose_disk()
             machines[dead].start()
         nodes.append(spare if recovery == "replace" else dead)
-        files = machines[nodes[-1]].disk.files
-        files.free_bytes = lambda: IN_RESERVE
-        await world.until(lambda: world.cluster.accepting(nodes[-1]) is not None)
+        await world.until(lambda: world.cluster.machines[nodes[-1]].is_serving())
         await world.until(lambda: all(b"missed" in row for row in list_rows(world, nodes)))
         assert all(find_store(world, node).disk_status()["full"] for node in nodes)
 

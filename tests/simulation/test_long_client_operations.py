@@ -1,6 +1,7 @@
 """The real client on five nodes with workers: during a long join, and in operations of hours."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -19,6 +20,8 @@ from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo_client import Database, Index, backups
 from dynamo_client.transfer import exporter
 from dynamo_client.transfer.progress import Progress
+from dynamo_ddb.http.messages import Request
+from dynamo_ddb.service import Service
 
 pytestmark = pytest.mark.slow
 
@@ -112,6 +115,37 @@ def test_every_kind_of_table_is_created_restored_and_dropped_during_a_join(tmp_p
                 await backups.restore_table(db, tmp_path / "all", kind)
         for kind in KINDS:
             assert await read_keys(db, kind, kind) == KEYS
+
+    simulate(scenario, spares=1)
+
+
+def test_the_dynamodb_api_creates_and_deletes_tables_during_a_join() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        service, item = Service(db), {"id": {"S": "a"}}
+
+        async def call(operation: str, **members: Any) -> Any:
+            headers = {b"x-amz-target": f"DynamoDB_20120810.{operation}".encode()}
+            request = Request(b"POST", b"/", headers, json.dumps(members).encode(), "")
+            response = await service.handle(request)
+            assert response.status == 200, response.body
+            return json.loads(response.body)
+
+        async with joining(simulation, db):
+            for name in ("kept", "dropped"):
+                await call(
+                    "CreateTable",
+                    TableName=name,
+                    KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+                    AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+                    BillingMode="PAY_PER_REQUEST",
+                    StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"},
+                )
+                described = await call("DescribeTable", TableName=name)
+                assert described["Table"]["TableStatus"] == "ACTIVE"
+                await call("PutItem", TableName=name, Item=item)
+            await call("DeleteTable", TableName="dropped")
+            assert (await call("ListTables"))["TableNames"] == ["kept"]
+        assert (await call("Scan", TableName="kept", ConsistentRead=True))["Items"] == [item]
 
     simulate(scenario, spares=1)
 

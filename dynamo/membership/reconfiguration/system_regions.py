@@ -4,7 +4,8 @@
     regions and the new ─▶ `tx.NAME` moves ─▶ the others leave the old regions
 
 Invariant: commit records, receipts, index rows and the log survive the loss of every region that
-the items survive. The schema alone records a move, so any node continues it.
+the items survive. The schema alone records a move, so any node continues it. The one exception
+is a table that is created during a ring change: the shared tables follow it afterwards.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -104,7 +105,7 @@ def apply_internal_command(
     holders = topology.ring.holders
     spare = list_spare_regions(topology)
     if action == "create table":
-        return _create(schema, name, options, default, spare, holders, limits)
+        return _create(schema, name, options, default, topology, limits)
     targets, suffix = find_targets(schema.tables), name.partition(".")[2]
     if options.keys().isdisjoint(_PLACEMENT_OPTIONS):
         return _set_targets(schema.altered(name, options, holders, limits), targets)
@@ -159,10 +160,10 @@ def _create(
     name: str,
     options: Options,
     default: Options,
-    spare: Sequence[str],
-    holders: int,
+    topology: Topology,
     limits: Limits,
 ) -> Schema:
+    spare, holders = list_spare_regions(topology), topology.ring.holders
     suffix = name.partition(".")[2]
     target = _find_regions(schema, INDEX_PREFIX + suffix) or find_targets(schema.tables).get(
         suffix, ()
@@ -180,6 +181,8 @@ def _create(
             raise InvalidRequest(f"{name} is internal; create it with db.transactions.create_table")
         regions = _find_regions(schema, CATALOG)
         return schema.created(name, {**options, "regions": regions}, holders, limits)
+    if topology.is_changing_ring:  # They cannot move until it ends, which may take hours.
+        return created
     shared = format_regions(find_shared_regions(created, spare))
     reason = (
         f"the shared tx- tables must first move to {shared}, which they do while all members are "

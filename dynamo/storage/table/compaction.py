@@ -50,6 +50,8 @@ STEPS_PER_CHECKPOINT = 64
 """Raising it: a pass ends sooner on an idle node, and a shutdown waits longer."""
 REPACK_BYTES_MIN = 64 << 10
 """A step of repacking shrinks with the free space, down to this size."""
+LOW_FREE_BYTES = 4 << 20
+"""With less free space, a slice may not fit."""
 REFILL_AFTER_SHARE = 1 / 64
 """The share of the rows that must have changed before a full disk refills the leaves again.
 Lowering it: more walks that gain little."""
@@ -202,6 +204,10 @@ class Compactor:
             yield from self._rescue(frozen)
         yield partial(create_ballast, self._files)
 
+    def during_flush(self, steps: Iterator[Slice]) -> Iterator[Slice]:
+        """Return a flush's steps, with others that make room if the last flush found none."""
+        return self._punch_between(steps) if self._has_failed_flush else steps
+
     def unblock_log(
         self, frozen: Writes, unsynced: set[bytes | str], on_rescued: Slice
     ) -> Iterator[Slice]:
@@ -225,6 +231,23 @@ class Compactor:
         """Apply the deletes and repack around them: a deleted value alone frees no heap page."""
         if self._rewrite is None:  # A suspended pass shares the cursors, and starts again later.
             self._pass = None
+        yield from self._punch_between(self._shrink_table(frozen))
+        yield from self._take_steps(self._punch_holes(), lambda: False)
+
+    def _punch_between(self, steps: Iterator[Slice]) -> Iterator[Slice]:
+        """Release the free pages whenever the steps have used half of the last free space.
+
+        LMDB takes its oldest free pages first, and those that are holes need disk space again.
+        """
+        low_bytes = LOW_FREE_BYTES
+        for step in steps:
+            if self._files.free_bytes() < low_bytes:
+                yield from self._take_steps(self._punch_holes(), lambda: False)
+                low_bytes = 0
+            low_bytes = max(low_bytes, min(LOW_FREE_BYTES, self._files.free_bytes() // 2))
+            yield step
+
+    def _shrink_table(self, frozen: Writes) -> Iterator[Slice]:
         yield from self._repack_for_room()
         yield from apply_shrinking_writes(self._table, self._files, frozen, self._codec)
         yield from self._repack_for_room()
@@ -232,7 +255,6 @@ class Compactor:
         if self._is_refilling():
             yield partial(release_ballast, self._files)
             yield from self._take_steps(self._refill_leaves(), lambda: False)
-        yield from self._take_steps(self._punch_holes(), lambda: False)
 
     def _repack_for_room(self) -> Iterator[Slice]:
         if self._has_new_garbage():

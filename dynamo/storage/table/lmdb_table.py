@@ -423,6 +423,11 @@ class LmdbTable:
         for first, end in _consecutive_runs(sorted(batch)):
             size = (end - first) * self._page_bytes
             system.punch_hole(self._handle, first * self._page_bytes, size)
+        # A commit that found no space may have written pages beyond the last one.
+        length = self._full_length()
+        size = os.fstat(self._handle).st_size - length
+        if size > 0 and self._free_bytes() < SHORT_WRITE_BYTES:
+            system.punch_hole(self._handle, length, size)
         self._measure()
         return next_cursor
 

@@ -10,8 +10,11 @@ from simulated_regions import CART, MAJORITY, THREE_REGIONS, RegionSimulation
 from transaction_simulation.scenario import draw_regional_plan, run_seed
 
 from dynamo.dynamodb.jobs import SPEC
+from dynamo.health.region_checks import check_regions
+from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.model.system_tables import GATEWAY_JOBS, SHARED
 from dynamo.testing.cluster.network import Connection
+from dynamo.testing.faults.membership import MemberFaults
 from dynamo.transactions.engine import commit
 from dynamo.transactions.engine.catalog import COMMITS
 from dynamo.transactions.engine.recovery import OVERDUE_MS
@@ -21,6 +24,7 @@ from dynamo.transactions.storage.port import Segment
 from dynamo.transactions.storage.retrying import RetryingStore
 from dynamo.transactions.upkeep.sweep import sweep_items
 from dynamo_client import Action, Database, Index, InvalidRequest
+from dynamo_client.cli.cluster_report import fetch_cluster
 from dynamo_node.transactions.kernel_replicas import KernelReplicas
 
 pytestmark = pytest.mark.slow
@@ -435,3 +439,32 @@ def test_a_slow_transaction_has_longer_before_it_is_aborted_across_the_wan() -> 
         slow.cancel()
 
     RegionSimulation(shape=SHAPE).run(scenario)
+
+
+def test_a_table_is_created_during_a_join_and_the_shared_tables_follow_afterwards() -> None:
+    async def is_reported(db: Database) -> bool:
+        return any("tx- tables" in each.problem for each in check_regions(await fetch_cluster(db)))
+
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        cluster, tables = simulation.cluster, eu.transactions
+        us = await simulation.connect_in("us", timeout_ms=5000)
+        await tables.create_table("near")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(RingChange, "is_ready", lambda *_: False)
+            joiner = MemberFaults(cluster).describe_joiner([*cluster.machines][-1])
+            assert (await eu.change_members("join", *joiner)).verdict == "won"
+            await simulation.passing(1500)
+            start = cluster.topology.copy_start
+            await tables.create_table("orders", regions=GLOBAL, change_log=True)
+            await put_together(us, ("orders", "a", 1), ("near", "a", 2))
+            assert cluster.topology.is_changing_ring
+            assert cluster.topology.copy_start == start
+            assert await is_reported(eu)
+        await simulation.until(lambda: all(list_regions(simulation)[at] == GLOBAL for at in SHARED))
+        await simulation.until(lambda: not cluster.topology.schema.before)
+        assert not await is_reported(eu)
+        simulation.regions.destroy("eu")
+        await simulation.passing(3000)
+        assert (await us.transactions.table("orders").update("a", lambda old: old + 1)).new == 2
+
+    RegionSimulation(shape=SHAPE._replace(spares=1, limit_ms=60_000.0)).run(scenario)

@@ -15,7 +15,7 @@ from dynamo_bench.harness.cluster import NODES, Cluster
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.options import Directory, Json, ValueBytes
 from dynamo_bench.harness.progress import create_step_logger
-from dynamo_bench.performance.suites.tombstone_space import measure_tombstones
+from dynamo_bench.performance.suites.tombstone_space import measure_stripped, measure_tombstones
 from dynamo_client import RAW, connect
 
 TABLE = "space"
@@ -32,6 +32,9 @@ def space(
     compress: Annotated[
         bool, typer.Option("--compress", help="Store JSON text in a compressed table.")
     ] = False,
+    outage: Annotated[
+        bool, typer.Option("--outage", help="With --tombstones: items expire while a node is down.")
+    ] = False,
     tombstones: Annotated[
         bool, typer.Option("--tombstones", help="Measure bytes per deleted item instead.")
     ] = False,
@@ -43,10 +46,13 @@ def space(
     Values are random bytes. The ratio counts the table's disk blocks, without `dynamo compact`.
     The log does not grow with the data and is reported separately.
     """
+    if outage and not tombstones:
+        raise typer.BadParameter("--outage needs --tombstones")
     if tombstones:
         if compress or value_bytes != VALUE_BYTES:
             raise typer.BadParameter("a tombstone has no value; omit --compress and --value-bytes")
-        _print_tombstones(keys, uvloop.run(measure_tombstones(keys, directory)), as_json)
+        measure = measure_stripped if outage else measure_tombstones
+        _print_tombstones(keys, uvloop.run(measure(keys, directory)), as_json)
         return
     phases = uvloop.run(_measure(keys, value_bytes, compress, directory))
     if as_json:

@@ -1,9 +1,12 @@
 """`dynamo-bench space --tombstones`: bytes of table per deleted item, per replica."""
 
+import asyncio
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
+from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo_bench.harness.cluster import NODES, Cluster
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.progress import create_step_logger
@@ -12,6 +15,8 @@ from dynamo_client import Database, connect
 TABLES = {"siblings": "cart", "lww": "session", "crdt": "document", "strong": "ledger"}
 SHORT_HISTORY = {"watch_writes_max": 100, "watch_bytes_max": 4096}
 """The history of change streams is in the table too, but does not grow with the tombstones."""
+STRIP_WAIT_S = 30
+"""Twice the longest time between a node's searches for expired values."""
 
 
 async def measure_tombstones(keys: int, directory: Path | None) -> dict[str, int]:
@@ -27,6 +32,28 @@ async def measure_tombstones(keys: int, directory: Path | None) -> dict[str, int
             after = await _add_tombstones(cluster, kind, count)
         sizes[kind] = round((after - before) / count / NODES)
     return sizes
+
+
+async def measure_stripped(keys: int, directory: Path | None) -> dict[str, int]:
+    """Return what one more expired session of 1 KiB leaves on a survivor."""
+    count = (keys + 1) // 2
+    create_step_logger()(f"letting {count:,}, then {2 * count:,} items expire with an owner down")
+    fewer, more = [await _expire_in_outage(each, directory) for each in (count, 2 * count)]
+    return {"lww": round((more - fewer) / count)}
+
+
+async def _expire_in_outage(count: int, directory: Path | None) -> int:
+    """Return the size of a survivor's table. A restart would end the outage, so read the file."""
+    async with Cluster(directory, node_limits=SHORT_HISTORY) as cluster:
+        async with connect(cluster.seeds, timeout_ms=60_000) as db:
+            put = partial(db.table(TABLES["lww"]).put, value=bytes(1024), ttl="2s")
+            await put("all owners have met", w=NODES)
+            cluster.kill_first_node()
+            await for_each([str(uuid4()) for _ in range(count)], put, in_flight=128)
+            await asyncio.sleep(STRIP_WAIT_S)
+        await cluster.stop()
+        with closing(LmdbTable(str(cluster.data / "n2" / "table"))) as table:
+            return table.usage().used_bytes - table.usage().garbage_bytes
 
 
 async def _add_tombstones(cluster: Cluster, kind: str, count: int) -> int:

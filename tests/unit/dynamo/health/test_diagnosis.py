@@ -356,6 +356,20 @@ def test_a_backlog_names_its_cause_and_the_time_left() -> None:
     assert diagnose(behind).unexamined["backlogs"] == ("n2", "n3")
 
 
+@pytest.mark.parametrize(
+    ("down", "hours", "severities"),
+    [([], 64, []), (["n3"], 200, []), (["n3"], 64, ["warning"]), (["n3"], 5, ["critical"])],
+)
+def test_a_filling_disk_is_reported_in_time_to_replace_a_dead_node(
+    down: list[str], hours: int, severities: list[str]
+) -> None:
+    growth = {"growth_bytes_per_s": 49 * GIB / hours / 3600, "observed_s": 600}
+    findings = diagnose(alter(build_cluster(down=down), "n1", **growth)).findings
+    found = [each for check, each in findings if check == "backlogs"]
+    assert [each.severity for each in found] == severities
+    assert all("Start n3" in each.remedy and "replace" in each.remedy for each in found)
+
+
 def test_nodes_on_one_file_system_fill_it_together() -> None:
     cluster = build_cluster()
     for name, device in ("n1", 1), ("n2", 1), ("n3", 2):

@@ -1,6 +1,8 @@
 """A store that has filled a small disk frees the space of deleted values."""
 
-from contextlib import suppress
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 
@@ -129,6 +131,19 @@ def test_small_records_free_their_space_without_room_for_a_copy(
     store.engine.close()
 
 
+def retry_as_a_node_does(store: RealStore) -> None:
+    group = store.engine.take_group()
+    for _ in range(20):
+        with suppress(DiskFull):
+            while group is not None:
+                group.run()
+                store.engine.synced(group)
+                group = store.engine.take_group()
+        with suppress(DiskFull):
+            store.idle(1)
+    assert group is None
+
+
 def test_deletes_that_exceed_the_ballast_are_logged_on_a_disk_without_free_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,16 +154,43 @@ def test_deletes_that_exceed_the_ballast_are_logged_on_a_disk_without_free_space
     for key in sorted(store.model)[10:]:
         store.engine.delete(key, None)
         del store.model[key]
-    group = store.engine.take_group()
-    for _ in range(20):
-        with suppress(DiskFull):
-            while group is not None:
-                group.run()
-                store.engine.synced(group)
-                group = store.engine.take_group()
-        with suppress(DiskFull):
-            store.checkpoint()
-    assert group is None
+    retry_as_a_node_does(store)
     store.kill()
     store.reopen()
     store.engine.close()
+
+
+@pytest.fixture
+def small_volume(tmp_path: Path) -> Iterator[Path]:
+    mount = ["mount", "-t", "tmpfs", "-o", "size=96m", "tmpfs", str(tmp_path)]
+    if subprocess.run(mount, capture_output=True, check=False).returncode:
+        pytest.skip("mounting a tmpfs needs root")
+    yield tmp_path
+    subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)
+
+
+@pytest.mark.long
+@pytest.mark.integration
+@pytest.mark.parametrize("remainder", [None, bytes(40)], ids=["removed", "tombstones"])
+def test_deletes_free_a_real_volume_that_another_file_has_filled(
+    small_volume: Path, remainder: bytes | None
+) -> None:
+    options = OPTIONS._replace(disk_reserve_bytes=8 * MIB, slice_bytes=MIB, watch_writes_max=100)
+    store, rng = RealStore(small_volume / "store", options, PACKED), Random(0)
+    with closing(store.engine) as engine:
+        store.write({rng.randbytes(44): bytes(230) for _ in range(80_000)})
+        store.checkpoint()
+        engine.compact()
+        store.idle()
+        with pytest.raises(OSError, match="No space"):
+            (small_volume / "other").write_bytes(bytes(96 * MIB))
+        for key in [*store.model][:70_000]:
+            if remainder is None:
+                engine.delete(key, None)
+                del store.model[key]
+            else:
+                engine.put(key, remainder, None)
+                store.model[key] = remainder
+        retry_as_a_node_does(store)
+        assert (engine.refusal(), engine.figures().memory_bytes) == (None, 0)
+        store.check()
