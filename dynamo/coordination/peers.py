@@ -44,6 +44,7 @@ class Peers:
         "_share",
         "_tokens",
         "_waiting_since",
+        "absent_since_ms",
         "clocks",
         "held",
         "members",
@@ -58,6 +59,8 @@ class Peers:
 
     def __init__(self, hedge_ms_min: float, hedge_ms_max: float, hedge_share: float) -> None:
         self.up: set[NodeId] = set()
+        self.absent_since_ms: dict[NodeId, int | None] = {}
+        """The cluster time since which a member has had no link (dynamo.repair.gc.outages)."""
         self.clocks = ClusterTime()
         self.round_trips = RoundTrips()
         self.remote: set[NodeId] = set()
@@ -87,6 +90,8 @@ class Peers:
     def linked(self, node: NodeId) -> None:
         """Mark the peer as connected."""
         self.up.add(node)
+        if node in self.absent_since_ms:
+            self.absent_since_ms[node] = None
         self._waiting_since.pop(node, None)
         self._latency.setdefault(node, 0.0)
 

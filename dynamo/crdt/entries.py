@@ -154,7 +154,7 @@ def decode_entry(payload: bytes | None) -> Entry:
 
 def is_counter(payload: bytes | None) -> bool:
     """Return whether a stored entry belongs to a counter."""
-    return decode_entry(payload).kind is Kind.COUNTER
+    return payload is not None and decode_entry(payload).kind is Kind.COUNTER
 
 
 def _check_entry(path: Path, kind: Kind, content: Content) -> None:

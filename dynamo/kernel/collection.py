@@ -25,6 +25,7 @@ from dynamo.protocol import PROTOCOL_10, PROTOCOL_14
 from dynamo.repair.gc.document_check import DocumentCheck
 from dynamo.repair.gc.expiry_check import ExpiryCheck
 from dynamo.repair.gc.hint_expiry import HintExpiry
+from dynamo.repair.gc.outages import Outages
 from dynamo.repair.gc.pass_proofs import TombstoneGcWithPasses
 from dynamo.repair.gc.safety_check import GcSafetyCheck
 from dynamo.repair.gc.stripper import Stripper
@@ -66,7 +67,15 @@ class GarbageCollection:
             is_enabled=self._may_strip,
         )
         safety_check = GcSafetyCheck(repair.writer, state.rings, repair.trees, hints, state.tables)
-        documents = DocumentCheck(state, hints, self._check, safety_check)
+        outages = Outages(
+            state,
+            state.store,
+            timing,
+            state.peers.clocks,
+            absent_since_ms=state.peers.absent_since_ms,
+            wall_ms=wall_ms,
+        )
+        documents = DocumentCheck(state, hints, self._check, safety_check, outages)
         tombstones = TombstoneGcWithPasses(
             passes,
             repair,
@@ -117,6 +126,7 @@ class GarbageCollection:
         self.work = DueWork(state, jobs, hints)
         self.components: list[Component] = [
             self._check,
+            outages,
             documents,
             DueScan(state.store),
             self.work,

@@ -18,7 +18,7 @@ from dynamo.messages.validation import (
     are_optional_bytes,
     are_rows,
 )
-from dynamo.model.types import ItemKey, OperationId, TableId
+from dynamo.model.types import ItemKey, NodeId, OperationId, TableId
 
 BATCH_ITEMS_MAX: Final = 1000
 """Items per batch call. Raising it: a longer wait for the first result."""
@@ -161,7 +161,8 @@ REPLICA_GETS = declare(
 class CopyGets(NamedTuple):
     """Like `ReplicaGets`, for the merge of any member's record and hints (protocol 14).
 
-    A member in another epoch refuses every item.
+    A member in another epoch refuses every item. So does one that has had a link to any of `absent`
+    since the cluster time `since_ms`.
     """
 
     kind: int
@@ -169,9 +170,40 @@ class CopyGets(NamedTuple):
     brief: int
     keys: tuple[ItemKey, ...]
     epoch: int
+    absent: tuple[NodeId, ...]
+    since_ms: int
 
 
-COPY_GETS = declare(CopyGets, 520, check=_check_replica_gets)
+COPY_GETS = declare(
+    CopyGets, 520, check=lambda raw: _check_replica_gets(raw) and are_all(raw[5], str)
+)
+
+
+class OutageReport(NamedTuple):
+    """The members to which the sender has had no link since a cluster time (protocol 14)."""
+
+    kind: int
+    absent: tuple[NodeId, ...]
+    since_ms: int
+
+
+OUTAGE_REPORT = declare(OutageReport, 550, check=lambda raw: are_all(raw[1], str))
+
+
+class DocumentsExpired(NamedTuple):
+    """The `ReplicaPuts` items of expired documents, whose hints for `absent` can be emptied.
+
+    Needs protocol 14.
+    """
+
+    kind: int
+    absent: tuple[NodeId, ...]
+    items: tuple[tuple[ItemKey, bytes, bytes], ...]
+
+
+DOCUMENTS_EXPIRED = declare(
+    DocumentsExpired, 551, check=lambda raw: are_all(raw[1], str) and _check_replica_puts(raw)
+)
 
 
 class ReplicaRecords(NamedTuple):

@@ -81,6 +81,10 @@ class ClusterTime:
         self._host, self.host_count = "", 1
         self._samples: dict[NodeId, _Sample] = {}
         """The newest comes last."""
+        self.contact_ms: int | None = None
+        """The cluster time of the latest request that another host answered; in a cluster on one
+        host, another node. A restart sets the saved one (dynamo.repair.gc.outages)."""
+        self._node = ""
         self._own_ms = inf
         self._first_own_ms: float | None = None
         self._reference_ms = 0.0
@@ -115,6 +119,7 @@ class ClusterTime:
     def set_hosts(self, me: NodeId, hosts: Mapping[NodeId, str]) -> None:
         """Set the host of each member, and drop the samples of former members."""
         self._hosts, self._host = hosts, hosts.get(me, node_of(me))
+        self._node = node_of(me)
         self.host_count = len({self._host, *hosts.values()})
         self._samples = {node: each for node, each in self._samples.items() if node in hosts}
         self._recheck_ms = -inf
@@ -159,6 +164,8 @@ class ClusterTime:
         """Record a peer's response, which has arrived at the monotonic `now_ms` after `took_ms`."""
         if now_ms - took_ms >= self._resumed_ms:  # a round trip across a jump would fit any time
             self._add(node, reading, now_ms, took_ms, took_ms / 2)
+            if self._is_confirmed and self._is_elsewhere(node):
+                self.contact_ms = int(now_ms - took_ms + self._offset_ms)
 
     def learn_from_handshake(self, node: NodeId, reading: ClockReading, now_ms: float) -> None:
         """Record a reading of unknown age, which cannot set a confirmed time back.
@@ -255,6 +262,11 @@ class ClusterTime:
     @property
     def _held_ms(self) -> int:
         return self.hold[0].behind_ms if self.hold else 0
+
+    def _is_elsewhere(self, node: NodeId) -> bool:
+        if node not in self._hosts or node_of(node) == self._node:
+            return False
+        return self.host_count == 1 or self._hosts[node] != self._host
 
     def _add(
         self, node: NodeId, reading: ClockReading, now_ms: float, age_ms_max: float, age_ms: float

@@ -26,6 +26,7 @@ from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import ItemKey, OperationId
 from dynamo.records.expiry import align_expiries, evaluation_time_ms, live_values
 from dynamo.records.expiry_times import NEVER, NO_EXPIRIES, Expiries
+from dynamo.records.markers import is_marker
 from dynamo.records.record import (
     EMPTY_CONTEXT,
     OPERATION_BYTES,
@@ -189,7 +190,7 @@ def has_stripped_value(data: bytes | None) -> bool:
     if data is None or len(data) < MARK_AT or data[DIGEST_BYTES + 1] != EXPIRING_FORMAT:
         return False
     try:
-        return any(value.payload is None for value in decode_record(data).values)
+        return any(v.payload is None and not is_marker(v) for v in decode_record(data).values)
     except CorruptData:
         return False
 

@@ -16,6 +16,7 @@ from dynamo.model.hlc import stamp_ms
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import OperationId
 from dynamo.records.expiry_times import NEVER
+from dynamo.records.markers import is_marker
 from dynamo.records.record import (
     CausalContext,
     Record,
@@ -40,7 +41,8 @@ def find_last_expiry_ms(record: Record) -> int:
     expiries = record.expiries
     if not expiries:
         return 0
-    ends = [expiries.get(v.operation, NEVER) for v in record.values if v.payload is not None]
+    values = [v for v in record.values if v.payload is not None or is_marker(v)]
+    ends = [expiries.get(v.operation, NEVER) for v in values]
     last_ms = max(ends) if ends else NEVER
     return 0 if last_ms == NEVER else last_ms
 
@@ -87,6 +89,15 @@ def align_expiries(record: Record) -> Record:
     return record._replace(
         expiries={each: aligned[each] for each in sorted(aligned) if aligned[each] < NEVER}
     )
+
+
+def list_generations(record: Record) -> dict[int, int]:
+    """Return the start of each generation of an aligned document, by its expiry."""
+    starts: dict[int, int] = {}
+    for value in record.values:
+        end_ms = record.expiries.get(value.operation, NEVER)
+        starts[end_ms] = min(starts.get(end_ms, end_ms), stamp_ms(value.stamp))
+    return starts
 
 
 def evaluation_time_ms(record: Record, now_ms: int) -> int:

@@ -35,16 +35,18 @@ from dynamo.crdt.entries import (
     has_address,
 )
 from dynamo.model.causal_history import COUNTER_INFINITY, EMPTY, Dot, History
-from dynamo.model.hlc import LOGICAL_BITS
+from dynamo.model.hlc import LOGICAL_BITS, stamp_ms
 from dynamo.model.types import Actor, OperationId, Stamp
 from dynamo.records.expiry import (
     align_expiries,
     evaluation_time_ms,
     expired_operations,
     extend_expiries,
+    list_generations,
 )
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.idempotency import flag_increment, is_keyed, keyed_operation, write_identity
+from dynamo.records.markers import build_marker_id, is_anchor, is_marker, keep_markers_expiring
 from dynamo.records.record import (
     OPERATION_BYTES,
     CausalContext,
@@ -54,6 +56,7 @@ from dynamo.records.record import (
     apply_write,
     highest_stamp,
     operation_stamp,
+    restrict_record,
 )
 
 ENTRIES_MAX = 1000
@@ -62,6 +65,8 @@ ENTRIES_MAX = 1000
 SKEWS_MIN = 4
 """A document's minimum TTL, in multiples of `skew_ms_max`. Lowering it: even a constantly updated
 document can expire."""
+ANCHORS_KEPT = 4
+"""Each coordinator that lacks a document adds an anchor. Changes drop those beyond this many."""
 
 
 class StaleRecord(Exception):
@@ -95,6 +100,8 @@ class DocumentExpiry(NamedTuple):
     """Entries that expire later are live on every clock; the others count as expired."""
     until_ms: int
     """The expiry of new entries, and the minimum to which live ones are extended."""
+    marked_until_ms: int = 0
+    """The same for lifetime markers, which always expire; 0 if the change writes none."""
 
 
 def compute_expiry(now_ms: int, skew_ms: int, ttl_ms: int, margin_ms: int = 0) -> DocumentExpiry:
@@ -158,12 +165,13 @@ def apply_changes(
     if removals and not record.history.descends(seen.history):
         raise StaleRecord
     operations = derive_operation_ids(write.operation, changes)
-    if record.expiries or expiry.until_ms < NEVER:
+    before = record
+    if record.expiries or expiry.until_ms < NEVER or expiry.marked_until_ms:
         record = align_expiries(record)
         expiry = _check_expiry(record, expiry)
         record = extend_expiries(record, expiry.after_ms, expiry.until_ms)
         write = write._replace(stamp=_stamp_after_expired(record, expiry, write.stamp))
-    is_single = len(changes) == 1
+    extended, is_single = record, len(changes) == 1
     if removals or not is_single:
         payloads = [value.payload or b"" for value in record.values]
         were_seen = [_is_covered(value, seen) for value in record.values]
@@ -185,6 +193,9 @@ def apply_changes(
                     op: state for op, state in record.operations.items() if not is_share(op)
                 }
                 record = record._replace(operations=requests)
+    record = keep_markers_expiring(record, before, expiry.marked_until_ms)
+    if expiry.marked_until_ms and _needs_marker(before, record, expiry):
+        return _add_marker(record, extended, new_dot(write.counter), expiry, forgotten_up_to)
     return record
 
 
@@ -192,6 +203,8 @@ def count_entries(record: Record) -> int:
     """Return the size that `ENTRIES_MAX` limits: the entries, as if all were compacted."""
     distinct: set[object] = set()
     for value in record.values:
+        if is_marker(value):
+            continue
         path, kind, content = decode_entry(value.payload)
         distinct.add((value.actor, path, kind, content if kind is Kind.SET else None))
     return len(distinct)
@@ -233,6 +246,39 @@ def _stamp_after_expired(record: Record, expiry: DocumentExpiry, stamp: Stamp) -
     """Raise the stamp to the present, so the entry cannot overlap an expired generation."""
     expired_ms = max([end for end in record.expiries.values() if end <= expiry.after_ms], default=0)
     return Stamp(max(stamp, max(expiry.now_ms, expired_ms) << LOGICAL_BITS))
+
+
+def _list_live_markers(record: Record, expiry: DocumentExpiry) -> list[Value]:
+    markers = [value for value in record.values if value.payload is None and is_marker(value)]
+    return [each for each in markers if record.expiries[each.operation] > expiry.after_ms]
+
+
+def _needs_marker(before: Record, after: Record, expiry: DocumentExpiry) -> bool:
+    """Return False if the change only added entries to a marked generation."""
+    if not _list_live_markers(after, expiry):
+        return True
+    is_extended = not before.expiries.items() <= after.expiries.items()
+    return is_extended or not set(after.values).issuperset(before.values)
+
+
+def _add_marker(
+    record: Record, extended: Record, dot: Dot, expiry: DocumentExpiry, forgotten_up_to: int
+) -> Record:
+    """Mark the live generation of `extended`, which still has the entries that were removed."""
+    live = {end: at for end, at in list_generations(extended).items() if end > expiry.after_ms}
+    start_ms = min([stamp_ms(_stamp_after_expired(extended, expiry, Stamp(0))), *live.values()])
+    markers = _list_live_markers(record, expiry)
+    ends = [*live, *[record.expiries[each.operation] for each in markers], expiry.marked_until_ms]
+    anchors = [each for each in markers if is_anchor(each)][:ANCHORS_KEPT]
+    replaced = {each.operation for each in markers if each not in anchors}
+    operation = build_marker_id(dot, is_anchor=not anchors)
+    marker = Value(*dot, Stamp(start_ms << LOGICAL_BITS), operation, None)
+    values = sorted([marker, *[each for each in record.values if each.operation not in replaced]])
+    marked = record._replace(
+        history=record.history.with_dot(dot.actor, dot.counter, forgotten_up_to),
+        expiries={**record.expiries, operation: max([end for end in ends if end < NEVER])},
+    )
+    return restrict_record(marked, tuple(values), record.operations)
 
 
 def _plan_addition(record: Record, entry: Entry, expiry: DocumentExpiry) -> ChangeEffect:

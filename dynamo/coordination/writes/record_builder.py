@@ -19,6 +19,7 @@ from dynamo.coordination.writes.documents import (
     document_writer_context,
     may_count_twice,
 )
+from dynamo.coordination.writes.lease import check_lease
 from dynamo.coordination.writes.record_cache import CachedRecord
 from dynamo.crdt.changes import increments_counter
 from dynamo.crdt.entries import Removal, decode_changes
@@ -31,6 +32,7 @@ from dynamo.model.keys import table_of_key
 from dynamo.model.system_tables import SHARED_ROWS, find_shared_name
 from dynamo.model.types import ItemKey, OperationId, PartitionId, Stamp
 from dynamo.ports import MEMORY_FULL
+from dynamo.protocol import PROTOCOL_14
 from dynamo.reasons import Reason
 from dynamo.records.codec import (
     DIGEST_BYTES,
@@ -39,6 +41,7 @@ from dynamo.records.codec import (
     encode_context,
     encode_record,
 )
+from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.idempotency import is_keyed
 from dynamo.records.overwrite import decode_single_value
@@ -271,6 +274,10 @@ def build_record(
     if _is_forged(state, partition, record, seen):
         message = "the context covers writes that were never made; read the item for a new one"
         return Failure(Code.INVALID_CONTEXT, message)
+    if table.conflict_rule == "crdt" and _changes_lifetime(table, request, record):
+        failure = check_lease(state, request.w or table.w, wall_ms)
+        if failure is not None:
+            return failure
     if request.retried and is_keyed(operation):
         operation = resolve_operation(record, operation)
         request = request._replace(operation=operation)
@@ -299,6 +306,11 @@ def build_record(
             record = mark_retried(record, each, state.window)
         data = encode_record(record)
     return _finish_record(state, table, request, key, record, seen, data, base)
+
+
+def _changes_lifetime(table: TableConfig, request: Put, record: Record) -> bool:
+    """Return whether a put changes a document for which a TTL is in use."""
+    return request.payload is not None and bool(table.ttl_ms or request.ttl_ms or record.expiries)
 
 
 def _may_be_lost(state: CoordinatorState, table: TableConfig, request: Put, key: ItemKey) -> bool:
@@ -410,9 +422,17 @@ def _apply_put(
     confirmed, shipped, increments = 0, 0, False
     if rule == "crdt" and payload is not None:
         expiry = compute_expiry(wall_ms, state.timing.skew_ms_max, ttl_ms, ttl_ms - requested_ms)
-        seems_expired = bool(record.expiries) and max(record.expiries.values()) <= expiry.after_ms
+        seems_expired = 0 < find_last_expiry_ms(record) <= expiry.after_ms
         if seems_expired and not state.peers.clocks.is_checked():
             return _EXPIRY_UNCHECKED  # a new generation would discard the entries
+        if state.protocol >= PROTOCOL_14 and _changes_lifetime(table, request, record):
+            default_ms = max(table.ttl_ms or state.timing.tombstone_age_ms, 1)
+            finite = (
+                expiry
+                if ttl_ms > 0
+                else compute_expiry(wall_ms, state.timing.skew_ms_max, default_ms)
+            )
+            expiry = expiry._replace(marked_until_ms=finite.until_ms)
         new_dot = partial(identity.next_dot, partition)
         if increments := increments_counter(payload):
             confirmed = state.confirmations.confirmed_up_to(key, record, Dot(actor, counter))

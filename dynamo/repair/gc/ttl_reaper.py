@@ -7,7 +7,7 @@ A partition's first owner is in charge. The others follow later, for values that
 
 While an owner is down or rebuilding, and during a ring change, every node strips its own copy
 instead (`stripper`). The value then waits in another queue, which costs no work until that is over.
-A document is never stripped, and waits for every member that may have a copy (`document_check`).
+A document is never stripped, and is deleted once no member can have extended it (`document_check`).
 """
 
 from collections.abc import Callable
@@ -25,12 +25,14 @@ from dynamo.ports import COPIED, MEMORY_FULL
 from dynamo.protocol import PROTOCOL_14
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.expiry import align_expiries, delete_expired, expired_operations
-from dynamo.records.record import Record, adds_values, merge, operation_id
+from dynamo.records.markers import keep_markers_expiring
+from dynamo.records.record import OPERATIONS_MIN, Record, adds_values, merge, operation_id
 from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.gc.document_check import DocumentCheck, Extended
 from dynamo.repair.gc.due_times import find_expiry_due, find_stripped_due
 from dynamo.repair.gc.expiry_check import Copies, ExpiryCheck
 from dynamo.repair.gc.expiry_view import ExpiryView
+from dynamo.repair.gc.stable_vectors import newest_operation
 from dynamo.repair.gc.stripper import Stripper
 
 NO_REQUEST_ID = 0
@@ -78,7 +80,7 @@ class TtlReaper(DueJob):
         if not self._has_documents(place):
             return time_ms
         try:
-            return min([NEVER_MS, *align_expiries(decode_record(data)).expiries.values()])
+            return self._documents.find_due_ms(place, decode_record(data), self._over_ms())
         except CorruptData:
             return NEVER_MS
 
@@ -175,9 +177,11 @@ class TtlReaper(DueJob):
                 deletes.append((key, after, data[:DIGEST_BYTES]))
                 if (size := size + len(after)) >= BYTES_AT_ONCE_TARGET:
                     break
-        if not deletes or not (co_owners := self._documents.list_co_owners(place)):
-            return []
-        return [Broadcast(co_owners, ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(deletes)))]
+        effects = self._documents.release_hints(deletes) if deletes and rule == "crdt" else []
+        if deletes and (co_owners := self._documents.list_co_owners(place)):
+            puts = ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(deletes))
+            effects.append(Broadcast(co_owners, puts))
+        return effects
 
     def _find_expired(
         self, rule: ConflictRule, data: bytes, others: list[bytes], over_ms: int
@@ -189,9 +193,11 @@ class TtlReaper(DueJob):
         local = record = decode_record(data)
         for other in others:
             record = merge(record, decode_record(other), rule, self._window)
-        if rule == "crdt":
-            record = align_expiries(record)
-        expired = expired_operations(record, over_ms)
+        aligned = align_expiries(record) if rule == "crdt" else record
+        record, expired = (
+            keep_markers_expiring(aligned, record),
+            expired_operations(aligned, over_ms),
+        )
         if others:
             kept = tuple([value for value in record.values if value.operation not in expired])
             if adds_values(local, record._replace(values=kept)):
@@ -214,8 +220,12 @@ class TtlReaper(DueJob):
         dot = issuer.next_dot(partition, record.history.vector.get(issuer.actor, 0))
         operation = operation_id(stamp, NO_SESSION, dot.counter & 0xFFFFFFFF)
         forgotten = issuer.forgotten_up_to(partition)
+        window = self._window
+        age = stamp - newest_operation(record) if rule == "crdt" else 0
+        if age > window.retry_window_ms << LOGICAL_BITS:  # the ids would be most of the tombstone
+            window = window._replace(operations_max=min(window.operations_max, OPERATIONS_MIN))
         after = encode_record(
-            delete_expired(record, expired, dot, operation, rule, self._window, forgotten)
+            delete_expired(record, expired, dot, operation, rule, window, forgotten)
         )
         self._trees.put(key, after, None)
         self._state.metrics.values_expired += len(expired)
