@@ -108,10 +108,13 @@ def _find_cause(cluster: ClusterReport, name: str, nodes: Sequence[str]) -> tupl
     elif down := cluster.of_workers.list_down():
         verb = "is" if len(down) == 1 else "are"
         reason = "it needs all owners, and " if job.needs == "all owners" else ""
-        return (
-            f"{reason}{format_names(down)} {verb} down",
-            f"Start {format_names(down)}. Replace or remove a node that will not return.",
-        )
+        remedy = f"Start {format_names(down)}. Replace or remove a node that will not return."
+        if name == "expiry":
+            remedy += (
+                " Until then, expired documents are freed only if one of three or more hosts is "
+                "down, and they began over an hour into its outage."
+            )
+        return f"{reason}{format_names(down)} {verb} down", remedy
     else:
         links = [(at, *link) for at in nodes for link in statuses[at].peers.items()]
         unlinked = {peer: f"no link to {at}" for at, peer, state in links if state != "up"}

@@ -86,7 +86,8 @@ class Model:
         stamp = Stamp((self.now_ms - late_ms) << LOGICAL_BITS)
         operation = operation_id(stamp, at, dot.counter)
         value = Value(*dot, stamp, operation, None)
-        rest = partial(self._dot, at), compute_expiry(self.now_ms, self.skew_ms, TTL_MS), WINDOW
+        expiry = compute_expiry(self.now_ms, self.skew_ms, TTL_MS)
+        rest = partial(self._dot, at), expiry._replace(marked_until_ms=expiry.until_ms), WINDOW
         try:
             self.records[at] = apply_changes(record, reader_context(record), [change], value, *rest)
         except AboutToExpire:
@@ -144,6 +145,24 @@ def test_each_change_extends_all_live_entries(moves: list[Any]) -> None:
         for element, until_ms in model.promised[at].items():
             if until_ms > model.now_ms and _packed(element) in held:
                 assert element in model.shown(at)
+
+
+@given(steps)
+@settings(max_examples=scale_examples(300))
+def test_no_entry_expires_while_any_replica_keeps_the_document_alive(moves: list[Any]) -> None:
+    model, until_ms, stored_since = Model(), 0, 0
+    for move in moves:
+        is_change = move[0] == "add" or (move[0] in ("touch", "remove") and model.shown(move[1]))
+        if is_change:
+            stored_since = stored_since if model.now_ms < until_ms else model.elements
+            until_ms = model.now_ms + TTL_MS
+        run_steps([move], model)
+    for at in range(REPLICAS):
+        model.ship(at, 0)
+    held = {value.payload for value in model.records[0].values}
+    elements = [b"%d" % each for each in range(stored_since + 1, model.elements + 1)]
+    expected = {each for each in elements if _packed(each) in held and model.now_ms < until_ms}
+    assert model.shown(0) == expected
 
 
 @given(busy, busy, waits)

@@ -120,7 +120,7 @@ async def outlive_the_entry(carts, how):
     if how == "replaced beside a delete":
         await carts.add(far, "pears")
         await carts.wait(100)
-    carts.cut(far, carts.fallback)
+    carts.cut(far, *[name for name in carts.machines if name not in carts.owners])
     await carts.wait(200)
     if how == "replaced beside a delete":
         read = await carts.ask(carts.near, Get, GET, 1, True, False)
@@ -196,6 +196,9 @@ def test_expired_documents_are_freed_without_a_host(fault, monkeypatch):
         else:
             for name in away:
                 carts.machines[name].kill()
+        if fault == "death":
+            carts.machines["n1"].kill()
+            carts.machines["n1"].start()
         await carts.wait(LEASE_MS + 1500)
         with monkeypatch.context() as patch:
             if fault == "ring change":
@@ -260,6 +263,18 @@ async def extend_alone(carts, when):
 )
 def test_a_lone_extension_is_kept_or_refused(when):
     run(extend_alone, when)
+
+
+def test_a_host_that_may_not_know_of_the_lease_is_awaited():
+    async def scenario(simulation, db):
+        carts = Carts(simulation, db)
+        carts.cut(carts.far)
+        await carts.wait(LEASE_MS + 1500)
+        await carts.add(carts.near, "apples")
+        await carts.wait(4500)
+        assert carts.count(b"apples") == 3
+
+    Simulation(0, FIVE._replace(timing=replace(QUICK, idle_timeout_ms=5000))).run(scenario)
 
 
 def test_the_survivor_of_two_hosts_stays_writable():

@@ -25,7 +25,7 @@ from dynamo.ports import COPIED, MEMORY_FULL
 from dynamo.protocol import PROTOCOL_14
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.expiry import align_expiries, delete_expired, expired_operations
-from dynamo.records.markers import keep_markers_expiring
+from dynamo.records.markers import is_marker, keep_markers_expiring
 from dynamo.records.record import OPERATIONS_MIN, Record, adds_values, merge, operation_id
 from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.gc.document_check import DocumentCheck, Extended
@@ -228,5 +228,6 @@ class TtlReaper(DueJob):
             delete_expired(record, expired, dot, operation, rule, window, forgotten)
         )
         self._trees.put(key, after, None)
-        self._state.metrics.values_expired += len(expired)
+        markers = [value.operation for value in record.values if is_marker(value)]
+        self._state.metrics.values_expired += len(expired.difference(markers))
         return after

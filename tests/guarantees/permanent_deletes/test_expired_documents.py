@@ -15,6 +15,7 @@ from dynamo.messages.kv import Failed
 from dynamo.messages.ttl import TouchResponse
 from dynamo.model.types import NodeId
 from dynamo.records.codec import decode_document_value
+from dynamo.records.record import siblings
 from dynamo.repair import throttle
 
 KEY = b"cart of alice"
@@ -91,13 +92,14 @@ def test_write_after_expiry_starts_a_new_document(cluster: DiskCluster) -> None:
     cluster.crash("n3")
     cluster.pass_ms(TTL_MS + MINUTE_MS)
     add(cluster, "n1", "apples")
-    assert len(cluster.record("n1", KEY).values) == 3
+    assert len(siblings(cluster.record("n1", KEY))) == 3
     assert cart(cluster, "n2") == {"apples": 1}
     cluster.start("n3")
     for _ in range(3):
         cluster.pass_ms(3 * MINUTE_MS)
         add(cluster, "n1", "apples")
-    assert len(cluster.record("n3", KEY).values) == 2  # the share and the last increment
+    assert len(siblings(cluster.record("n3", KEY))) == 2  # the share and the last increment
+    assert len(cluster.record("n3", KEY).values) == 4  # and two markers
     assert cart(cluster, "n3") == {"apples": 4}
 
 
@@ -149,7 +151,7 @@ def test_replaced_document_is_expired_even_on_a_slow_clock(
     """A new document starts within the skew limit of the expiry. n3 must not merge the two."""
     add(cluster, "n1", "apples")
     cluster.machines[NodeId("n3")].clock_ahead_ms = -400
-    (expiry_ms,) = cluster.record("n1", KEY).expiries.values()
+    (expiry_ms,) = set(cluster.record("n1", KEY).expiries.values())
     cluster.pass_ms(expiry_ms - 300 - WALL_MS - cluster.now_ms)
     assert cart(cluster) == {"apples": 1}
     add(cluster, "n1", "pears")
@@ -166,7 +168,7 @@ def test_stale_node_with_a_slow_clock_does_not_revive_the_old_document(
     """n3 still sees the old document. A touch reads a quorum first; a change waits for expiry."""
     add(cluster, "n1", "apples")
     cluster.machines[NodeId("n3")].clock_ahead_ms = -400
-    (expiry_ms,) = cluster.record("n1", KEY).expiries.values()
+    (expiry_ms,) = set(cluster.record("n1", KEY).expiries.values())
     cluster.pass_ms(expiry_ms - 300 - WALL_MS - cluster.now_ms)
     isolate(cluster, "n3")
     add(cluster, "n1", "pears")
@@ -189,7 +191,7 @@ def test_touch_is_refused_while_a_new_document_may_start(cluster: DiskCluster) -
     """Its quorum read could precede the new document's first write and revive the old one."""
     add(cluster, "n1", "apples")
     cluster.machines[NodeId("n3")].clock_ahead_ms = -400
-    (expiry_ms,) = cluster.record("n1", KEY).expiries.values()
+    (expiry_ms,) = set(cluster.record("n1", KEY).expiries.values())
     cluster.pass_ms(expiry_ms - 300 - WALL_MS - cluster.now_ms)
     answer = cluster.touch("n3", KEY, 0)
     assert isinstance(answer, TouchResponse)

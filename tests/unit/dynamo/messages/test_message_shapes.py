@@ -105,7 +105,9 @@ SAMPLES: list[Any] = [
     b.ContentionNotice(b.CONTENTION_NOTICE, 0),
     b.BatchResponse(b.BATCH_RESPONSE, 1, ((m.PUT_RESPONSE, 1, b"c", 5, 0),)),
     b.ReplicaGets(b.REPLICA_GETS, 1, 1, (KEY, KEY)),  # type: ignore[arg-type]
-    b.CopyGets(b.COPY_GETS, 1, 1, (KEY, KEY), 2),  # type: ignore[arg-type]
+    b.CopyGets(b.COPY_GETS, 1, 1, (KEY, KEY), 2, ("n3",), 5),  # type: ignore[arg-type]
+    b.OutageReport(b.OUTAGE_REPORT, ("n3",), 5),  # type: ignore[arg-type]
+    b.DocumentsExpired(b.DOCUMENTS_EXPIRED, ("n3",), ((KEY, b"record", b""),)),  # type: ignore[arg-type]
     b.ReplicaPuts(b.REPLICA_PUTS, 1, ((KEY, b"record", b""),)),  # type: ignore[arg-type]
     b.ReplicaPutsStored(b.REPLICA_PUTS_STORED, 1, True, (0,), (1,)),
     b.ReplicaRecords(b.REPLICA_RECORDS, 1, (None, b"record"), (0,)),
