@@ -8,10 +8,10 @@ from dynamo.errors import CorruptData
 from dynamo.model.keys import HINT_PREFIX, find_item, is_register_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import MEMORY_FULL, RecordStore
-from dynamo.repair.anti_entropy.service import PAUSE_MS
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
 from dynamo.repair.gc.due_times import find_hint_due, find_record_due
 from dynamo.repair.handoff.hints import build_due_key, is_hint_key, parse_hint_key
+from dynamo.repair.passes.service import PAUSE_MS
 from dynamo.strong.gc.due_times import find_acceptor_due
 
 _END = ItemKey(HINT_PREFIX + b"\xff")

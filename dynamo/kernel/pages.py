@@ -14,10 +14,10 @@ from dynamo.messages.events import Disconnect
 from dynamo.messages.kv import ReplicaPage
 from dynamo.model.keys import is_register_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.transfers import Transfers
+from dynamo.repair.passes.service import Passes
 from dynamo.repair.recovery.image_merge import ImageMerge
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.repair.recovery.reverted_disks import RevertedDisks
@@ -35,7 +35,7 @@ class PageRouter:
         replica: Replica,
         acceptors: AcceptorStore,
         scheduler: Scheduler,
-        anti_entropy: AntiEntropy,
+        passes: Passes,
         rebuild: Rebuild,
         transfers: Transfers | None,
         dropped: DroppedTableCleanup,
@@ -44,7 +44,7 @@ class PageRouter:
         self._state, self._vectors = state, vectors
         self._replica = replica
         self._scheduler = scheduler
-        self._anti_entropy, self._rebuild, self._transfers = anti_entropy, rebuild, transfers
+        self._passes, self._rebuild, self._transfers = passes, rebuild, transfers
         self._dropped = dropped
         self._registers: dict[Rebuild, RegisterCopies] = {}
         self._stale: dict[Rebuild, StaleRecords] = {}
@@ -82,8 +82,8 @@ class PageRouter:
 
     def route(self, source: NodeId, message: ReplicaPage, now: Instant) -> Sequence[Decision]:
         """Pass a page to the component that requested it, merging its records if it is a copy."""
-        if self._anti_entropy.waits_for(source, message.id):
-            return self._scheduler.wake(self._anti_entropy).answer(source, message, now)
+        if self._passes.waits_for(source, message.id):
+            return self._scheduler.wake(self._passes).on_response(source, message, now)
         copying: Rebuild = self._scheduler.wake(self._rebuild)
         if self._transfers is not None and self._transfers.waits_for(source, message.id):
             copying = self._transfers

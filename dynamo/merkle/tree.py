@@ -102,12 +102,12 @@ class HashTree:
 
     def children(self, node: int) -> bytes:
         """Pack an inner node's child hashes, for `differing` on another replica."""
-        return _CHILDREN.pack(*self._child_hashes(node))
+        return _CHILDREN.pack(*self.child_hashes(node))
 
     def differing(self, node: int, theirs: bytes) -> list[int]:
         """The children of an inner node whose hash differs from that in `theirs`."""
         first = first_child(node)
-        pairs = zip(self._child_hashes(node), _CHILDREN.unpack(theirs), strict=True)
+        pairs = zip(self.child_hashes(node), _CHILDREN.unpack(theirs), strict=True)
         return [first + index for index, (one, other) in enumerate(pairs) if one != other]
 
     def pack_leaves(self) -> bytes:
@@ -121,7 +121,7 @@ class HashTree:
         keys = self.sketch.solve(sketch, list(deltas.values()))
         return keys if keys is not None and list(map(leaf_of, keys)) == list(deltas) else None
 
-    def _child_hashes(self, node: int) -> "array[int]":
+    def child_hashes(self, node: int) -> "array[int]":
         first = first_child(node)
         return (self._hashes if is_leaf(first) else self._nodes())[first : first + FANOUT]
 

@@ -8,6 +8,8 @@ StableVectorRequest ─▶ StableVectorResponse   exchange stable version vector
 GcSafetyRequest ─────▶ GcSafetyResponse       check for copies outside the owners
 TombstonesCollected                           remove the same tombstones on every owner
 AntiEntropyRequest ──▶ StatusResponse         a client triggers a round
+
+CompareNodes, ListItems and ReadItems are exchanged only with releases before 0.6.0.
 """
 
 from typing import Any, NamedTuple, TypeAlias
@@ -280,7 +282,8 @@ GC_SAFETY_RESPONSE = declare(GcSafetyResponse, 64, check=_check_gc_response)
 class TombstonesCollected(NamedTuple):
     """The keys and digests of tombstones that the sender has removed. It needs protocol 13.
 
-    `stable` is the stable vector that covers them, and `floor` the newest stamp in them.
+    `stable` is the stable vector that covers them, and `floor` the newest stamp in them. It is
+    empty if a pass has found the tombstones at an owner that may have lost its vector.
     """
 
     kind: int

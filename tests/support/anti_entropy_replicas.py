@@ -4,8 +4,10 @@ Messages arrive instantly and their encoded size is counted. Time advances in ti
 """
 
 from collections import Counter, deque
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 from records import item, record
@@ -19,6 +21,7 @@ from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, Tab
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo.records.record import RetryWindow
 from dynamo.repair.anti_entropy.service import AntiEntropy
+from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.state import build_repair_state
 from dynamo.replica.replica import Replica
 from dynamo.ring.placement import plan
@@ -48,7 +51,12 @@ class Owner:
     """One replica."""
 
     def __init__(
-        self, name: NodeId, ring: Ring, tables: tuple[TableConfig, ...], first: int
+        self,
+        name: NodeId,
+        ring: Ring,
+        tables: tuple[TableConfig, ...],
+        first: int,
+        now: Callable[[], Instant],
     ) -> None:
         self.name, self.engine, self.metrics = name, MemoryEngine(), Metrics()
         self.ready = {PartitionId(partition) for partition in range(ring.partitions)}
@@ -67,16 +75,20 @@ class Owner:
         self.replica = replica
         ids = count(first)
         self.link_versions = {member.node: PROTOCOL_MAX for member in ring.members}
-        self.exchange = AntiEntropy(
+        node = SimpleNamespace(me=name, ring=ring, epoch=1, timing=TIMING, metrics=self.metrics)
+        self.passes = RecordPasses(
+            node,
             state,
-            TIMING,
             self.ready,
-            replica.absorb,
-            lambda: next(ids),
-            self.metrics,
-            self.link_versions,
+            replica.repair,
+            ids.__next__,
+            now,
+            lambda _: 0,
+            links=self.link_versions,
         )
-        self.handlers = self.exchange.handlers()
+        self.exchange = AntiEntropy(state, self.passes)
+        self.handlers = self.exchange.handlers() | self.passes.handlers()
+        self.handlers[ReplicaPage] = self.passes.on_response
         self.up: set[NodeId] = set()
 
 
@@ -91,7 +103,8 @@ class AntiEntropyReplicas:
         self.ring = plan(members, partitions, copies).ring
         tables = (TableConfig("cart", TableId(1), copies, 1, 1),)
         self.owners = {
-            name: Owner(name, self.ring, tables, 1000 * i) for i, name in enumerate(names, 1)
+            name: Owner(name, self.ring, tables, 1000 * i, lambda: Instant(self.now_ms, 0))
+            for i, name in enumerate(names, 1)
         }
         self.now_ms = 1000.0
         self.bytes = 0
@@ -126,17 +139,18 @@ class AntiEntropyReplicas:
         """Return all records of a node."""
         return dict(self[name].engine.scan(ItemKey(b""), ItemKey(b"\xff" * 9), 1 << 30))
 
-    def link(self) -> None:
+    def link(self, protocol: int = PROTOCOL_MAX) -> None:
         for one in self.owners:
             for other in self.owners:
                 if one != other:
                     self.owners[one].up.add(other)
+                    self.owners[one].link_versions[other] = protocol
 
     def cut(self, one: str, other: str) -> None:
         """Close a link and drop its messages in transit."""
         for a, b in ((NodeId(one), NodeId(other)), (NodeId(other), NodeId(one))):
             self.owners[a].up.discard(b)
-            self.owners[a].exchange.lost(b, "cut", self.now_ms)
+            self.owners[a].passes.lost(b, "cut", self.now_ms)
         self._wires = deque(w for w in self._wires if {w[0], w[1]} != {one, other})
 
     def grow(self) -> None:
@@ -156,9 +170,8 @@ class AntiEntropyReplicas:
         while self.now_ms < until:
             self.now_ms = min(until, self.now_ms + TICK_MS)
             for owner in self.owners.values():
-                due_ms = owner.exchange.deadline()
-                if due_ms is None or due_ms <= self.now_ms:
-                    self._perform(owner.name, owner.exchange.advance(owner.up, self.now_ms))
+                for component in owner.exchange, owner.passes:
+                    self._perform(owner.name, component.advance(owner.up, self.now_ms))
             while self._wires:
                 self._deliver(*self._wires.popleft())
 
@@ -194,8 +207,4 @@ class AntiEntropyReplicas:
         if isinstance(message, ReplicaPut):
             owner.replica.put(source, message)
             return
-        if isinstance(message, ReplicaPage):
-            effects = owner.exchange.answer(source, message, now)
-        else:
-            effects = owner.handlers[type(message)](source, message, now)
-        self._perform(owner.name, effects)
+        self._perform(owner.name, owner.handlers[type(message)](source, message, now))

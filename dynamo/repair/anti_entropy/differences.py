@@ -31,8 +31,6 @@ class Differences:
         oldest = sorted((before.get(each, now_ms), each) for each in found)[:LEAVES_SAMPLED]
         if oldest:
             self._trees[peer, name] = now_ms, {each: since_ms for since_ms, each in oldest}
-        else:
-            self.on_equal(name)
 
     def record_equal(self, peer: NodeId, name: TreeName) -> None:
         self._trees.pop((peer, name), None)

@@ -12,11 +12,13 @@ from collections.abc import Iterable
 from hashlib import blake2b
 
 from dynamo.errors import CorruptData
+from dynamo.messages.anti_entropy import TOMBSTONES_COLLECTED, TombstonesCollected
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.records.codec import decode_record, encode_record
+from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.record import OVERWRITTEN, Record, Value, operation_stamp, restrict_record
-from dynamo.repair.gc.stable_vectors import list_missing
+from dynamo.repair.anti_entropy.trees import TreeName
+from dynamo.repair.gc.stable_vectors import SeenVector, is_removed, list_missing, newest_operation
 from dynamo.repair.state import PassState
 
 
@@ -47,6 +49,30 @@ def resolve_missing(
         if missing and trees.absences.confirm(name[0], _hash_values(key, missing)):
             tombstones.append((key, _build_tombstone(theirs, missing)))
     return tombstones
+
+
+def report_collected(
+    state: PassState, name: TreeName, merged: Iterable[tuple[ItemKey, bytes]]
+) -> TombstonesCollected | None:
+    """Return a notice of a co-owner's tombstones that were collected here, if there are any."""
+    trees, seen = state.trees, state.stable_vectors.durable(name)
+    found = {
+        (key, data[:DIGEST_BYTES]): newest_operation(record)
+        for key, data in (merged if seen else ())
+        if trees.held(key) is None and (record := decode_collected(seen, data)) is not None
+    }
+    if not found:
+        return None
+    return TombstonesCollected(TOMBSTONES_COLLECTED, *name, {}, max(found.values()), (*found,))
+
+
+def decode_collected(seen: SeenVector, data: bytes) -> Record | None:
+    """Return the record if an owner that has this vector and lacks it has collected it."""
+    try:
+        record = decode_record(data)
+    except CorruptData:
+        return None
+    return record if is_removed(seen, record) else None
 
 
 def _hash_values(key: ItemKey, values: list[Value]) -> int:

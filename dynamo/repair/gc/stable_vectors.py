@@ -105,7 +105,7 @@ class StableVectors:
         self._losses_by_partition: dict[PartitionId, int] = {}
         self.behind: set[TreeName] = set()
         """Trees in which a tombstone was removed because a co-owner had collected it. Their vectors
-        are exchanged at once, before a third owner can push the tombstone back."""
+        are exchanged at once, before the tombstone returns from a third owner."""
         self.changing: Collection[TableId] = ()
         """Tables whose owners are changing, so that a new owner may lack any of their values."""
         self.known: set[bytes] = set()
@@ -132,7 +132,10 @@ class StableVectors:
 
     def floor(self, key: ItemKey) -> int:
         """Return the stamp up to which write outcomes are unknown if this item is absent."""
-        state = self._partitions.get(self._name(key))
+        return self.floor_of(self._name(key))
+
+    def floor_of(self, name: TreeName) -> int:
+        state = self._partitions.get(name)
         return 0 if state is None else state.floor
 
     def floors(self, names: Iterable[TreeName]) -> tuple[Floor, ...]:

@@ -183,6 +183,8 @@ class TombstoneGc(Component, DueJob):
             and not ends_with_payload(data)
         ]
         self._remove(name, notice.floor, keys)
+        if keys and not notice.stable:
+            self._stable.behind.add(name)
         return []
 
     def _remove(self, name: TreeName, floor: int, keys: list[ItemKey]) -> None:

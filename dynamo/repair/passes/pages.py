@@ -2,6 +2,7 @@
 
 import struct
 from collections.abc import Iterable
+from itertools import compress
 
 import mmh3
 
@@ -20,14 +21,14 @@ from dynamo.repair.state import PassState
 
 ITEM = struct.Struct(">HQI")
 _ROOT = struct.Struct(">HQ")
+_BITS = [1 << index for index in range(FANOUT)]
 
 
 def hash_node(state: PassState, name: TreeName, tree: HashTree, node: int) -> int:
     """Return a node's hash. Roots match only if the GC watermarks do, so that those spread too."""
     if node != ROOT:
         return tree.hash(node)
-    floors = state.stable_vectors.floors([name])
-    return tree.hash(ROOT) ^ (floors[0][2] if floors else 0)
+    return tree.hash(ROOT) ^ state.stable_vectors.floor_of(name)
 
 
 def summarize(state: PassState, names: Iterable[TreeName]) -> int | None:
@@ -42,18 +43,23 @@ def summarize(state: PassState, names: Iterable[TreeName]) -> int | None:
 
 def pack_children(tree: HashTree, node: int) -> bytes:
     """Pack an inner node's nonzero child hashes."""
-    first = first_child(node)
-    found = [(index, hash) for index in range(FANOUT) if (hash := tree.hash(first + index))]
-    bitmap = sum(1 << index for index, _ in found).to_bytes(BITMAP_BYTES, "big")
-    return bitmap + struct.pack(f">{len(found)}Q", *(hash for _, hash in found))
+    hashes = tree.child_hashes(node)
+    bitmap, found = sum(compress(_BITS, hashes)), [*filter(None, hashes)]
+    return bitmap.to_bytes(BITMAP_BYTES, "big") + struct.pack(f">{len(found)}Q", *found)
 
 
 def find_lacking_children(tree: HashTree, node: int, packed: bytes) -> list[int]:
     """Return the children under which the peer has items, and not the same ones as `tree`."""
     bitmap, first = int.from_bytes(packed[:BITMAP_BYTES], "big"), first_child(node)
-    children = [first + index for index in range(FANOUT) if bitmap >> index & 1]
-    hashes = struct.unpack_from(f">{len(children)}Q", packed, BITMAP_BYTES)
-    return [child for child, hash in zip(children, hashes, strict=True) if tree.hash(child) != hash]
+    indexes, mine = [at for at, bit in enumerate(_BITS) if bitmap & bit], tree.child_hashes(node)
+    hashes = struct.unpack_from(f">{len(indexes)}Q", packed, BITMAP_BYTES)
+    return [first + at for at, hash in zip(indexes, hashes, strict=True) if mine[at] != hash]
+
+
+def has_more_children(tree: HashTree, node: int, packed: bytes) -> bool:
+    """Return whether `tree` has items under a child that is empty at the peer."""
+    theirs = int.from_bytes(packed[:BITMAP_BYTES], "big")
+    return bool(sum(compress(_BITS, tree.child_hashes(node))) & ~theirs)
 
 
 def pack_leaves(leaves: Iterable[int]) -> bytes:
@@ -61,8 +67,8 @@ def pack_leaves(leaves: Iterable[int]) -> bytes:
 
 
 def unpack_leaves(leaves: bytes) -> frozenset[int]:
-    bitmap = int.from_bytes(leaves, "little")
-    return frozenset(leaf for leaf in range(bitmap.bit_length()) if bitmap >> leaf & 1)
+    used = compress(enumerate(leaves), leaves)
+    return frozenset([8 * at + bit for at, byte in used for bit in range(8) if byte >> bit & 1])
 
 
 def count_leaves(leaves: bytes) -> int:

@@ -19,7 +19,8 @@ from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from dynamo.errors import CorruptData
-from dynamo.merkle.tree import FANOUT, FIRST_LEAF, LEAVES, ROOT, leaf_of
+from dynamo.merkle.sketch import UNKNOWNS_MAX
+from dynamo.merkle.tree import FANOUT, FIRST_LEAF, LEAVES, ROOT, HashTree, leaf_of
 from dynamo.messages.anti_entropy import (
     KEYS_AT_ONCE_MAX,
     READ_SKETCH,
@@ -52,13 +53,6 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import DISK_FULL, MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import decode_record, has_valid_digest
 from dynamo.records.record import EMPTY_RECORD, Record, adds_values, supersedes
-from dynamo.repair.anti_entropy.merkle_diff import (
-    FEW_LEAVES,
-    RECHECKS,
-    Pause,
-    is_locatable,
-    is_sparse,
-)
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.stable_vectors import SeenVector, newest_operation
 from dynamo.repair.passes.pages import (
@@ -75,8 +69,12 @@ from dynamo.repair.passes.pages import (
 from dynamo.repair.passes.responder import RECENT_MS
 from dynamo.repair.state import PassState
 
-TREES_AT_ONCE = NODES_AT_ONCE_MAX // FANOUT
-"""Trees that one task descends: all their branches fit in one message."""
+FEW_LEAVES = 64
+"""Up to this many differing leaves may be in-flight writes and are compared again. Raising it costs
+bytes before a large repair; lowering it causes needless scans under load."""
+RECHECKS = 4
+"""Leaves are compared up to this often while their differences shrink: under load a leaf often
+differs twice by chance, and one leaf costs a scan of the partition's keys."""
 WAIT_MS = 50.0
 """Delay while another pass pulls the same tree, or the memtable is full."""
 ALL_LEAVES = pack_leaves(range(LEAVES))
@@ -94,6 +92,10 @@ class Ask(NamedTuple):
     response_type: type[Message]
 
 
+class Pause(NamedTuple):
+    ms: float
+
+
 Steps: TypeAlias = Generator[Ask | Pause, Any, Result]
 
 
@@ -108,17 +110,20 @@ class PassHost(Protocol):
     absorb: Callable[[ItemKey, bytes], bool]
     wall_ms: Callable[[], int]
     pause_ms: float
+    local_pause_ms: float
 
-    def build_header(self, kind: int) -> tuple[int, int, int, bool]:
+    def build_header(self, kind: int, peer: NodeId) -> tuple[int, int, int, bool]:
         """Return the first fields of a new request."""
 
-    def may_pull(self, name: TreeName) -> bool:
+    def may_pull(self, peer: NodeId, name: TreeName) -> bool:
         """Return whether another pull may start."""
 
     def spread(self, peer: NodeId, name: TreeName, rows: Rows) -> None:
         """Pass on records that were new here."""
 
-    def delete_collected(self, peer: NodeId, rows: Iterable[tuple[ItemKey, bytes]]) -> None:
+    def delete_collected(
+        self, peer: NodeId, name: TreeName, rows: Iterable[tuple[ItemKey, bytes]]
+    ) -> None:
         """Send the peer tombstones for those of its records that were collected here."""
 
     def complete(self, puller: "Puller", names: Sequence[TreeName]) -> None:
@@ -127,6 +132,10 @@ class PassHost(Protocol):
 
 class Puller:
     """One pass with one peer."""
+
+    is_local, has_sketches, response_timeout_ms = False, True, 10_000.0
+    trees_at_once = NODES_AT_ONCE_MAX // FANOUT
+    """Trees that one task descends: all their branches fit in one message."""
 
     def __init__(self, host: PassHost, peer: NodeId, began_ms: float, in_flight_ms: float) -> None:
         """`in_flight_ms` is how long a write may take from the peer to this node."""
@@ -145,6 +154,13 @@ class Puller:
         """Trees that this pass cannot complete."""
         self.unequal: dict[TreeName, bytes] = {}
         """The leaves that were never found equal, and were therefore pulled."""
+        self.ahead: set[TreeName] = set()
+        """Trees with items under a node that is empty at a local peer."""
+        self.required: set[TreeName] = set()
+        """Trees whose match was requested."""
+        self.unproven: set[TreeName] = set()
+        """Trees that are repaired without proof of the invariant. They do not count as matched."""
+        self._located: set[TreeName] = set()
 
     def survey(self, names: list[TreeName], with_vectors: AbstractSet[TreeName]) -> Steps[None]:
         """Compare the roots, and queue tasks for the trees that differ."""
@@ -157,8 +173,8 @@ class Puller:
             self._complete(name for name in group if (name, ROOT) not in unequal)
         if differing:
             yield self._in_flight
-        for first in range(0, len(differing), TREES_AT_ONCE):
-            self.tasks.append(self._descend(differing[first : first + TREES_AT_ONCE]))
+        for first in range(0, len(differing), self.trees_at_once):
+            self.tasks.append(self._descend(differing[first : first + self.trees_at_once]))
 
     def is_intact(self, name: TreeName) -> bool:
         """Return whether no local record of the tree was lost since its first comparison."""
@@ -187,6 +203,7 @@ class Puller:
 
     def _descend(self, names: list[TreeName]) -> Steps[None]:
         """Find the leaves that still differ after writes in flight have arrived."""
+        names = [name for name in names if self._may_copy(name)] if self.is_local else names
         empty = [name for name in names if (tree := self._trees.tree(name)) and not tree.hash(ROOT)]
         self.tasks += [self._pull_tree(name, ALL_LEAVES) for name in empty]
         names = [name for name in names if name not in empty]
@@ -194,7 +211,7 @@ class Puller:
         while nodes and nodes[0][1] < FIRST_LEAF:
             unequal = yield from self._compare(nodes, CHILDREN)
             nodes = list(self._list_lacking(unequal))
-            if nodes and nodes[0][1] < FIRST_LEAF:
+            if nodes and nodes[0][1] < FIRST_LEAF and not self.is_local:
                 yield self._in_flight
         leaves = _group_leaves(nodes)
         doubted = [name for name in leaves if self._is_doubted(name, leaves[name])]
@@ -221,7 +238,11 @@ class Puller:
             if tree is None or not children:
                 self.failed.add(name)
             else:
-                yield from ((name, each) for each in find_lacking_children(tree, node, children))
+                yield from ((name, each) for each in self._select(name, tree, node, children))
+
+    def _select(self, name: TreeName, tree: HashTree, node: int, children: bytes) -> list[int]:
+        """Return the children to descend into."""
+        return find_lacking_children(tree, node, children)
 
     def _compare(
         self, nodes: list[Node], wanted: int, offsets: dict[Node, int] | None = None
@@ -256,7 +277,9 @@ class Puller:
         return unequal
 
     def _ask_differences(self, nodes: list[TreeNode], wanted: int) -> Steps[PassDiffers]:
-        request = ComparePass(*self._host.build_header(COMPARE_PASS), wanted, tuple(nodes))
+        request = ComparePass(
+            *self._host.build_header(COMPARE_PASS, self.peer), wanted, tuple(nodes)
+        )
         response: PassDiffers = yield Ask(self.peer, request, PassDiffers)
         return response
 
@@ -269,27 +292,36 @@ class Puller:
 
     def _pull_tree(self, name: TreeName, leaves: bytes) -> Steps[None]:
         """Pull the items under these leaves. Two peers must not send the same ones at once."""
-        while not self._host.may_pull(name):
+        while not self._host.may_pull(self.peer, name):
             yield Pause(WAIT_MS)
         self._host.pulling.add(name)
         self.unequal[name] = leaves
+        tree, fetched_before = self._trees.tree(name), self.fetched
         try:
-            has_few_misses = is_sparse(self._trees.tree(name), count_leaves(leaves))
-            if has_few_misses:
-                leaves = yield from self._pull_recent(name, leaves)
-            if leaves and is_locatable(self._trees.tree(name), count_leaves(leaves)):
-                leaves = yield from self._pull_located(name, leaves)
+            has_few_misses = False
+            if tree is not None and tree.is_large():  # a small tree's scan costs less than these
+                has_few_misses = count_leaves(leaves) <= FEW_LEAVES
+                if has_few_misses or (self.is_local and tree.is_dense()):
+                    leaves = yield from self._pull_recent(name, leaves)
+                if self.has_sketches and 0 < count_leaves(leaves) <= UNKNOWNS_MAX:
+                    leaves = yield from self._pull_located(name, tree, leaves)
             after, until = partition_bounds(name[0])
             while leaves and after < until and self._may_copy(name):
                 fetched = self.fetched
                 after = yield from self._pull_page(name, leaves, after, until)
-                if has_few_misses and self.fetched > fetched and after < until:
+                # A local peer that is the one behind repairs itself meanwhile.
+                if has_few_misses and (self.is_local or self.fetched > fetched) and after < until:
                     leaves = yield from self._compare_leaves(name, leaves, {})
         finally:
             self._host.pulling.remove(name)
         self._complete([name])
         if not (yield from self._compare([(name, ROOT)], HASHES)) and name not in self.failed:
             self._state.in_sync.differences.record_equal(self.peer, name)
+        if self.is_local and self.fetched > fetched_before:
+            yield self._pause()
+
+    def _pause(self) -> Pause:
+        return Pause(self._host.pause_ms)
 
     def _pull_recent(self, name: TreeName, leaves: bytes) -> Steps[bytes]:
         """Merge the items that either side wrote lately; return the leaves that need a scan."""
@@ -305,15 +337,16 @@ class Puller:
         merged = yield from self._fetch_page(name, keys)
         return (yield from self._compare_leaves(name, leaves, merged))
 
-    def _pull_located(self, name: TreeName, leaves: bytes) -> Steps[bytes]:
+    def _pull_located(self, name: TreeName, tree: HashTree, leaves: bytes) -> Steps[bytes]:
         """Merge the items that the sketches point to; return the leaves that need a scan."""
         if self._trees.refusal() == DISK_FULL:
             return leaves
-        request = ReadSketch(*self._host.build_header(READ_SKETCH)[:2], *name)
+        request = ReadSketch(*self._host.build_header(READ_SKETCH, self.peer)[:2], *name)
         sketch: TreeSketch = yield Ask(self.peer, request, TreeSketch)
         located = self._trees.locate(name, sketch.leaves, sketch.sums)
         if located is None:
             return leaves
+        self._located.add(name)
         numbers = unpack_leaves(leaves)
         merged: dict[ItemKey, bytes | None] = {}
         while keys := [key for key in located if leaf_of(key) in numbers and key not in merged]:
@@ -324,7 +357,7 @@ class Puller:
         self, name: TreeName, keys: Sequence[ItemKey]
     ) -> Steps[dict[ItemKey, bytes | None]]:
         """Merge and return the peer's records of the first keys, with None for those it lacks."""
-        request = FetchItems(*self._host.build_header(FETCH_ITEMS), *name, tuple(keys))
+        request = FetchItems(*self._host.build_header(FETCH_ITEMS, self.peer), *name, tuple(keys))
         page = yield from self._merge(name, request)
         if page.upto < keys[0]:
             raise CorruptData("a page of fetched records ends before its first key")
@@ -360,7 +393,7 @@ class Puller:
             return until
         yield from self._fetch(name, page.headers)
         if page.upto < until:
-            yield Pause(self._host.pause_ms)
+            yield self._pause()
         return min(end, page.upto)
 
     def _pull_items(
@@ -369,7 +402,7 @@ class Puller:
         """Request and merge the items in a range that are not among the local `rows`."""
         held = b"".join(self._pack_item(*row) for row in rows)
         is_full = self._trees.refusal() == DISK_FULL
-        header = self._host.build_header(PULL_ITEMS)
+        header = self._host.build_header(PULL_ITEMS, self.peer)
         page = yield from self._merge(
             name, PullItems(*header, *name, leaves, after, upto, held, is_full)
         )
@@ -387,10 +420,14 @@ class Puller:
         if any(stamp_ms(newest_operation(each)) >= recent_ms for each in headers.values()):
             yield self._in_flight
             headers = {key: each for key, each in headers.items() if self._needs(name, key, each)}
-        keys = sorted(headers)
+        yield from self._fetch_keys(name, sorted(headers))
+
+    def _fetch_keys(self, name: TreeName, keys: list[ItemKey]) -> Steps[None]:
         while keys and self._may_copy(name):
             merged = yield from self._fetch_page(name, keys[:KEYS_AT_ONCE_MAX])
             keys = [key for key in keys if key not in merged]
+            if keys and self.is_local:
+                yield self._pause()
 
     def _may_copy(self, name: TreeName) -> bool:
         """A tree that is paused for lack of space is left to a later pass."""
@@ -415,12 +452,20 @@ class Puller:
 
     def _merge(self, name: TreeName, request: Message) -> Steps[PulledItems]:
         """Send a request and merge the records of its response. Raises CorruptData."""
+        page = yield from self._ask_page(name, request)
+        self._check_losses(name, page.losses)
+        yield from self._absorb(name, page.items)
+        return page
+
+    def _ask_page(self, name: TreeName, request: Message) -> Steps[PulledItems]:
+        page: PulledItems = yield Ask(self.peer, request, PulledItems)
+        return page
+
+    def _absorb(self, name: TreeName, rows: Sequence[tuple[ItemKey, bytes]]) -> Steps[None]:
         while self._trees.refusal() == MEMORY_FULL:
             yield Pause(WAIT_MS)
-        page: PulledItems = yield Ask(self.peer, request, PulledItems)
-        self._check_losses(name, page.losses)
         host, fresh = self._host, []
-        for key, record in page.items:
+        for key, record in rows:
             if not has_valid_digest(record):
                 raise CorruptData("record digest mismatch")
             if not self._trees.covers(name, key):  # its table was just dropped
@@ -430,14 +475,13 @@ class Puller:
                     self._needs(name, key, decode_record(record))
                 if host.absorb(key, record):
                     fresh.append((key, record))
-            except CorruptData:  # valid digest but undecodable: the peer's region repairs it
+            except CorruptData:  # valid digest but undecodable: the peer repairs it
                 self.failed.add(name)
-        host.metrics.exchange_bytes += sum(len(record) for _, record in page.items)
+        host.metrics.exchange_bytes += sum(len(record) for _, record in rows)
         host.metrics.keys_repaired += len(fresh)
         self.fetched += len(fresh)
         host.spread(self.peer, name, fresh)
-        host.delete_collected(self.peer, page.items)
-        return page
+        host.delete_collected(self.peer, name, rows)
 
 
 def _group_leaves(nodes: Iterable[Node]) -> dict[TreeName, list[int]]:

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 from dynamo.component import Handler
 from dynamo.errors import CorruptData, ProtocolViolation
 from dynamo.merkle.tree import leaf_of
-from dynamo.messages.anti_entropy import KEYS_AT_ONCE_MAX, TREE_SKETCH, ReadSketch, TreeSketch
+from dynamo.messages.anti_entropy import ReadSketch, TreeSketch
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.passes import (
     CHILDREN,
@@ -33,10 +33,9 @@ from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
 from dynamo.protocol import PROTOCOL_12, PROTOCOL_MIN
-from dynamo.repair.anti_entropy.merkle_diff import Pause
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.passes.pages import ITEM
-from dynamo.repair.passes.puller import WAIT_MS, Ask, Node, Puller, Rows, Steps
+from dynamo.repair.passes.puller import WAIT_MS, Ask, Node, Pause, Puller, Rows, Steps
 from dynamo.repair.passes.responder import SAVING_BYTES_MIN, PassResponder
 from dynamo.repair.passes.service import INTERVALS, LocalNode, Passes
 from dynamo.repair.passes.tasks import RunningPass
@@ -101,7 +100,7 @@ class RegisterPasses(Passes):
             peer: waiting[peer] for peer in self._agendas if peer in waiting
         }
         """By linked peer, the start of the first epoch that has not finished a pass with it."""
-        self._responder = self._register_responder = _RegisterResponder(state, ready, registers)
+        self._responder = _RegisterResponder(state, ready, registers)
         self._far, self.remote = self.remote, frozenset()
         for agenda in self._agendas.values():  # nothing is shipped, so there is no backlog to await
             agenda.is_remote, agenda.behind = False, set()
@@ -201,7 +200,7 @@ class RegisterPasses(Passes):
         if isinstance(message, PassDiffers | PulledItems | PassDeclined | TreeSketch):
             return self.on_response(source, message, now)
         if isinstance(message, ReadSketch):
-            return _wrap([Send(source, self._register_responder.read_sketch(source, message))])
+            return _wrap([Send(source, self._responder.read_sketch(source, message))])
         is_comparison = isinstance(message, ComparePass) and message.wanted != VECTORS
         if not (is_comparison or isinstance(message, PullItems | FetchItems)):
             raise ProtocolViolation(f"{type(message).__name__} is no part of a register pass")
@@ -238,9 +237,7 @@ class _RegisterPuller(Puller):
 
     def _fetch(self, name: TreeName, encoded: Iterable[tuple[ItemKey, bytes]]) -> Steps[None]:
         keys = sorted(key for key, header in encoded if self._is_newer(name, key, header))
-        while keys:
-            merged = yield from self._fetch_page(name, keys[:KEYS_AT_ONCE_MAX])
-            keys = [key for key in keys if key not in merged]
+        yield from self._fetch_keys(name, keys)
 
     def _merge(self, name: TreeName, request: Message) -> Steps[PulledItems]:
         while self._trees.refusal() == MEMORY_FULL:
@@ -293,11 +290,6 @@ class _RegisterResponder(PassResponder):
     ) -> None:
         super().__init__(state, ready)
         self._registers = registers
-
-    def read_sketch(self, peer: NodeId, request: ReadSketch) -> TreeSketch:
-        if (tree := self._find_tree(peer, (request.partition, request.n))) is None:
-            return TreeSketch(TREE_SKETCH, request.id, b"", ())
-        return TreeSketch(TREE_SKETCH, request.id, tree.pack_leaves(), tree.sketch.dump())
 
     def _abridge(self, record: bytes, after_ms: float, before_ms: float) -> bytes | None:
         """Send only a header if the peer has another version, which may be the newer one."""

@@ -3,12 +3,13 @@
 Invariant: a node gets hashes and records only of the trees that it owns in the same epoch.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
 from collections.abc import Set as AbstractSet
 from math import inf
 
 from dynamo.errors import CorruptData
 from dynamo.merkle.tree import ROOT, HashTree, is_leaf, leaf_of
+from dynamo.messages.anti_entropy import TREE_SKETCH, ReadSketch, TreeSketch
 from dynamo.messages.passes import (
     CHILDREN,
     PASS_DIFFERS,
@@ -42,6 +43,9 @@ from dynamo.repair.state import PassState
 PAGE_BYTES_MAX = 64 << 10
 """Bytes per response, exceeded by at most one record. Raising it speeds up a catch-up, and delays
 the other messages on a slow link."""
+LOCAL_PAGE_BYTES_MAX = 1 << 20
+"""The same within a region. The second half of a listing has headers, so that large values are not
+scanned again for each response."""
 SAVING_BYTES_MIN = 128
 """A record with fewer bytes of payload is always sent whole."""
 RECENT_MS = 2000
@@ -52,11 +56,14 @@ class PassResponder:
     def __init__(self, state: PassState, ready: AbstractSet[PartitionId]) -> None:
         self._state, self._ready = state, ready
         self._trees, self._in_sync, self._stable = state.trees, state.in_sync, state.stable_vectors
+        self.local: Collection[NodeId] = ()
+        """Peers that get whole records, and whose equal roots count as a match here too."""
+        self.on_all_equal: Callable[[NodeId], None] = lambda peer: None
 
-    def compare(self, peer: NodeId, request: ComparePass) -> PassDiffers:
+    def compare(self, peer: NodeId, request: ComparePass, now_ms: float) -> PassDiffers:
         """Return the tree nodes whose local hashes differ."""
         if request.wanted == SUMMARIES:
-            return self._compare_summaries(peer, request)
+            return self._compare_summaries(peer, request, now_ms)
         names = {(partition, n): None for partition, n, _, _ in request.nodes}
         trees = {name: tree for name in names if (tree := self._find_tree(peer, name)) is not None}
         unequal: list[tuple[PartitionId, int, int, bytes]] = []
@@ -67,6 +74,8 @@ class PassResponder:
                 unequal.append(
                     (partition, n, node, pack_children(tree, node) if has_children else b"")
                 )
+            elif tree is not None and node == ROOT and peer in self.local:
+                self._in_sync.record_equal_roots(peer, (partition, n), now_ms)
             elif tree is not None and node == ROOT:
                 self._in_sync.differences.record_equal(peer, (partition, n))
         floors = self._stable.floors([each[:2] for each in unequal if each[2] == ROOT])
@@ -92,15 +101,18 @@ class PassResponder:
             theirs_ms[item[0]] = max(theirs_ms.get(item[0], -1), 1000 * held[item] + 999)
         items: list[tuple[ItemKey, bytes]] = []
         headers: list[tuple[ItemKey, bytes]] = []
-        size = 0
+        size, size_max = 0, self._limit_bytes(peer)
         for (key, record), item in zip(rows, mine, strict=True):
             if item in held:
                 continue
-            after_ms = inf if request.only_headers else theirs_ms.get(item[0], -1)
-            header = self._abridge(record, after_ms, wall_ms - RECENT_MS)
+            header = None
+            if request.only_headers or (peer in self.local and 2 * size >= size_max):
+                header = self._abridge(record, inf, inf)
+            elif peer not in self.local:
+                header = self._abridge(record, theirs_ms.get(item[0], -1), wall_ms - RECENT_MS)
             (headers if header else items).append((key, header or record))
             size += len(key) + len(header or record)
-            if size >= PAGE_BYTES_MAX:
+            if size >= size_max:
                 end = key
                 break
         losses = self._count_losses(peer, [name])
@@ -111,7 +123,7 @@ class PassResponder:
         name = request.partition, request.placement
         keys = () if self._find_tree(peer, name) is None else request.keys
         items: list[tuple[ItemKey, bytes]] = []
-        size, end = 0, request.keys[-1]
+        size, size_max, end = 0, self._limit_bytes(peer), request.keys[-1]
         for key in keys:
             try:
                 record = self._trees.get(key) if self._trees.covers(name, key) else None
@@ -120,16 +132,25 @@ class PassResponder:
             if record is not None:
                 items.append((key, record))
                 size += len(key) + len(record)
-            if size >= PAGE_BYTES_MAX:
+            if size >= size_max:
                 end = key
                 break
         losses = self._count_losses(peer, [name])
         return PulledItems(PULLED_ITEMS, request.id, losses, tuple(items), (), end)
 
+    def read_sketch(self, peer: NodeId, request: ReadSketch) -> TreeSketch:
+        """Return a tree's leaves and sketch. A sketch reveals keys, so only a co-owner gets it."""
+        if (tree := self._find_tree(peer, (request.partition, request.n))) is None:
+            return TreeSketch(TREE_SKETCH, request.id, b"", ())
+        return TreeSketch(TREE_SKETCH, request.id, tree.pack_leaves(), tree.sketch.dump())
+
+    def _limit_bytes(self, peer: NodeId) -> int:
+        return LOCAL_PAGE_BYTES_MAX if peer in self.local else PAGE_BYTES_MAX
+
     def _abridge(self, record: bytes, after_ms: float, before_ms: float) -> bytes | None:
         return _build_header(record, after_ms, before_ms)
 
-    def _compare_summaries(self, peer: NodeId, request: ComparePass) -> PassDiffers:
+    def _compare_summaries(self, peer: NodeId, request: ComparePass, now_ms: float) -> PassDiffers:
         shared: dict[int, list[TreeName]] = {}
         for name in self._in_sync.names(peer):
             if name[0] in self._ready:
@@ -139,6 +160,11 @@ class PassResponder:
             for partition, n, node, hash in request.nodes
             if n not in shared or summarize(self._state, shared.pop(n)) != hash
         )
+        names = self._in_sync.names(peer) if peer in self.local and not unequal else []
+        if names and {name[1] for name in names} <= {node[1] for node in request.nodes}:
+            for name in names:
+                self._in_sync.record_equal_roots(peer, name, now_ms)
+            self.on_all_equal(peer)
         return PassDiffers(PASS_DIFFERS, request.id, {}, unequal, (), ())
 
     def _find_tree(self, peer: NodeId, name: TreeName) -> HashTree | None:

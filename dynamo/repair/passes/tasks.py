@@ -3,12 +3,10 @@
 from dynamo.messages.events import Send
 from dynamo.messages.registry import Message
 from dynamo.model.types import NodeId
-from dynamo.repair.anti_entropy.merkle_diff import Pause
-from dynamo.repair.passes.puller import Ask, Puller, Steps
+from dynamo.repair.passes.puller import Ask, Pause, Puller, Steps
 
 TASKS_MAX = 16
 """Concurrent tasks of a pass. Raising it speeds up a catch-up, with more bytes in flight."""
-RESPONSE_TIMEOUT_MS = 10_000.0
 
 
 class RunningPass:
@@ -45,7 +43,7 @@ class RunningPass:
         for task in [task for task, due_ms in self._paused.items() if due_ms <= now_ms]:
             del self._paused[task]
             sends += self._resume(task, None, now_ms)
-        while self.puller.tasks and self.count_tasks() < TASKS_MAX:
+        while self.puller.tasks and self.count_tasks() < (1 if self.puller.is_local else TASKS_MAX):
             sends += self._resume(self.puller.tasks.pop(), None, now_ms)
         return sends
 
@@ -69,5 +67,5 @@ class RunningPass:
         if isinstance(step, Pause):
             self._paused[task] = now_ms + step.ms
             return []
-        self._asking[step.message[1]] = task, step, now_ms + RESPONSE_TIMEOUT_MS
+        self._asking[step.message[1]] = task, step, now_ms + self.puller.response_timeout_ms
         return [Send(step.node, step.message)]

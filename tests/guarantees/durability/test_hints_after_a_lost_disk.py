@@ -3,7 +3,7 @@
 import pytest
 from membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster
 
-from dynamo.repair.anti_entropy.service import AntiEntropy
+from dynamo.repair.passes.records import RecordPasses
 
 pytestmark = pytest.mark.slow
 
@@ -11,8 +11,9 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("co_owners", ["reachable", "cut off"])
 @pytest.mark.parametrize("fallback", ["running", "restarted"])
 def test_the_write_survives_the_removal_of_the_hints_owner(fallback, co_owners, monkeypatch):
-    monkeypatch.setattr(AntiEntropy, "advance", lambda *_: [])  # it would repair this later
-    monkeypatch.setattr(AntiEntropy, "deadline", lambda _: None)
+    monkeypatch.setattr(
+        RecordPasses, "_find_delay_ms", lambda *_: 1000
+    )  # it would repair this later
     cluster = MembershipCluster(5)
     key = KEYS[0]
     partition, item = cluster.place(key)

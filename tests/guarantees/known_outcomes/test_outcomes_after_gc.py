@@ -11,7 +11,7 @@ from mutations.catalog import RARE, apply_mutation
 
 from dynamo.messages.kv import OUTCOME_REQUEST, PUT_RESPONSE, OutcomeRequest
 from dynamo.model.types import NodeId, OperationId
-from dynamo.repair.anti_entropy.service import AntiEntropy
+from dynamo.repair.passes.records import RecordPasses
 
 LONG_MS = 4000.0
 """Much longer than tombstone GC or a membership change takes."""
@@ -92,7 +92,7 @@ def test_copied_partition_keeps_its_low_watermark(
 ) -> None:
     world = CollectedDeletes()
     with monkeypatch.context() as patched:
-        patched.setattr(AntiEntropy, "advance", lambda *_: [])
+        patched.setattr(RecordPasses, "_find_delay_ms", lambda *_: 1000)
         by = copied(world)
         assert world.misreported(by) == [], "the watermark must arrive without anti-entropy"
     world.cluster.stop(by)

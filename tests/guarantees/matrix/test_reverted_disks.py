@@ -12,7 +12,7 @@ from table_kinds import EVENTUAL_KINDS, REGISTER_KINDS, GatewayError, Sibling, S
 
 from dynamo.config import Limits
 from dynamo.model.workers import node_of
-from dynamo.repair.anti_entropy.service import AntiEntropy
+from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.testing.cluster.links import Links
 from dynamo.testing.cluster.store import Image
@@ -113,7 +113,7 @@ def test_the_rebuild_alone_deletes_them(
 ) -> None:
     async def scenario(table: SimulatedTable) -> None:
         revert(table, await collect_after_image(table))
-        monkeypatch.setattr(AntiEntropy, "_begin", lambda *_: [])
+        monkeypatch.setattr(RecordPasses, "_find_delay_ms", lambda *_: 1000)
         await table.start("n3")
         assert table.list_values("n3") == KEPT
 

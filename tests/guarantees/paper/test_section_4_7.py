@@ -3,7 +3,8 @@
 from anti_entropy_replicas import AntiEntropyReplicas
 
 from dynamo.merkle.tree import LEAVES, ROOT, leaf_of
-from dynamo.messages.anti_entropy import CompareNodes, ListItems, ListItemsResponse, NodesDiffer
+from dynamo.messages.passes import SUMMARIES, ComparePass, PassDiffers, PulledItems, PullItems
+from dynamo.repair.passes.pages import unpack_leaves
 
 KEYS = [b"key-%d" % number for number in range(400)]
 
@@ -28,9 +29,9 @@ def test_4_7_equal_roots_end_the_comparison() -> None:
     world = start_replicas()
     world.link()
     world.pass_until_in_sync()
-    requests = [m for _, _, m in world.seen_messages if isinstance(m, CompareNodes) and m.nodes]
+    requests = [m for _, _, m in world.seen_messages if isinstance(m, ComparePass) and m.nodes]
     assert {node for message in requests for _, _, node, _ in message.nodes} == {ROOT}
-    assert all(not m.nodes for _, _, m in world.seen_messages if isinstance(m, NodesDiffer))
+    assert all(not m.nodes for _, _, m in world.seen_messages if isinstance(m, PassDiffers))
 
 
 def test_4_7_only_differing_branches_are_compared() -> None:
@@ -39,14 +40,11 @@ def test_4_7_only_differing_branches_are_compared() -> None:
     world.link()
     world.pass_until_in_sync()
     differing = [
-        node for _, _, m in world.seen_messages if isinstance(m, NodesDiffer) for node in m.nodes
+        node for _, _, m in world.seen_messages if isinstance(m, PassDiffers) for node in m.nodes
     ]
     assert 0 < len(differing) < 12, "one path from the root, in each direction"
     listed = [
-        key
-        for _, _, m in world.seen_messages
-        if isinstance(m, ListItemsResponse)
-        for key, _ in m.items
+        key for _, _, m in world.seen_messages if isinstance(m, PulledItems) for key, _ in m.items
     ]
     assert world.key(KEYS[3]) in listed
     assert len(listed) < len(KEYS) / 10
@@ -59,12 +57,8 @@ def test_4_7_comparison_descends_to_the_differing_leaves() -> None:
         world.put("n2", key, 2)
     world.link()
     world.pass_until_in_sync()
-    lists = [m for _, _, m in world.seen_messages if isinstance(m, ListItems)]
-    found = {
-        (m.partition, int.from_bytes(m.leaves[at : at + 2], "big"))
-        for m in lists
-        for at in range(0, len(m.leaves), 2)
-    }
+    lists = [m for _, _, m in world.seen_messages if isinstance(m, PullItems)]
+    found = {(m.partition, leaf) for m in lists for leaf in unpack_leaves(m.leaves)}
     assert found == {(world.tree_of(key)[0], leaf_of(world.key(key))) for key in out_of_sync}
     assert len(found) < LEAVES
 
@@ -78,10 +72,12 @@ def test_4_7_node_has_one_tree_per_owned_partition() -> None:
 
 def test_4_7_nodes_compare_only_shared_partitions() -> None:
     world = start_replicas(5, n=3)
+    for key in KEYS[:60]:
+        world.put(world.ring.preference_list(*world.tree_of(key))[0], key, 2)
     world.link()
     world.pass_until_in_sync()
     for source, to, message in world.seen_messages:
-        if isinstance(message, CompareNodes):
+        if isinstance(message, ComparePass) and message.wanted != SUMMARIES:
             for partition, n, _, _ in message.nodes:
                 assert {source, to} <= set(world.ring.preference_list(partition, n))
 

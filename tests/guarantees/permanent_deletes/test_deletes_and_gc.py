@@ -15,8 +15,8 @@ from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import encode_record
 from dynamo.records.record import Record
 from dynamo.repair import throttle
-from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.anti_entropy.sweep import Sweep
+from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.recovery.boot import ROLLED_BACK
 
 HOUR_MS = 3_600_000.0
@@ -418,7 +418,7 @@ def test_a_record_that_one_disk_lost_silently_is_not_taken_for_collected(
 def test_a_rebuild_keeps_what_one_source_lost_silently(loser, has_sibling, monkeypatch):
     cluster = lose_silently(loser)
     monkeypatch.setattr(Sweep, "step", lambda *_: HOUR_MS)
-    monkeypatch.setattr(AntiEntropy, "_begin", lambda *_: [])
+    monkeypatch.setattr(RecordPasses, "_find_delay_ms", lambda *_: 1000)
     if has_sibling:
         done(cluster.put("n3", KEYS[0], b"new"))
     cluster.stores["n3"].put_meta(ROLLED_BACK, b"1")

@@ -11,9 +11,9 @@ from dynamo.messages.kv import HINT_PUT, PUT_RESPONSE, HintPut
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, Stamp
 from dynamo.records.codec import decode_record, encode_record
 from dynamo.records.record import EMPTY_RECORD, Value
-from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.handoff.delivery import HintDelivery
 from dynamo.repair.handoff.former_owner import FormerOwnerHandoff
+from dynamo.repair.passes.records import RecordPasses
 
 LONG_MS = 8000.0
 """Much longer than unblocked tombstone GC takes."""
@@ -183,7 +183,7 @@ def test_record_handed_to_one_owner_is_not_stale_for_the_others(
     world, key = ResizedCluster(), SAMPLE_KEYS[0]
     non_owner, owner = world.non_owner(key), world.owners(key)[1]
     with monkeypatch.context() as patched:
-        patched.setattr(AntiEntropy, "advance", _do_nothing)
+        patched.setattr(RecordPasses, "_find_delay_ms", lambda *_: 1000)
         record = _build_record(world, non_owner, key)
         world.delete(by=N1 if non_owner != N1 else N2)
         assert world.cluster.cores[owner].kernel._replica.absorb(world.item(key), record)

@@ -16,8 +16,8 @@ from dynamo.merkle.forest import Forest
 from dynamo.messages.events import Source
 from dynamo.records import record as records
 from dynamo.records.record import CausalContext, Record, Value
-from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.anti_entropy.trees import MerkleStore
+from dynamo.repair.passes.records import RecordPasses
 from dynamo.storage import engine
 from dynamo.storage.files import DiskFull
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
@@ -39,10 +39,6 @@ def _delete_forgets(
 
 def _first_attempt(retried: Any, operation: Any) -> Any:
     return retried
-
-
-def _no_exchange(self: AntiEntropy, up: Any, now_ms: float) -> list[Any]:
-    return []
 
 
 def _put_unhashed(self: MerkleStore, key: Any, record: bytes, token: Any) -> None:
@@ -193,7 +189,7 @@ MUTATIONS = {
     ),
     "no anti-entropy": Mutation(
         "Replicas that missed a write stay stale until it is read.",
-        ((AntiEntropy, "advance", _no_exchange),),
+        ((RecordPasses, "_find_delay_ms", lambda *_: 1000),),
         seed=1,
     ),
     "Merkle trees ignore puts": Mutation(

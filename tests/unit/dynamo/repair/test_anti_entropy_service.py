@@ -1,6 +1,4 @@
-"""Anti-entropy sessions: repair, traffic, scheduling and failures."""
-
-from typing import Any
+"""Anti-entropy within a region: repair, traffic, scheduling and failures."""
 
 import pytest
 from anti_entropy_replicas import TIMING, AntiEntropyReplicas
@@ -20,26 +18,35 @@ from dynamo.messages.anti_entropy import (
     NodesDiffer,
     ReadItems,
 )
-from dynamo.messages.events import Broadcast
-from dynamo.messages.kv import ReplicaPage, ReplicaPut, StatusResponse
+from dynamo.messages.events import Send
+from dynamo.messages.kv import ReplicaPage, StatusResponse
+from dynamo.messages.passes import ComparePass, PulledItems
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.repair.anti_entropy import merkle_diff, responder
-from dynamo.repair.anti_entropy.service import FOLLOW_UP_MS, PAUSE_MS, RESPONSE_TIMEOUT_MS, RETRY_MS
-from dynamo.repair.anti_entropy.trees import MerkleStore
+from dynamo.ports import BARRIER
+from dynamo.protocol import PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.records.codec import decode_record
+from dynamo.repair.anti_entropy import older_releases
+from dynamo.repair.passes import responder
+from dynamo.repair.passes.local import RECORDS_AT_ONCE, LocalPuller
+from dynamo.repair.passes.service import FOLLOW_UP_MS, PAUSE_MS, RETRY_MS
 
 KEYS = [b"key-%d" % number for number in range(300)]
+with_each_release = pytest.mark.parametrize("protocol", [PROTOCOL_MIN, PROTOCOL_12, PROTOCOL_MAX])
 
 
-def linked(world: AntiEntropyReplicas) -> AntiEntropyReplicas:
+def linked(world: AntiEntropyReplicas, protocol: int = PROTOCOL_MAX) -> AntiEntropyReplicas:
     world.grow()
-    world.link()
+    world.link(protocol)
     return world
 
 
 def assert_converges(world: AntiEntropyReplicas) -> None:
     world.pass_until_in_sync()
-    first, *others = (world.held(name) for name in world.owners)
+    first, *others = (
+        {key: decode_record(data) for key, data in world.held(name).items()}
+        for name in world.owners
+    )
     assert all(first == other for other in others)
     for owner in world.owners.values():
         owner.trees.validate()
@@ -49,12 +56,17 @@ def test_equal_owners_exchange_only_roots() -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS)
     linked(world).pass_until_in_sync()
-    assert set(world.sent) == {"CompareNodes", "NodesDiffer"}
-    assert world.bytes < 32 * world.partitions, "two crossing requests, 14 bytes per tree"
+    assert set(world.sent) == {"ComparePass", "PassDiffers"}
+    assert world.bytes < 100, "two crossing requests of one hash"
+    world.sent.clear()
+    world.pass_ms(5.5 * TIMING.exchange_interval_ms)
+    assert world.sent == {"ComparePass": 5, "PassDiffers": 5}, "one pass serves both"
+    assert all(owner.engine.get_meta(BARRIER) is None for owner in world.owners.values())
 
 
 @pytest.mark.parametrize("behind", ["n1", "n2"])
-def test_repair_works_in_either_direction(behind: str) -> None:
+@with_each_release
+def test_repair_works_in_either_direction(protocol: int, behind: str) -> None:
     world = AntiEntropyReplicas()
     ahead = "n2" if behind == "n1" else "n1"
     world.put_everywhere(KEYS)
@@ -62,19 +74,20 @@ def test_repair_works_in_either_direction(behind: str) -> None:
         world.put(ahead, key, 2)
     for key in (b"new-1", b"new-2"):
         world.put(ahead, key)
-    assert_converges(linked(world))
+    assert_converges(linked(world, protocol))
     assert world.held(behind)[world.key(KEYS[0])] == record(2)
     assert sum(owner.metrics.keys_repaired for owner in world.owners.values()) == 22
 
 
-def test_divergent_records_are_merged() -> None:
+@with_each_release
+def test_divergent_records_are_merged(protocol: int) -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS[:2])
     world["n1"].trees.put(world.key(KEYS[0]), record(7, b"one", "n1/a"), None)
     world["n2"].trees.put(world.key(KEYS[0]), record(8, b"two", "n2/a"), None)
     world.put("n1", KEYS[2])
     world.put("n2", KEYS[3])
-    assert_converges(linked(world))
+    assert_converges(linked(world, protocol))
     assert len(world.held("n1")) == 4
     joined = world.held("n1")[world.key(KEYS[0])]
     assert b"one" in joined
@@ -90,18 +103,15 @@ def test_one_differing_key_is_cheap() -> None:
     assert world.bytes < 3000
 
 
-def test_stale_owner_receives_each_record_once() -> None:
-    world = AntiEntropyReplicas(3)
-    world.put_everywhere(KEYS, payload=bytes(1000))
-    differing = 0
-    for key in KEYS[:200]:
+def test_stale_owner_fetches_a_backlog_from_one_peer() -> None:
+    world, keys = AntiEntropyReplicas(3), [b"%d" % number for number in range(1000)]
+    world.put_everywhere(keys, payload=bytes(1000))
+    for key in keys:
         for name in ("n1", "n2"):
             world.put(name, key, 2, bytes(1000))
-        differing += len(record(2, bytes(1000)))
     assert_converges(linked(world))
-    assert world.sent["ReplicaPut"] == 200
-    assert sum(len(m.items) for _, _, m in world.seen_messages if isinstance(m, ReplicaPage)) == 200
-    assert world.bytes < 2.5 * differing, "old and new version, once each"
+    assert world.sent["PassDeclined"]
+    assert world.bytes < 1.5 * len(keys) * len(record(2, bytes(1000)))
 
 
 def test_in_flight_write_is_not_repaired() -> None:
@@ -109,11 +119,11 @@ def test_in_flight_write_is_not_repaired() -> None:
     world.put_everywhere(KEYS)
     world.put("n1", KEYS[0], 2)
     linked(world)
-    while not world.sent["NodesDiffer"]:
+    while not world.sent["PassDiffers"]:
         world.pass_ms(5)
     world.put("n2", KEYS[0], 2)
     assert_converges(world)
-    assert not world.sent["ListItems"]
+    assert not world.sent["PullItems"]
     assert world["n1"].metrics.keys_repaired == 0
 
 
@@ -122,11 +132,11 @@ def test_a_write_that_arrives_while_leaves_are_compared_is_not_repaired() -> Non
     world.put_everywhere(KEYS)
     world.put("n1", KEYS[0], 2)
     linked(world)
-    while world.sent["NodesDiffer"] < 3:
+    while world.sent["PassDiffers"] < 8:
         world.pass_ms(1)
     world.put("n2", KEYS[0], 2)
     assert_converges(world)
-    assert not world.sent["ReadItems"]
+    assert not world.sent["PullItems"]
 
 
 def test_a_large_partition_is_not_listed_while_its_differences_shrink() -> None:
@@ -138,35 +148,35 @@ def test_a_large_partition_is_not_listed_while_its_differences_shrink() -> None:
     for key in KEYS[:3]:
         world.put("n1", key)
     linked(world)
-    for responses, key in enumerate(KEYS[:3], 3):
-        while world.sent["NodesDiffer"] < responses:
+    for responses, key in enumerate(KEYS[:3], 4):
+        while world.sent["PassDiffers"] < 2 * responses:
             world.pass_ms(1)
         world.put("n2", key)
     world.pass_until_in_sync()
-    assert not world.sent["ListItems"]
+    assert not world.sent["PullItems"]
 
 
-def test_pages_are_bounded_in_keys_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(merkle_diff, "PUSH_BYTES_MAX", 10_000)
-    monkeypatch.setattr(responder, "READ_BYTES_MAX", 10_000)
+@with_each_release
+def test_pages_are_bounded_in_keys_and_bytes(
+    protocol: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(responder, "LOCAL_PAGE_BYTES_MAX", 10_000)
+    monkeypatch.setattr(older_releases, "READ_BYTES_MAX", 10_000)
     world = AntiEntropyReplicas(partitions=16)
     for number in range(400):
         world.put("n1", b"a%d" % number, 1, bytes(990))
         world.put("n2", b"b%d" % number, 1, bytes(990))
-    assert_converges(linked(world))
+    assert_converges(linked(world, protocol))
     assert len(world.held("n1")) == 800
-    pushes = 0
-    for source, _, message in world.seen_messages:
-        if source == "n1":
-            pushes = pushes + 1 if isinstance(message, ReplicaPut) else 0
-            assert pushes < 11, "records pushed before the other side is heard"
-        if isinstance(message, ReplicaPage):
+    for _, _, message in world.seen_messages:
+        if isinstance(message, ReplicaPage | PulledItems):
             assert sum(len(data) for _, data in message.items) < 11_100
         if isinstance(message, ReadItems):
             assert len(message.keys) <= KEYS_AT_ONCE_MAX
 
 
-def test_unaligned_pages_cover_the_partition() -> None:
+@with_each_release
+def test_unaligned_pages_cover_the_partition(protocol: int) -> None:
     world = AntiEntropyReplicas()
     for number in range(1500):
         key = ItemKey(b"\x00\x05\x00\x00\x00\x01key-%04d\x00\x01" % number)
@@ -174,7 +184,7 @@ def test_unaligned_pages_cover_the_partition() -> None:
             world["n1"].trees.put(key, record(1), None)
         if number % 7 == 0 or number > 1000:
             world["n2"].trees.put(key, record(2), None)
-    assert_converges(linked(world))
+    assert_converges(linked(world, protocol))
     assert len(world.held("n1")) > 1000
 
 
@@ -182,7 +192,7 @@ def test_a_pair_is_compared_once_per_interval_and_soon_after_a_repair() -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS)
     linked(world).pass_ms(FOLLOW_UP_MS + 100)
-    assert sum(owner.metrics.exchanges for owner in world.owners.values()) == 1
+    assert sum(owner.metrics.exchanges for owner in world.owners.values()) == 2
     world.pass_ms(3 * TIMING.exchange_interval_ms)
     begun = sum(owner.metrics.exchanges for owner in world.owners.values())
     assert 3 <= begun <= 5
@@ -203,7 +213,7 @@ def test_persistent_differences_back_off() -> None:
     assert_converges(world)
 
 
-def test_sessions_wait_for_built_trees() -> None:
+def test_passes_wait_for_built_trees() -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS)
     world["n2"].exchange.pace(PAUSE_MS / (4 * FOLLOW_UP_MS))
@@ -212,7 +222,7 @@ def test_sessions_wait_for_built_trees() -> None:
     assert world["n1"].trees.unbuilt_count() == 0
     assert world["n2"].exchange.status(world.now_ms)["trees_growing"] > 0
     assert not world["n2"].metrics.exchanges
-    assert not world.sent["ListItems"], "a tree that is not grown differs from none"
+    assert not world.sent["PullItems"], "a tree that is not grown differs from none"
     world["n2"].exchange.pace(1)
     assert_converges(world)
 
@@ -228,36 +238,34 @@ def test_responder_reports_unbuilt_trees() -> None:
     assert_converges(world)
 
 
-def test_rebuilding_partition_is_skipped() -> None:
+@with_each_release
+def test_rebuilding_partition_is_skipped(protocol: int) -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS)
     partition, _ = world.tree_of(KEYS[0])
     world["n2"].ready.discard(partition)
     world.put("n1", KEYS[0], 2)
-    linked(world).pass_ms(5000)
+    linked(world, protocol).pass_ms(5000)
     assert world.held("n2")[world.key(KEYS[0])] == record(1)
     assert not world.in_sync("n1")
-    assert not world.sent["ListItems"]
+    assert not world.sent["PullItems"]
     world["n2"].ready.add(partition)
     assert_converges(world)
 
 
-def test_responder_serves_one_peer_at_a_time() -> None:
-    world = AntiEntropyReplicas(3)
-    linked(world)
-    root = ((PartitionId(0), 3, ROOT, 0),)
-    (first,) = world.ask("n3", CompareNodes(COMPARE_NODES, 1, root), world["n1"].name)
-    (second,) = world.ask("n3", CompareNodes(COMPARE_NODES, 2, root), world["n2"].name)
-    assert (first.message.busy, second.message.busy) == (False, True)
-    assert world.ask("n3", CompareNodes(COMPARE_NODES, 0, ()), world["n2"].name) == []
-    (still,) = world.ask("n3", CompareNodes(COMPARE_NODES, 3, root), world["n2"].name)
-    assert still.message.busy, "only the one who compares can end it"
-    world.ask("n3", CompareNodes(COMPARE_NODES, 0, ()), world["n1"].name)
-    (free,) = world.ask("n3", CompareNodes(COMPARE_NODES, 4, root), world["n2"].name)
-    assert not free.message.busy
-    world.now_ms += responder.SERVING_MS
-    (after,) = world.ask("n3", CompareNodes(COMPARE_NODES, 5, root), world["n1"].name)
-    assert not after.message.busy, "an idle session expires"
+def test_an_older_release_gets_only_sessions_and_may_be_busy() -> None:
+    world = AntiEntropyReplicas()
+    world.put("n2", KEYS[0])
+    handlers = world["n2"].handlers
+    world["n2"].handlers = handlers | {
+        CompareNodes: lambda peer, ask, _: [Send(peer, NodesDiffer(47, ask.id, True, ()))]
+    }
+    linked(world, PROTOCOL_12).pass_ms(2 * FOLLOW_UP_MS)
+    assert not world.in_sync("n1")
+    world["n2"].handlers = handlers
+    assert_converges(world)
+    assert not world.sent.keys() & {"ComparePass", "PullItems", "FetchItems"}
+    assert ("n1", "n2", older_releases.END_SESSION) in world.seen_messages
 
 
 def test_a_lost_link_ends_a_comparison_on_both_sides() -> None:
@@ -266,7 +274,7 @@ def test_a_lost_link_ends_a_comparison_on_both_sides() -> None:
     for key in KEYS:
         world.put("n1", key, 2)
     linked(world)
-    while not world.sent["ReadItems"]:
+    while not world.sent["PullItems"]:
         world.pass_ms(5)
     world.cut("n1", "n2")
     sent = world.sent.total()
@@ -276,15 +284,15 @@ def test_a_lost_link_ends_a_comparison_on_both_sides() -> None:
     assert_converges(world)
 
 
-def test_session_times_out() -> None:
+def test_pass_times_out() -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS)
     world.put("n1", KEYS[0], 2)
     linked(world)
     world.silent.add(world["n2"].name)
-    world.pass_ms(FOLLOW_UP_MS + RESPONSE_TIMEOUT_MS + RETRY_MS + 100)
+    world.pass_ms(FOLLOW_UP_MS + LocalPuller.response_timeout_ms + RETRY_MS + 100)
     assert world["n1"].metrics.exchanges == 0
-    assert world.sent["CompareNodes"] >= 2, "and tried again"
+    assert world.sent["ComparePass"] >= 2, "and tried again"
     world.silent.clear()
     assert_converges(world)
 
@@ -295,7 +303,7 @@ def test_unexpected_responses_are_dropped() -> None:
     peer, stranger = world["n2"].name, NodeId("n9")
     assert world.ask("n1", NodesDiffer(47, 1, False, ()), peer) == []
     assert world.ask("n1", ListItemsResponse(48, 1, (), ItemKey(b""), {}), stranger) == []
-    assert not world["n1"].exchange.waits_for(peer, 1)
+    assert not world["n1"].passes.waits_for(peer, 1)
 
 
 def test_bad_digest_disconnects() -> None:
@@ -315,24 +323,13 @@ def test_keys_outside_the_tree_are_ignored() -> None:
     foreign = ItemKey(b"\xff\xf0\x00\x00\x00\x01stray\x00\x01")
     unknown = ItemKey(world.key(KEYS[0])[:2] + b"\x00\x00\x00\x09stray\x00\x01")
 
-    class TreesWithForeignKeys:
-        """A wrapper, because the compiled class cannot be patched."""
-
-        def __init__(self, trees: MerkleStore) -> None:
-            self._trees = trees
-
-        def __getattr__(self, name: str) -> Any:
-            return getattr(self._trees, name)
-
-        def list_items(self, *arguments: Any) -> Any:
-            items, end = self._trees.list_items(*arguments)
-            return [*items, (unknown, 5), (foreign, 5)], end
-
-    world["n2"].exchange._responder._trees = TreesWithForeignKeys(world["n2"].trees)  # type: ignore[assignment]
+    receive = world["n1"].handlers[PulledItems]
+    strays = (unknown, record(1)), (foreign, record(1))
+    world["n1"].handlers[PulledItems] = lambda peer, page, now: receive(
+        peer, page._replace(items=page.items + strays), now
+    )
     assert_converges(world)
-    read = [m for _, _, m in world.seen_messages if isinstance(m, ReadItems) and m.keys]
-    assert read
-    assert all(foreign not in m.keys and unknown not in m.keys for m in read)
+    assert world.held("n1") == {world.key(KEYS[0]): record(2)}
 
 
 def test_throttling_slows_repair() -> None:
@@ -351,7 +348,7 @@ def test_throttling_slows_repair() -> None:
         AntiEntropyReplicas()["n1"].exchange.pace(0)
 
 
-def test_repair_request_starts_sessions_and_reports_progress() -> None:
+def test_repair_request_starts_passes_and_reports_progress() -> None:
     world = AntiEntropyReplicas(3)
     world.put_everywhere(KEYS)
     linked(world).pass_until_in_sync()
@@ -371,15 +368,15 @@ def test_match_is_dated_by_the_request() -> None:
     """Otherwise a quorum transition could finish without a write that arrived in between."""
     world = linked(AntiEntropyReplicas())
     initiator, peer = world["n1"], world["n2"]
-    while not (requests := initiator.exchange.advance(initiator.up, world.now_ms)):
+    while not (requests := initiator.passes.advance(initiator.up, world.now_ms)):
         world.now_ms += 100
     world.now_ms += 50
     since_ms = world.now_ms
     world.put("n1", KEYS[0])
     world.now_ms += 50
     now = Instant(world.now_ms, 0)
-    (answer,) = peer.handlers[CompareNodes](initiator.name, requests[0].message, now)
-    initiator.exchange.answer(peer.name, answer.message, now)
+    (answer,) = peer.handlers[ComparePass](initiator.name, requests[0].message, now)
+    initiator.passes.on_response(peer.name, answer.message, now)
     assert world.in_sync("n1"), "as it was when it asked"
     assert not initiator.exchange.in_sync_since(since_ms)
 
@@ -399,7 +396,7 @@ def test_single_node_is_in_sync() -> None:
     linked(world).pass_ms(1000)
     assert not world.sent
     assert world.in_sync("n1")
-    assert world["n1"].exchange.deadline() is None
+    assert world["n1"].passes.deadline() is None
     assert world["n1"].exchange.status(world.now_ms)["in_sync_age_ms"] == 0
 
 
@@ -421,7 +418,7 @@ def test_listing_stays_within_the_partition() -> None:
     assert page.message.last
 
 
-def test_full_store_starts_no_session() -> None:
+def test_full_store_starts_no_pass() -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS)
     world.put("n2", KEYS[0], 2)
@@ -432,17 +429,21 @@ def test_full_store_starts_no_session() -> None:
     assert_converges(world)
 
 
-def test_pushes_go_to_one_peer() -> None:
-    world = AntiEntropyReplicas()
-    world.put("n1", KEYS[0])
+def test_a_page_is_merged_in_small_steps() -> None:
+    world = AntiEntropyReplicas(partitions=1)
+    for key in KEYS:
+        world.put("n1", key)
     linked(world)
-    seen: list[Any] = []
-    perform = world._perform
+    while not world.held("n2"):
+        world.pass_ms(PAUSE_MS)
+    assert len(world.held("n2")) == RECORDS_AT_ONCE
 
-    def watched(name: Any, effects: list[Any]) -> None:
-        seen.extend(e for e in effects if isinstance(e, Broadcast))
-        perform(name, effects)
 
-    world._perform = watched  # type: ignore[method-assign]
-    assert_converges(world)
-    assert [len(effect.to) for effect in seen] == [1]
+def test_a_peer_that_only_lacks_items_does_not_count_as_equal() -> None:
+    """Equality is the evidence that the local disk has lost nothing (`missing_values`)."""
+    world, equal = AntiEntropyReplicas(), []
+    world.put("n1", KEYS[0])
+    world["n2"].engine.refusal = lambda: "memory full"
+    world["n1"].passes.state.in_sync.differences.on_equal = equal.append
+    linked(world).pass_ms(2 * FOLLOW_UP_MS)
+    assert set(world["n1"].trees.names()) - set(equal) == {world.tree_of(KEYS[0])}

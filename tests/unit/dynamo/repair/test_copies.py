@@ -180,7 +180,7 @@ def test_trees_that_are_never_equal_are_confirmed(cluster):
         context = cluster.ask(N1, cluster.put_message(b"hot", b"v", context)).context
         cluster.ask(N1, build_strong_put(cluster, b"hot", b"v"))
     status = cluster.cores[N3].kernel.status()
-    assert status["in_sync_age_ms"] > 4 * ROUND_MS
+    assert status["in_sync_age_ms"] < 2 * ROUND_MS
     assert not list_lacking(cluster, N3)
     assert all(describe(cluster, N3, table)["compared_age_ms"] < 2 * ROUND_MS for table in TABLES)
     assert all(has_all(cluster, N3, table, b"new") for table in TABLES)

@@ -13,8 +13,8 @@ from dynamo.messages.anti_entropy import READ_SKETCH, ReadSketch
 from dynamo.messages.kv import REPLICA_PUT, ReplicaPut
 from dynamo.ports import COPIED, DISK_FULL, MEMORY_FULL
 from dynamo.protocol import PROTOCOL_10
-from dynamo.repair.anti_entropy.service import FOLLOW_UP_MS
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
+from dynamo.repair.passes.service import FOLLOW_UP_MS
 
 KEYS = [b"%04d" % number for number in range(2300)]
 """One of 256 partitions of 600,000 keys."""
@@ -96,7 +96,8 @@ def test_without_sketches_the_scan_ends_at_the_last_miss(ahead: str, cause: str)
         world["n2"].trees.tree(world.tree_of(KEYS[0])).sketch = KeySketch()
     world.put(ahead, KEYS[5], 2)
     world.put(ahead, KEYS[2 * ROWS_MAX + 5], 2)
-    assert [counter.keys for counter in repair(world, is_recent=False)] == [3 * ROWS_MAX] * 2
+    scanned = [counter.keys for counter in repair(world, is_recent=False)]
+    assert scanned == [2 * 3 * ROWS_MAX] * 2, "three of nine pages, in each node's pass"
     assert bool(world.sent["ReadSketch"]) == (cause == "wrong sketch")
 
 

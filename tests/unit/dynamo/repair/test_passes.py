@@ -35,11 +35,11 @@ from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import COPIED, DISK_FULL
 from dynamo.records.codec import decode_record
 from dynamo.records.record import RetryWindow, supersedes
-from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
 from dynamo.repair.passes.puller import ALL_LEAVES
+from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.passes.responder import PAGE_BYTES_MAX
-from dynamo.repair.passes.service import DEFERRAL_MS_MAX, Passes
+from dynamo.repair.passes.service import DEFERRAL_MS_MAX
 from dynamo.repair.passes.tasks import TASKS_MAX
 from dynamo.repair.state import build_repair_state
 from dynamo.replica.replica import Replica
@@ -84,13 +84,10 @@ class Node:
         self.local = SimpleNamespace(
             me=name, ring=TOPOLOGY.ring, epoch=1, timing=Timing(), metrics=metrics
         )
-        self.passes = Passes(
-            self.local, self.state, self.ready, self.absorb, ids, now, lambda _: 80
+        self.passes = RecordPasses(
+            self.local, self.state, self.ready, self.absorb, ids, now, lambda _: 80, links={}
         )
-        sessions = AntiEntropy(
-            self.state, Timing(), self.ready, self.absorb, ids, metrics, {}, self.passes
-        )
-        self.handlers = sessions.handlers() | self.passes.handlers()
+        self.handlers = self.passes.handlers()
 
 
 class Pair:

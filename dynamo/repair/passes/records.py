@@ -1,0 +1,163 @@
+"""Adds the regular passes over records within a region (paper, section 4.7; decision 008).
+
+A node pulls from each local co-owner once per interval, and sooner after a link opens or a
+difference is found. It skips its pass if the co-owner's has just found everything equal. A node
+with large trees also pulls soon after it refuses a write, while that is still in its peers' change
+index (decision 316).
+
+A node that fetches a backlog from one local co-owner postpones its passes with the others and
+declines theirs, which would all find the same differences.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import inf
+from typing import Any
+
+from dynamo.component import Handler
+from dynamo.messages.anti_entropy import ListItemsResponse, NodesDiffer, ReadSketch, TreeSketch
+from dynamo.messages.events import Broadcast, Effect, Send
+from dynamo.messages.passes import PASS_DECLINED, PassDeclined
+from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.ports import DISK_FULL, MEMORY_FULL
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_MIN
+from dynamo.repair.anti_entropy.older_releases import END_SESSION, SessionPuller
+from dynamo.repair.anti_entropy.trees import TreeName
+from dynamo.repair.gc.missing_values import report_collected
+from dynamo.repair.passes.local import LocalPuller
+from dynamo.repair.passes.puller import WAIT_MS, Puller
+from dynamo.repair.passes.service import BACKLOG_MIN, INTERVALS, RETRY_MS, Agenda, Passes
+from dynamo.repair.passes.tasks import RunningPass
+
+LONGEST_PAUSE_MS = 1000.0
+"""The longest wait for writes in flight. An older release ends a session after two idle seconds."""
+
+
+class RecordPasses(Passes):
+    def __init__(self, *arguments: Any, links: Mapping[NodeId, int], **options: Any) -> None:
+        """`links` has each link's protocol version. The other arguments are those of `Passes`."""
+        super().__init__(*arguments, **options)
+        self._links = links
+        self._local = {peer: each for peer, each in self._agendas.items() if not each.is_remote}
+        self._follow_up_ms: dict[NodeId, float] = {}
+        self._responder.local, self._responder.on_all_equal = self._local, self._wait_an_interval
+        self._backlog: Puller | None = None
+        self._has_large_tree = False
+        """As of the last comparison."""
+        self._refusals = self.metrics.replica_put_failed.count
+
+    def handlers(self) -> dict[type[Any], Handler]:
+        return super().handlers() | {
+            ReadSketch: lambda peer, ask, _: [Send(peer, self._responder.read_sketch(peer, ask))],
+            TreeSketch: self.on_response,
+            ListItemsResponse: self.on_response,
+            NodesDiffer: self._on_nodes_differ,
+        }
+
+    def request_all(self) -> None:
+        super().request_all()
+        self._schedule_local(self._now().monotonic_ms + 1)
+
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
+        before, self._refusals = self._refusals, self.metrics.replica_put_failed.count
+        is_missed = before != self._refusals and self._has_large_tree
+        if is_missed and self.state.trees.refusal() != DISK_FULL:
+            self._schedule_local(now_ms + self._first_delay_ms)
+        for peer, agenda in self._local.items():
+            if peer in up and agenda.linked_ms is None:
+                agenda.regular_ms = now_ms + self._first_delay_ms
+                self._follow_up_ms.pop(peer, None)
+        return super().advance(up, now_ms)
+
+    def deadline(self) -> float | None:
+        is_missed = self._refusals != self.metrics.replica_put_failed.count
+        return 0.0 if is_missed and self._has_large_tree else super().deadline()
+
+    def delete_collected(
+        self, peer: NodeId, name: TreeName, rows: Iterable[tuple[ItemKey, bytes]]
+    ) -> None:
+        super().delete_collected(peer, name, rows)
+        is_able = peer in self._local and self._links.get(peer, PROTOCOL_MIN) >= PROTOCOL_13
+        if is_able and (notice := report_collected(self.state, name, rows)):
+            self._forwarded.append(Broadcast((peer,), notice))
+
+    def _schedule_local(self, due_ms: float) -> None:
+        for agenda in self._local.values():
+            agenda.regular_ms = min(agenda.regular_ms, due_ms)
+
+    def _wait_an_interval(self, peer: NodeId) -> None:
+        """The higher name waits slightly longer, so that one pass serves both nodes."""
+        delay_ms = self._node.timing.exchange_interval_ms
+        delay_ms += self._first_delay_ms // 10 if peer < self._node.me else 0
+        self._local[peer].regular_ms = self._now().monotonic_ms + delay_ms
+        self._follow_up_ms.pop(peer, None)
+        self._measure_trees()
+
+    def _measure_trees(self) -> None:
+        trees = map(self.state.trees.tree, self.state.trees.names())
+        self._has_large_tree = any(tree is not None and tree.is_large() for tree in trees)
+
+    def _find_due_ms(self, agenda: Agenda) -> float:
+        return inf if self._backlog and not agenda.is_remote else super()._find_due_ms(agenda)
+
+    def _count_intervals(self, peer: NodeId) -> float:
+        """The next local pass is scheduled when this one ends."""
+        return INTERVALS if peer in self.remote else inf
+
+    def _find_delay_ms(self, agenda: Agenda) -> float:
+        if agenda.is_remote:
+            return super()._find_delay_ms(agenda)
+        trees = self.state.trees
+        return RETRY_MS if trees.refusal() == MEMORY_FULL else WAIT_MS * bool(trees.unbuilt_count())
+
+    def _build_puller(self, peer: NodeId, now_ms: float, in_flight_ms: float) -> Puller:
+        if peer in self.remote:
+            return Puller(self, peer, now_ms, in_flight_ms)
+        version = self._links.get(peer, PROTOCOL_MIN)
+        kind = LocalPuller if self.has_regions or version >= PROTOCOL_13 else SessionPuller
+        puller = kind(self, peer, now_ms, min(in_flight_ms, LONGEST_PAUSE_MS))
+        puller.has_sketches = version >= PROTOCOL_11
+        return puller
+
+    def _match_when_durable(self, puller: Puller, names: Sequence[TreeName]) -> None:
+        """A local match needs no sync: whatever rests on it is logged after the records."""
+        if puller.is_local:
+            self._match(puller, names, self._now().monotonic_ms)
+        else:
+            super()._match_when_durable(puller, names)
+
+    def _run(
+        self, running: RunningPass, step: Callable[[float], list[Send] | None] | None, now_ms: float
+    ) -> list[Effect]:
+        puller = running.puller
+        if puller.is_local and self._backlog not in (None, puller):
+            step = None
+        elif puller.is_local and puller.fetched >= BACKLOG_MIN:
+            self._backlog = puller
+        effects = super()._run(running, step, now_ms)
+        if isinstance(puller, SessionPuller) and puller.peer not in self._running:
+            effects.insert(0, Send(puller.peer, END_SESSION))
+        return effects
+
+    def _end(self, running: RunningPass, now_ms: float) -> None:
+        super()._end(running, now_ms)
+        puller, peer = running.puller, running.puller.peer
+        if (agenda := self._local.get(peer)) is None:
+            return
+        if self._backlog is puller:
+            self._backlog = None
+        if agenda.regular_ms == inf and (agenda.wanted or puller.unequal or puller.ahead):
+            delay_ms = self._follow_up_ms.get(peer, self._first_delay_ms)
+            agenda.regular_ms = now_ms + delay_ms
+            self._follow_up_ms[peer] = min(2 * delay_ms, self._node.timing.exchange_interval_ms)
+            self._measure_trees()
+        elif agenda.regular_ms == inf:
+            self._wait_an_interval(peer)
+        if running.is_over():  # trees that nobody requested are left to the follow-up
+            agenda.wanted = {name: at_ms for name, at_ms in agenda.wanted.items() if at_ms}
+
+    def _is_fetching(self, peer: NodeId) -> bool:
+        return super()._is_fetching(peer) if peer in self.remote else self._backlog is not None
+
+    def _on_nodes_differ(self, source: NodeId, answer: NodesDiffer, now: Instant) -> list[Effect]:
+        declined = PassDeclined(PASS_DECLINED, answer.id)
+        return self.on_response(source, declined if answer.busy else answer, now)
