@@ -20,6 +20,8 @@ class Differences:
     def __init__(self) -> None:
         self._trees: dict[tuple[NodeId, TreeName], tuple[float, dict[tuple[int, int], float]]] = {}
         """The time of the last comparison, and since when each (leaf, local hash) has differed."""
+        self.disputed: set[tuple[NodeId, TreeName]] = set()
+        """Trees in which the co-owner has a value that a pass does not copy (`missing_values`)."""
         self.on_equal: Callable[[TreeName], None] = lambda name: None
 
     def record(
@@ -34,6 +36,7 @@ class Differences:
 
     def record_equal(self, peer: NodeId, name: TreeName) -> None:
         self._trees.pop((peer, name), None)
+        self.disputed.discard((peer, name))
         self.on_equal(name)
 
     def measure_ms(self, peer: NodeId, name: TreeName) -> float | None:

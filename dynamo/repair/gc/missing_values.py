@@ -38,6 +38,8 @@ def resolve_missing(
         except CorruptData:
             continue
         missing = list_missing(theirs, mine, vectors.durable(name))
+        if missing:
+            state.in_sync.differences.disputed.add((peer, name))
         if missing and name in vectors.unmatched:
             vectors.unmatched[name].add(peer)
             if vectors.unmatched[name].issuperset(state.in_sync.co_owners_of(name)):

@@ -71,7 +71,7 @@ class TombstoneGcWithPasses(TombstoneGc):
                     self._take_local_dots(name, self._candidate_writers(name), dots)
 
     def _list_unmatched(self, name: TreeName, since_ms: float) -> list[NodeId]:
-        """Only a pass has a known start: a session's hashes may be older than their arrival."""
+        """Only this node's passes have a known start: a peer's hashes predate their arrival."""
         passed_ms = self._passes.passed_ms
         return [
             peer

@@ -168,7 +168,7 @@ CATALOG: dict[str, list[MetricSpec]] = {
         MetricSpec(
             "gauge",
             "in_sync_age_seconds",
-            "Longest time since a partition was found equal on all its owners. It may grow "
+            "Longest time since a partition was in sync with all its co-owners. It may grow "
             "beside a constantly written item.",
         ),
         MetricSpec(
@@ -209,8 +209,8 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "background_share",
             "Fraction of full speed allowed to background work; falls while client p99 exceeds "
             "twice its baseline. Kinds: `endings` (expiry and tombstone GC), "
-            "`due index` (its scan after an upgrade), `passes` (repair passes), "
-            "`exchange` (anti-entropy), `handoff`, "
+            "`due index` (its scan after an upgrade), `passes` (anti-entropy between regions), "
+            "`exchange` (within a region), `handoff`, "
             "`registers` and `register sweep` (anti-entropy and sweep of strong tables), "
             "`rebuild`, `snapshot`, `strays` (former-owner handoff), `sweep` (finds damage), "
             "`transfers`.",

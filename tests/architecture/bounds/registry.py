@@ -365,11 +365,11 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/repair/test_copies.py::test_awaited_writes_are_bounded",
     ),
     Bound(
-        "anti-entropy sessions per node",
+        "anti-entropy backlogs that a node fetches within its region",
         (),
-        "one at a time, in either role; other peers get `busy` and retry",
+        "one at a time; passes with other peers are declined and retried",
         "dynamo_in_sync_age_seconds",
-        f"{_EXCHANGE_TEST}::test_responder_serves_one_peer_at_a_time",
+        f"{_EXCHANGE_TEST}::test_stale_owner_fetches_a_backlog_from_one_peer",
     ),
     Bound(
         "requests in flight of a repair pass between regions, and the size of a response",
@@ -435,8 +435,8 @@ OPERATIONS: tuple[Bound, ...] = (
     Bound(
         "records transferred per anti-entropy step",
         (
-            "dynamo.repair.anti_entropy.merkle_diff:PUSH_BYTES_MAX",
-            "dynamo.repair.anti_entropy.responder:READ_BYTES_MAX",
+            "dynamo.repair.passes.responder:LOCAL_PAGE_BYTES_MAX",
+            "dynamo.repair.anti_entropy.older_releases:READ_BYTES_MAX",
         ),
         "the rest wait for the next request or response",
         "dynamo_anti_entropy_bytes_total",

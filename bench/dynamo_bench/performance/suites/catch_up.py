@@ -75,7 +75,7 @@ class CatchUpPlan(NamedTuple):
 
 class CatchUpCost(NamedTuple):
     seconds: float
-    """From the node's restart until it is in sync."""
+    """From the node's restart until the first poll that finds it in sync."""
     bytes_moved: float
     """All traffic to and from the recovering node."""
 
@@ -230,7 +230,7 @@ async def wait_in_sync(nodes: NodeGroup) -> CatchUpCost:
         age_s = metrics.get(AGE, elapsed_s)
         if age_s < elapsed_s - POLL_S:
             moved = [value for name, value in metrics.items() if name.startswith(LINK_BYTES)]
-            return CatchUpCost(elapsed_s - age_s, sum(moved))
+            return CatchUpCost(elapsed_s, sum(moved))  # the age dates from the start of a pass
         await asyncio.sleep(max(POLL_S, elapsed_s * POLL_BACKOFF))
     raise CannotMeasure(f"{LAGGING_NODE} did not catch up within {SYNC_TIMEOUT_S:.0f} s")
 

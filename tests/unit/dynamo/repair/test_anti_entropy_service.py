@@ -447,3 +447,16 @@ def test_a_peer_that_only_lacks_items_does_not_count_as_equal() -> None:
     world["n1"].passes.state.in_sync.differences.on_equal = equal.append
     linked(world).pass_ms(2 * FOLLOW_UP_MS)
     assert set(world["n1"].trees.names()) - set(equal) == {world.tree_of(KEYS[0])}
+
+
+def test_repair_is_not_reported_as_done_while_a_peer_has_a_collected_value() -> None:
+    world = AntiEntropyReplicas()
+    world.put("n2", KEYS[0])
+    seen, engine = decode_record(record(1)).history.vector, world["n1"].engine
+    world["n1"].passes.state.stable_vectors.take(world.tree_of(KEYS[0]), seen)
+    for token in filter(None, engine.synced(engine.take_group())):
+        token.then(world.now_ms)
+    linked(world).pass_ms(2 * FOLLOW_UP_MS)
+    assert (world.held("n1"), world.in_sync("n1")) == ({}, False)
+    world["n2"].trees.delete(world.key(KEYS[0]), None)
+    assert_converges(world)
