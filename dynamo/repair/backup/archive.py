@@ -64,6 +64,11 @@ class _Archive:
     archived: int = 0
     restorable_ms: float | None = None
     """The latest restorable time, or else when this process first knew of the archive."""
+    offered: int = 0
+    """The highest position that its archivers can have reached."""
+    unread: range = range(0)
+    """Positions logged while no archiver was connected, and not served since. An archiver that is
+    at one of them has read another history, which a revert of this machine has undone."""
 
 
 class ArchiveService(Component):
@@ -97,7 +102,7 @@ class ArchiveService(Component):
         with suppress(CorruptData, msgspec.DecodeError):  # the archivers register again
             if stored := store.get_meta(ARCHIVES):
                 names = msgspec.msgpack.decode(stored, type=list[str])
-                self._archives = {name: _Archive() for name in names}
+                self._archives = {name: _Archive(offered=store.feed.position()) for name in names}
                 self._retain()
 
     def handlers(self) -> dict[type[Any], Handler]:
@@ -174,16 +179,19 @@ class ArchiveService(Component):
             return [Send(source, failed(request.id, Failure(Code.NOT_SERVING, problem)))]
         if self.may_log_deleted_values():
             return [self._describe(source, request.id, "")]
+        position = self._store.feed.position()
         if name not in self._archives:
             if len(self._archives) == ARCHIVES_MAX:
                 problem = f"there are {ARCHIVES_MAX} continuous backups; see `dynamo backup stop`"
                 return [Send(source, failed(request.id, Failure(Code.INVALID_REQUEST, problem)))]
-            self._archives[name] = _Archive(restorable_ms=now_ms)
+            self._archives[name] = _Archive(restorable_ms=now_ms, offered=position)
             self._save()
         archive = self._archives[name]
         if now_ms >= archive.lease_ends_ms or request.archiver <= archive.archiver:
             if archive.archiver != request.archiver:
                 self._tables.forget(name)
+            if archive.client != source:
+                archive.unread = range(archive.offered + 1, position)
             archive.archiver, archive.client = request.archiver, source
             archive.lease_ends_ms = now_ms + LEASE_MS
             self._holds.pop(name, None)
@@ -199,6 +207,7 @@ class ArchiveService(Component):
             other = archive.archiver if archive and is_leased else ""
             return [self._describe(source, request.id, "" if other == request.archiver else other)]
         archive.lease_ends_ms = now_ms + LEASE_MS
+        archive.offered = self._store.feed.position()
         if request.lag_ms >= 0:
             archive.restorable_ms = now_ms - request.lag_ms
         if request.stream == self._stream and request.archived != archive.archived:
@@ -247,12 +256,17 @@ class ArchiveService(Component):
 
     def _read(self, source: Source, request: ReadLog, now: Instant) -> Sequence[Decision]:
         groups = None
-        if request.stream == self._stream and self._archives:
+        own = [each for each in self._archives.values() if each.client == source]
+        is_undone = bool(own) and all(request.after_group in each.unread for each in own)
+        if request.stream == self._stream and self._archives and not is_undone:
             groups = self._store.feed.read(request.after_group, request.until_group)
         if groups is None:
             return [Send(source, LogPage(LOG_PAGE, request.id, (), request.after_group, False))]
         items = _list_records(groups, frozenset(request.tables))
         page = LogPage(LOG_PAGE, request.id, items, request.after_group + len(groups), True)
+        for archive in own:
+            if request.after_group < archive.unread.start <= page.upto:
+                archive.unread = range(page.upto + 1, archive.unread.stop)
         return [Send(source, page)]
 
     def _describe(self, source: Source, id: int, archiver: str, was_held: bool = False) -> Send:
