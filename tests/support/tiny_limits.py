@@ -4,10 +4,9 @@ from random import Random
 
 import pytest
 
-COPY_PAGE = "replica.replica.PAGE_ITEMS_MAX"
 ROWS, BYTES = (1, 2, 3), (1, 300)
 CHOICES = {
-    COPY_PAGE: ROWS,
+    "replica.replica.PAGE_ITEMS_MAX": ROWS,
     "replica.replica.PAGE_BYTES_MAX": BYTES,
     "replica.range_reader.RANGE_ITEMS_MAX": ROWS,
     "replica.range_reader.ROWS_AT_ONCE": ROWS,

@@ -1,4 +1,4 @@
-"""Mutations of the rules that the client and the node's API apply to requests.
+"""Mutations of the rules that the client and the nodes apply to requests and their pages.
 
 Each changes one expression. The tests that import them show which scenario detects each.
 """
@@ -14,24 +14,41 @@ import pytest
 from dynamo.coordination.reads.quorum_read import find_unconfirmed
 from dynamo.operations.retries import keep_open, mark_retry
 from dynamo.records.restamping import may_restamp
+from dynamo.repair.recovery.stale_records import StaleRecords
 from dynamo.ring.joint import Rings
 from dynamo.ring.quorums import count_needed
 from dynamo_client._requests.batch.operations import BatchOperations
+from dynamo_client._requests.first_round import FirstRound
 from dynamo_client._requests.grouped_read import ReadCoalescer
 from dynamo_client._requests.register_read import find_direct_table
+from dynamo_client.caching.own_writes import invalidate_all
+from dynamo_client.caching.reads import CachedReads
 from dynamo_node.transactions.store import NodeStore, _translate
-from mutations.mutation import Mutation, apply_mutation
+from mutations.mutation import Mutation, Patch, apply_mutation
 
 EDITS: dict[str, tuple[Any, str, str]] = {
     "one replica is trusted": (find_unconfirmed, "found[at] != each", "False"),
     "quorums ignore a change of N": (count_needed, "table.extra", "0"),
     "quorums ignore a move": (Rings.quorum, "self.is_moving(partition, n)", "False"),
     "gets are grouped during a move": (ReadCoalescer.add, ".sides", ".sides and False"),
-    "strong reads ignore a move": (
+    "strong reads ignore a change": (
         find_direct_table,
         "view.rings.has_plain_quorums(table)",
         "True",
     ),
+    "plain quorums ignore a change of N": (Rings.has_plain_quorums, "table.extra", "0"),
+    "plain quorums ignore a move": (Rings.has_plain_quorums, "self.target is None", "True"),
+    "first rounds ignore the quorum": (FirstRound._begin_read, "quorum.is_any(r)", "True"),
+    "first rounds ignore further owners": (
+        FirstRound._choose_owners,
+        "!= count_owners",
+        "< count_owners",
+    ),
+    "first rounds share a quorum between tables": (FirstRound._begin_read, "table.n_least", "0"),
+    "caches ignore a new epoch": (CachedReads._is_valid, "self._router.generation", "generation"),
+    "caches outlive a lock": (invalidate_all, "invalidate_table(table)", "pass"),
+    "a page covers later keys": (StaleRecords.drop_collected, "not page.last", "False"),
+    "a page covers earlier keys": (StaleRecords.drop_collected, "max(first, after)", "first"),
     "a failover forgets an attempt": (keep_open, "not is_open", "True"),
     "a single retry forgets its batch": (
         BatchOperations._put_alone,
@@ -47,13 +64,17 @@ EDITS: dict[str, tuple[Any, str, str]] = {
 
 
 @contextmanager
-def expect_detection(name: str) -> Iterator[None]:
-    """Apply a mutation, and require that an assertion of the test, not of the product, fails."""
+def expect_detection(*names: str) -> Iterator[None]:
+    """Apply mutations, and require that an assertion of the test, not of the product, fails."""
+    mutation = Mutation(", ".join(names), tuple(map(_build_patch, names)))
+    with apply_mutation(mutation), pytest.raises(AssertionError) as raised:
+        yield
+    assert raised.traceback[-1].name.startswith("test_")
+
+
+def _build_patch(name: str) -> Patch:
     function, correct, wrong = EDITS[name]
     source, scope = dedent(inspect.getsource(function)), dict(function.__globals__)
     assert source.count(correct) == 1, f"the mutation {name!r} no longer fits the code"
     exec(source.replace(correct, wrong), scope)
-    patch = function, "__code__", scope[function.__name__].__code__
-    with apply_mutation(Mutation(name, (patch,))), pytest.raises(AssertionError) as raised:
-        yield
-    assert raised.traceback[-1].name.startswith("test_")
+    return function, "__code__", scope[function.__name__].__code__

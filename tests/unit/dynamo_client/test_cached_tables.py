@@ -13,12 +13,23 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
+from mutations.request_rules import expect_detection
 
 from dynamo.errors import Code, Failure
-from dynamo_client import Client, Field, InvalidRequest, OutcomeUnknown, ReadCache, connect, sync
+from dynamo_client import (
+    Client,
+    Field,
+    InvalidRequest,
+    OutcomeUnknown,
+    ReadCache,
+    connect,
+    sync,
+    sync_backups,
+)
 from dynamo_client._requests.operations import write_error
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.caching import own_writes
+from dynamo_client.caching.read_cache import EncodedItem
 from dynamo_client.codecs import JSON
 from dynamo_node import Embedded, ThreadedCluster
 
@@ -129,6 +140,56 @@ def test_updates_sessions_conditions_and_locks_bypass_it(db: sync.Database, key:
     strong.delete(key, condition=lambda value: value == 1)
     with db.strong("strong", cache=(cache := ReadCache("1h"))).lock(key):
         assert cache.hits + cache.misses == 0
+
+
+@with_transactional
+def test_a_lock_holder_reads_nothing_that_was_cached_before(
+    cluster: ThreadedCluster, db: sync.Database, kind: str, key: str
+) -> None:
+    table = open_table(db, kind, cache := ReadCache("1h"))
+    table.get(key)
+    put_elsewhere(table, key, 1)
+    assert key not in table
+    with sync.connect(cluster.seeds) as other, other.strong("strong").lock(f"lock {key}"):
+        assert key in table
+        table.get(key)
+    assert (cache.hits, cache.misses) == (2, 2)
+
+
+async def test_a_lock_invalidates_a_read_in_flight(cluster: ThreadedCluster, key: str) -> None:
+    async with connect(cluster.seeds, timeout_ms=20_000) as db:
+        table = db.table("lww", cache=ReadCache("1h"))
+
+        async def load_across_a_lock(*_: object) -> list[EncodedItem]:
+            async with db.strong("strong").lock(key):
+                return [EncodedItem((), b"", 0)]
+
+        await table._cached.get(key, b"", 20_000, load_across_a_lock)
+        assert table._cached.find(key, b"") is None
+
+
+@each_kind
+def test_a_restore_by_another_process_is_seen(
+    db: sync.Database, kind: str, key: str, tmp_path: Path
+) -> None:
+    table = open_table(db, kind, ReadCache("1h"))
+    table.put(key, "saved")
+    sync_backups.create_backup(db, tmp_path)
+    table.put(key, "later")
+    assert table.get(key).value == "later"
+    marks, since_s = own_writes.MARKS[:], own_writes.CACHED_SINCE_S[kind]
+    sync_backups.restore_table(db, tmp_path, kind, overwrite=True)
+    own_writes.MARKS[:], own_writes.CACHED_SINCE_S[kind] = marks, since_s
+    assert table.get(key).value == "saved"
+
+
+def test_mutations_are_detected(
+    cluster: ThreadedCluster, db: sync.Database, key: str, tmp_path: Path
+) -> None:
+    with expect_detection("caches outlive a lock"):
+        test_a_lock_holder_reads_nothing_that_was_cached_before(cluster, db, "strong", key)
+    with expect_detection("caches ignore a new epoch"):
+        test_a_restore_by_another_process_is_seen(db, "lww", key, tmp_path)
 
 
 def test_fetching_the_same_ring_again_keeps_the_entries(db: sync.Database, key: str) -> None:
