@@ -14,7 +14,10 @@ REQUEST_CODE = re.compile(
     r"dynamo_client\.(?!backups|cli)|dynamo\.(coordination|operations|records|replica|transactions)\."
     r"|dynamo_node\.(api|embedded|transactions)\.|dynamo_ddb\."
 )
-DECISION = re.compile(r"rings\.target\b|\.extra\b|\.is_settling\b|count_majority\(|// 2 \+ 1")
+DECISION = re.compile(
+    r"rings\.target\b|\.extra\b|\.is_settling\b|count_majority\(|// 2 \+ 1"
+    r"|[<>]=? len\(\w+\) // 2|2 \* len\(\w+\) [<>]=? len"
+)
 NOT_DECISIONS = {
     ("dynamo.coordination.load_meter", "count_majority("): "weighs a vote in the load report",
     ("dynamo.coordination.state", "rings.target"): "describes the ring to clients",
@@ -23,7 +26,7 @@ NOT_DECISIONS = {
     ("dynamo_client.database", "rings.target"): "describes the ring",
     ("dynamo_node.api.grpc.tables", ".is_settling"): "describes a table",
 }
-REPLICA_READS = {"REPLICA_GET", "REPLICA_GETS", "REGISTER_GETS"}
+REPLICA_READS = {"REPLICA_GET", "REPLICA_GETS", "REGISTER_GETS", "ACCEPTOR_STATE_REQUEST"}
 READ_CLASSES = {"QuorumRead", "ReplicaRead", "RegisterRead", "GroupedRead", "LocalReader"}
 NOT_READ_PATHS = {
     "dynamo.coordination.contention": "classifies messages",
@@ -35,6 +38,7 @@ NOT_READ_PATHS = {
     "dynamo.coordination.writes.keyed_puts": "reads for a write",
     "dynamo.coordination.writes.outcomes": "reads for a write",
     "dynamo.coordination.writes.touch": "reads for a write",
+    "dynamo_client._requests.expiry": "returns no value; has its own test of the situations",
     "dynamo_client.transfer.expiries": "runs a single read unchanged, for an export",
     "dynamo_node.api.console.data.items": "shows each replica separately",
 }
@@ -70,7 +74,12 @@ def test_every_reader_of_replicas_is_in_the_table(sources: list[SourceFile]) -> 
 
 
 def test_violations_are_found() -> None:
-    for text in "view.rings.target is None", "r + table.extra", "table.n // 2 + 1":
+    for text in (
+        "view.rings.target is None",
+        "r + table.extra",
+        "n // 2 + 1",
+        "got > len(owners) // 2",
+    ):
         assert DECISION.search(text)
     for text in "send((kv.REPLICA_GET, 1))", "class Fast(ReplicaRead): ...", "QuorumRead(two)":
         assert reads_replicas(SourceFile("client/dynamo_client/fast.py", text))

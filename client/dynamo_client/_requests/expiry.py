@@ -11,7 +11,7 @@ from dynamo.messages.strong import (
 )
 from dynamo.model.keys import partition_of_key
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import ItemKey
+from dynamo.model.types import ItemKey, NodeId
 from dynamo.protocol import PROTOCOL_10
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import operation_stamp
@@ -27,17 +27,23 @@ async def read_register_expiry(
 ) -> int | None:
     """Return when this version of a strong item expires, or NEVER.
 
-    Return None if it was replaced, or if no majority of the owners can report it.
+    Return None if it was replaced, or if no quorum of the owners can report it.
     """
-    owners = router.owners(partition_of_key(key), table.serving)
-    requests = [asyncio.create_task(_read_state(router, peer, key, deadline_ms)) for peer in owners]
-    answers: list[AcceptorStateResponse] = []
+    table, partition = router.view.table_by_id(table.id), partition_of_key(key)
+    quorum = router.view.rings.quorum(partition, table, table.serving, table.r)
+    answers: dict[NodeId, AcceptorStateResponse] = {}
+
+    async def ask(peer: Peer) -> None:
+        with suppress(Unavailable):
+            if state := await _read_state(router, peer, key, deadline_ms):
+                answers[peer.node] = state
+
+    requests = [asyncio.create_task(ask(peer)) for peer in router.owners(partition, table.serving)]
     try:
         for request in asyncio.as_completed(requests):
-            with suppress(Unavailable):
-                answers += filter(None, [await request])
-            if len(answers) > len(owners) // 2:
-                newest = max(answers, key=lambda answer: answer.ballot)
+            await request
+            if quorum.is_met(answers):
+                newest = max(answers.values(), key=lambda answer: answer.ballot)
                 register = decode_register(newest.value or b"")
                 return (register.expires_ms or NEVER) if register.version == version else None
         return None

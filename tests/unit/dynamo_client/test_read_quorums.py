@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, fake_cluster, linked
+from fake_cluster import FakeCluster, fake_cluster, linked, noticed
 from mutations.request_rules import expect_detection
 from read_paths import READ_PATHS, ReadPath, get_concurrently
 
@@ -181,15 +181,36 @@ async def test_a_blocking_get_does_not_reuse_the_quorum_of_another_table(tmp_pat
 
 
 @pytest.mark.parametrize("change", [change_nothing, *REPLICA_CHANGES])
-async def test_a_strong_expiry_is_read_from_a_quorum(change: Situation) -> None:
+async def test_an_export_does_not_get_the_expiry_from_before_a_touch(change: Situation) -> None:
     async with stale_cluster("ledger") as cluster, connect(cluster.seeds) as db:
         await linked(db)
+        ledger, table, send = db.strong("ledger"), db.view().table("ledger"), cluster.send
+        keys = list_hidden(db, "ledger")
+        await asyncio.gather(*(ledger.put(key, key, ttl="1h") for key in keys))
+        cluster.settle()
+        await cluster["n1"].refuse_clients()
+        await noticed(db, cluster["n1"])
+        cluster.send = lambda source, to, message: to == "n1" or send(source, to, message)
+        await asyncio.gather(*(ledger.touch(key, ttl="never") for key in keys))
+        cluster.send = send
+        await cluster["n1"].start()
         await change(db, "ledger")
         cluster.settle()
-        await db.tables()
-        table = db.view().table("ledger")
-        items = [cluster.place(key.encode(), table.id)[1] for key in KEYS]
-        assert {await read_strong_expiry(db, table, item, 1) for item in items} == {NEVER}
+        async with connect(cluster.seeds) as reader:
+            await linked(reader)
+
+            async def read_expiries() -> set[int | None]:
+                items = [cluster.place(key.encode(), table.id)[1] for key in keys]
+                tables = table, reader.view().table("ledger")
+                return {
+                    await read_strong_expiry(reader, it, at, 2) for it in tables for at in items
+                }
+
+            assert await read_expiries() == {NEVER}
+            for node in cluster["n4"], cluster["n5"]:
+                await node.refuse_clients()
+                await noticed(reader, node)
+            assert await read_expiries() <= {NEVER, None}
 
 
 @pytest.mark.parametrize("way", QUICK_PATHS)
