@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from records import item
 from simulated_loop import CLIENT, Simulation
 from simulated_regions import RegionSimulation
 from stale_reads import (
@@ -25,6 +26,7 @@ from stale_reads import (
 
 from dynamo.config import TableConfig
 from dynamo.kernel.catch_up import CatchUpMonitor
+from dynamo.model.keys import partition_of_key
 from dynamo_client import Database, connect
 
 pytestmark = pytest.mark.slow
@@ -157,12 +159,23 @@ def test_the_node_answers_when_no_other_can(path: str) -> None:
     build_simulation(CATALOG).run(scenario)
 
 
-def test_a_strong_read_of_one_replica_avoids_the_node() -> None:
-    """This is the path of DynamoDB's eventually consistent reads."""
+@pytest.mark.parametrize("earlier_reads", [1, 20])
+def test_a_strong_read_of_one_replica_avoids_the_node(earlier_reads: int) -> None:
+    """This is the path of DynamoDB's eventually consistent reads.
+
+    The first asks a majority. The second subscribes to notices, so it is sent before any arrives.
+    """
 
     async def scenario(simulation: Simulation, db: Database) -> None:
         table, network = db.strong("catalog"), simulation.cluster.network
-        await table.put("k", 1)
+        # As the coordinator, n3 would accept the second write and have no stale vote to offer.
+        ring = simulation.cluster.topology.ring
+        key = next(
+            each
+            for each in KEYS
+            if ring.owners[partition_of_key(item(ring.partitions, each.encode()))][0] != "n3"
+        )
+        await table.put(key, 1)
         await wait_until_current(simulation)
         for node in "n1", "n2":  # n3 is the nearest
             network.route(node, CLIENT).wan_ms = 1.0
@@ -170,14 +183,16 @@ def test_a_strong_read_of_one_replica_avoids_the_node() -> None:
         async def read() -> int:
             deadline_ms = db._operations.deadline_ms(1000)
             (found,) = await db._operations.read_registers(
-                CATALOG.id, [("k", b"")], deadline_ms, True
+                CATALOG.id, [(key, b"")], deadline_ms, True
             )
             return 2 if found is None else found[1]  # None sends the caller to a coordinator
 
-        assert {await read() for _ in range(20)} == {1}
+        for _ in range(20):  # so that the client knows the nearest node
+            await table.get(key)
+        assert {await read() for _ in range(earlier_reads)} == {1}
         async with cut_off(simulation, "n3", "n1", "n2"):
-            await simulation.passing(1000)
-            await table.put("k", 2)
+            await simulation.until(lambda: list_behind(simulation) == ["n3"])
+            await table.put(key, 2)
             assert {await read() for _ in range(20)} == {2}
 
     build_simulation(replace(CATALOG, conflict_rule="strong")).run(scenario)

@@ -364,6 +364,19 @@ def test_nothing_is_stripped_beside_an_earlier_release():
     assert cluster.count(VALUE) == 2
 
 
+def test_documents_expire_beside_a_release_that_cannot_parse_the_check(monkeypatch):
+    cluster, receive = Cluster(old_release=(N2,)), Cluster.receive
+
+    def receive_known(self, envelope):
+        assert not (envelope.to == N2 and isinstance(envelope.message, CopyGets))
+        return receive(self, envelope)
+
+    monkeypatch.setattr(Cluster, "receive", receive_known)
+    cluster.fill(("crdt",))
+    cluster.run(3000)
+    assert cluster.count(VALUE) == 0
+
+
 @pytest.mark.parametrize("seed", range(8))
 def test_a_seen_vector_and_its_records_survive_a_power_loss_with_interval_durability(seed):
     disk = SimulatedFiles(), MemoryTable(), OPTIONS._replace(durability="interval")

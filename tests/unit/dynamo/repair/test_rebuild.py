@@ -9,6 +9,7 @@ from dynamo.config import TableConfig
 from dynamo.messages.events import Send
 from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.repair.recovery.image_merge import IMAGE_RETRY_MS, ImageMerge
 from dynamo.repair.recovery.rebuild import (
     FULL_RETRY_MS,
     IDLE_SCANS_MAX,
@@ -19,7 +20,9 @@ from dynamo.repair.recovery.rebuild import (
     Rebuild,
     Rebuilt,
 )
+from dynamo.repair.recovery.reverted_disks import RevertedDisks
 from dynamo.ring.ring import Member, Ring
+from dynamo.storage.memory.engine import MemoryEngine
 
 NAMES = tuple(NodeId(f"n{number}") for number in range(1, 6))
 ME = NAMES[0]
@@ -30,14 +33,16 @@ ONE = TableConfig("one", TableId(1), 3, 2, 2)
 class World:
     """Rebuild of n1 in a ring of which every partition lists n1, n2, … in this order."""
 
-    def __init__(self, nodes: int, partitions: int, *tables: TableConfig) -> None:
+    def __init__(
+        self, nodes: int, partitions: int, *tables: TableConfig, kind: type[Rebuild] = Rebuild
+    ) -> None:
         names = NAMES[:nodes]
         members = tuple(Member(name, name, "", 1.0) for name in names)
         most = max(table.n for table in tables)
         ring = Ring(1, partitions, members, (names,) * partitions, most)
         missing = frozenset(PartitionId(number) for number in range(partitions))
         ids = count(4, 4)
-        self.rebuild = Rebuild(ME, ring, tables, missing, lambda: next(ids), lambda: self.has_room)
+        self.rebuild = kind(ME, ring, tables, missing, lambda: next(ids), lambda: self.has_room)
         self.has_room = True
         self.up = set(names[1:])
         self.now_ms = 0.0
@@ -190,6 +195,35 @@ def test_reconnected_source_is_scanned_from_the_start() -> None:
     world.up = {NodeId("n2")}
     world.advance()
     assert world.requests[-1][1].after == b""
+
+
+@pytest.mark.parametrize("elapsed_ms", [0, PAUSE_MS], ids=["paused", "requested"])
+def test_no_scan_continues_on_a_source_that_may_have_another_disk(elapsed_ms: float) -> None:
+    """The link is back before the rebuild's next step."""
+    world = World(3, 1, ONE)
+    world.advance()
+    world.page(NAMES[1], b"a", last=False)
+    world.advance(elapsed_ms)
+    world.rebuild.lost(NAMES[1], "reset", world.now_ms)
+    world.requests.clear()
+    world.advance(SCAN_TIMEOUT_MS + 1)
+    assert [scan.after for _, scan in world.requests] == [b""]
+
+
+def test_images_that_take_minutes_to_read_are_each_read_once() -> None:
+    world, merged = World(5, 1, TableConfig("one", TableId(1), 5, 3, 3), kind=ImageMerge), []
+    disks = RevertedDisks(
+        ME, "b", MemoryEngine(), {}, has_recovered=lambda: False, is_owner=lambda: True
+    )
+    disks.members.update(NAMES)
+    disks.mergeable.update(NAMES)
+    world.rebuild.attach(disks, has_strong_tables=True, has_consent=False, on_merged=merged.append)
+    world.advance()
+    for _ in NAMES[1:]:
+        assert not merged
+        world.now_ms += 2 * IMAGE_RETRY_MS
+        world.page(world.sources()[-1], whole=False)
+    assert merged == [P0]
 
 
 def test_scan_times_out() -> None:

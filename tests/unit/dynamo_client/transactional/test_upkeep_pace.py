@@ -105,6 +105,43 @@ async def test_the_nodes_share_expiry_and_a_restart_reads_no_other_item():
         assert all(70 < node.store.requests["swap"] < 130 for node in nodes.all)
 
 
+@virtually
+async def test_expiry_resumes_after_a_restart_beside_a_table_without_expiry():
+    cluster, client, store, table = await create(expiry=UNTIL)
+    await put_all(client.table(await client.create_table("kept")), store, range(5), 10)
+    await put_all(table, store, range(5), 10)
+    async with run_nodes(cluster, 1) as nodes:
+        await passing(5)
+        await nodes.all[0].stop()
+        nodes.all[0].start()
+        await passing(10)
+        assert [len(cluster.list_live(name)) for name in ("tx.t", "tx.kept")] == [0, 5]
+
+
+@virtually
+async def test_dropping_a_table_amid_its_expiry_does_not_stop_that_of_another():
+    cluster, client, store, table = await create(expiry=UNTIL)
+    await put_all(table, store, range(5), 20)
+    dropped = client.table(await client.create_table("dropped", expiry=UNTIL))
+    await put_all(dropped, store, range(5), 3)
+    async with run_nodes(cluster, 1) as nodes:
+        (node,) = nodes.all
+        read = node.read
+
+        async def read_and_drop(slot):
+            payload = await read(slot)
+            if slot.table == cluster.ids.get("tx.dropped"):
+                await client.drop_table("dropped")
+                await passing(5)
+            return payload
+
+        await passing(1)
+        node.read = read_and_drop
+        await passing(30)
+        assert "tx.dropped" not in cluster.ids
+        assert not cluster.list_live("tx.t")
+
+
 @pytest.mark.parametrize("fault", ["page", "index", "owners"])
 @virtually
 async def test_items_expire_despite_a_loss(fault):
