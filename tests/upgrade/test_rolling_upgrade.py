@@ -352,3 +352,31 @@ def check_gateway_backups(gateway, table, backup):
     )
     wait_until_active(gateway, "latest")
     assert read_items(gateway, "latest") == [wire(pk="key", stage="latest")]
+
+
+async def test_repair_works_in_both_directions_beside_a_release(cluster):
+    """Only old nodes have what the new one misses, and only the new one has what they miss."""
+
+    async def write(prefix):
+        async with connect(cluster.seeds, timeout_ms=30_000) as db:
+            for number in range(MISSED):
+                await db.table("cart").put(f"{prefix} {number}", number, w=1)
+            return (await db.tables())["cart"]["id"]
+
+    await cluster.start_nodes()
+    await cluster.stop("n3")
+    await write("old")
+    await cluster.start("n3", "new")
+    assert (await cluster.dynamo("repair"))[0] == 0
+    for name in NODES[:2]:
+        await cluster.stop(name)
+    table_id = await write("new")
+    for name in NODES[:2]:
+        await cluster.start(name, "old")
+    status, report = await cluster.dynamo("repair")
+    assert status == 0, report
+    for name in ("n1", "n3"):
+        status, report = await cluster.dynamo("doctor", "--can-stop", name, "--wait-s", "30")
+        assert report["verdict"] != "unsafe", report
+    for name in NODES:
+        assert await cluster.count_stored(name, [table_id]) == [2 * MISSED], name

@@ -41,9 +41,8 @@ class RecordPasses(Passes):
         self._follow_up_ms: dict[NodeId, float] = {}
         self._responder.local, self._responder.on_all_equal = self._local, self._wait_an_interval
         self._backlog: Puller | None = None
-        self._has_large_tree = False
-        """As of the last comparison."""
-        self._refusals = self.metrics.replica_put_failed.count
+        self._refusals, self._refusals_ms = self.metrics.replica_put_failed.count, 0.0
+        """The count of refused writes, and the earliest time to act on its next rise."""
 
     def handlers(self) -> dict[type[Any], Handler]:
         return super().handlers() | {
@@ -58,10 +57,12 @@ class RecordPasses(Passes):
         self._schedule_local(self._now().monotonic_ms + 1)
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        before, self._refusals = self._refusals, self.metrics.replica_put_failed.count
-        is_missed = before != self._refusals and self._has_large_tree
-        if is_missed and self.state.trees.refusal() != DISK_FULL:
-            self._schedule_local(now_ms + self._first_delay_ms)
+        trees, refusals = self.state.trees, self.metrics.replica_put_failed.count
+        if refusals != self._refusals and now_ms >= self._refusals_ms:
+            self._refusals, self._refusals_ms = refusals, now_ms + self._first_delay_ms
+            built = filter(None, map(trees.tree, trees.names()))
+            if trees.refusal() != DISK_FULL and any(tree.is_large() for tree in built):
+                self._schedule_local(self._refusals_ms)
         for peer, agenda in self._local.items():
             if peer in up and agenda.linked_ms is None:
                 agenda.regular_ms = now_ms + self._first_delay_ms
@@ -69,8 +70,10 @@ class RecordPasses(Passes):
         return super().advance(up, now_ms)
 
     def deadline(self) -> float | None:
-        is_missed = self._refusals != self.metrics.replica_put_failed.count
-        return 0.0 if is_missed and self._has_large_tree else super().deadline()
+        due_ms = super().deadline()
+        if self._refusals == self.metrics.replica_put_failed.count:
+            return due_ms
+        return self._refusals_ms if due_ms is None else min(due_ms, self._refusals_ms)
 
     def delete_collected(
         self, peer: NodeId, name: TreeName, rows: Iterable[tuple[ItemKey, bytes]]
@@ -90,11 +93,6 @@ class RecordPasses(Passes):
         delay_ms += self._first_delay_ms // 10 if peer < self._node.me else 0
         self._local[peer].regular_ms = self._now().monotonic_ms + delay_ms
         self._follow_up_ms.pop(peer, None)
-        self._measure_trees()
-
-    def _measure_trees(self) -> None:
-        trees = map(self.state.trees.tree, self.state.trees.names())
-        self._has_large_tree = any(tree is not None and tree.is_large() for tree in trees)
 
     def _find_due_ms(self, agenda: Agenda) -> float:
         return inf if self._backlog and not agenda.is_remote else super()._find_due_ms(agenda)
@@ -128,8 +126,9 @@ class RecordPasses(Passes):
     def _run(
         self, running: RunningPass, step: Callable[[float], list[Send] | None] | None, now_ms: float
     ) -> list[Effect]:
-        puller = running.puller
-        if puller.is_local and self._backlog not in (None, puller):
+        """A full memtable ends a local pass, so that a stalled node does not decline its peers."""
+        puller, is_full = running.puller, self.state.trees.refusal() == MEMORY_FULL
+        if puller.is_local and (is_full or self._backlog not in (None, puller)):
             step = None
         elif puller.is_local and puller.fetched >= BACKLOG_MIN:
             self._backlog = puller
@@ -149,7 +148,6 @@ class RecordPasses(Passes):
             delay_ms = self._follow_up_ms.get(peer, self._first_delay_ms)
             agenda.regular_ms = now_ms + delay_ms
             self._follow_up_ms[peer] = min(2 * delay_ms, self._node.timing.exchange_interval_ms)
-            self._measure_trees()
         elif agenda.regular_ms == inf:
             self._wait_an_interval(peer)
         if running.is_over():  # trees that nobody requested are left to the follow-up

@@ -460,3 +460,16 @@ def test_repair_is_not_reported_as_done_while_a_peer_has_a_collected_value() -> 
     assert (world.held("n1"), world.in_sync("n1")) == ({}, False)
     world["n2"].trees.delete(world.key(KEYS[0]), None)
     assert_converges(world)
+
+
+def test_a_node_that_stalls_during_a_backlog_still_serves_its_peers() -> None:
+    world = AntiEntropyReplicas()
+    for key in KEYS:
+        world.put("n1", key)
+    linked(world)
+    while len(world.held("n2")) < len(KEYS) / 2:
+        world.pass_ms(PAUSE_MS)
+    world.put("n2", b"only on n2")
+    world["n2"].engine.refusal = lambda: "memory full"
+    world.pass_ms(TIMING.exchange_interval_ms)
+    assert world.key(b"only on n2") in world.held("n1")
