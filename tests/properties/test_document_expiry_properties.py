@@ -28,6 +28,7 @@ from dynamo.records.record import (
     reader_context,
     supersedes,
 )
+from dynamo_client.transfer.expiries import list_live_values
 
 WINDOW = RetryWindow(64, 10_000)
 REPLICAS = 3
@@ -163,6 +164,8 @@ def test_no_entry_expires_while_any_replica_keeps_the_document_alive(moves: list
     elements = [b"%d" % each for each in range(stored_since + 1, model.elements + 1)]
     expected = {each for each in elements if _packed(each) in held and model.now_ms < until_ms}
     assert model.shown(0) == expected
+    saved = list_live_values(model.records[0], "crdt", model.now_ms)
+    assert saved.expiries_ms == ((until_ms,) if expected else ())
 
 
 @given(busy, busy, waits)

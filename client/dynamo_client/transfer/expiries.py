@@ -11,7 +11,7 @@ from dynamo.errors import Code
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import live_payloads
-from dynamo.records.expiry import live_values
+from dynamo.records.expiry import align_expiries, live_values
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import Record
 from dynamo_client._requests.expiry import read_register_expiry
@@ -52,8 +52,9 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
 
 def list_live_values(record: Record, rule: ConflictRule, now_ms: int) -> LiveValues:
     """Return the values of a record that are unexpired at the wall-clock time `now_ms`."""
+    aligned = align_expiries(record) if rule == "crdt" else record
     expiries_ms = [
-        record.expiries.get(value.operation, NEVER) for value in live_values(record, now_ms)
+        aligned.expiries.get(value.operation, NEVER) for value in live_values(aligned, now_ms)
     ]
     if rule == "crdt":  # a document expires as a whole, with its last entry
         expiries_ms = sorted(expiries_ms)[-1:]

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import compute_mark, decode_record
+from dynamo.records.markers import is_marker
 from dynamo.records.record import EMPTY_RECORD, Record, may_be_forgotten
 from dynamo.testing.checkers.guarantees import (
     are_equivalent,
@@ -185,4 +186,6 @@ def _wait_step(wait_ms: float) -> ClientStep:
 def _is_removed(one: Record, other: Record) -> bool:
     """Return whether the records differ only by a garbage-collected tombstone."""
     values = (*one.values, *other.values)
-    return EMPTY_RECORD in (one, other) and all(value.payload is None for value in values)
+    return EMPTY_RECORD in (one, other) and all(
+        v.payload is None and not is_marker(v) for v in values
+    )

@@ -39,6 +39,11 @@ class WeakTouchClient(TtlClient):
     def keeps_touched(self) -> bool:
         return all(all(self._find_copies(history)) for history in self._touched)
 
+    def _head(self) -> tuple[Any, ...]:
+        """Accept any epoch. Requests are not retried, and the ring may change between any two."""
+        id, deadline_ms, _, *item = super()._head()
+        return (id, deadline_ms, 0, *item)
+
     def _act(self) -> None:
         self.values += 1
         if self.is_done():
