@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
 
 import grpc
 import httpx
@@ -105,10 +104,13 @@ async def test_a_later_import_cancels_the_sale(shop: ImportingShop) -> None:
 async def test_a_sale_ends_although_a_later_import_was_interrupted(
     shop: ImportingShop, text: str
 ) -> None:
+    async def fail(*arguments: object) -> None:
+        raise NotFound("stopped")
+
     await shop.load(SALE)
     assert await shop.read_price_at(11) == 15
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(CatalogService, "_write_batch", AsyncMock(side_effect=NotFound("stopped")))
+        patch.setattr(CatalogService, "_write_batch", fail)
         with pytest.raises(PeerFailed):
             await shop.load(text)
     assert await shop.read_price_at(21) == 20
