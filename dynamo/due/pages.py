@@ -30,6 +30,9 @@ class DuePages:
         self._released: list[int] = []
         self._unlisted: list[int] = []
         """Released before the snapshot that is being written."""
+        self._new: set[int] = set()
+        """The pages that no snapshot lists."""
+        self._new_in_snapshot: set[int] = set()
 
     def write(self, data: bytes) -> int:
         """Store a page and return its number."""
@@ -38,6 +41,8 @@ class DuePages:
         else:
             number, self.count = self.count, self.count + 1
         self.store.put_meta(f"{PAGE_PREFIX}{number}", data)
+        if self._has_snapshots:
+            self._new.add(number)
         return number
 
     def read(self, number: int) -> bytes:
@@ -67,6 +72,18 @@ class DuePages:
     def begin_snapshot(self) -> None:
         self._unlisted += self._released
         self._released = []
+        self._new_in_snapshot, self._new = self._new, set()
+
+    def abort_snapshot(self) -> None:
+        """Empty the released pages that no durable snapshot lists, as the last one was not stored.
+
+        They would otherwise make each attempt at a checkpoint larger than the one that failed.
+        """
+        self._new |= self._new_in_snapshot
+        released, self._unlisted = self._unlisted + self._released, []
+        self._released = [number for number in released if number not in self._new]
+        self.obsolete += [number for number in released if number in self._new]
+        self.empty_obsolete(len(released) - len(self._released))
 
     def commit_snapshot(self) -> None:
         self.obsolete += self._unlisted

@@ -274,6 +274,10 @@ class Compactor:
             yield from self._take_steps(self._pass, lambda: is_busy() and not self._is_urgent())
         yield from self._take_steps(self._refill_leaves(), is_busy)
 
+    def has_failed_flush(self) -> bool:
+        """Return whether the last flush found no space."""
+        return self._has_failed_flush
+
     def flush_failed(self) -> None:
         """Report that no pass can proceed because a checkpoint found no space."""
         self._warning = "no space to flush the memtable; free some space on this disk"

@@ -11,7 +11,7 @@ from real_store import OPTIONS, PACKED, RealStore
 
 from dynamo.config import NodeConfig, NodeLimits
 from dynamo.ports import DISK_FULL
-from dynamo.storage import DiskFull, OsFiles, system
+from dynamo.storage import DiskFull, EngineOptions, OsFiles, system
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.port import Items
 from dynamo_node.runtime.engines import open_store
@@ -131,6 +131,39 @@ def test_small_records_free_their_space_without_room_for_a_copy(
     store.engine.close()
 
 
+def test_a_flush_omits_a_change_history_that_does_not_fit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(system, "file_size_limit", lambda: 16 * MIB)
+    store = RealStore(tmp_path / "store", OPTIONS, PACKED)
+    store.write({b"%d" % number: bytes(MIB) for number in range(13)})
+    store.checkpoint()
+    for _ in range(100):
+        store.write({b"%0400d" % number: b"value" for number in range(100)})
+    with pytest.raises(DiskFull):
+        store.checkpoint()
+    store.checkpoint()
+    store.kill()
+    store.reopen()
+    store.engine.close()
+
+
+def test_failed_flushes_accumulate_no_pages_of_the_due_index(tmp_path: Path) -> None:
+    store = RealStore(tmp_path / "store")
+    pages = store.engine.due_index.pages
+    saved = page = pages.write(b"in the durable snapshot")
+    store.write({})
+    store.checkpoint()
+    for _ in range(20):
+        pages.release([page])
+        page = pages.write(b"a retry")
+        store.write({})
+        store.engine.checkpoint_failed(store.engine.begin_checkpoint())
+    assert pages.count == 3
+    assert (pages.read(saved), pages.read(page)) == (b"in the durable snapshot", b"a retry")
+    store.engine.close()
+
+
 def retry_as_a_node_does(store: RealStore) -> None:
     group = store.engine.take_group()
     for _ in range(20):
@@ -175,7 +208,7 @@ def small_volume(tmp_path: Path) -> Iterator[Path]:
 def test_deletes_free_a_real_volume_that_another_file_has_filled(
     small_volume: Path, remainder: bytes | None
 ) -> None:
-    options = OPTIONS._replace(disk_reserve_bytes=8 * MIB, slice_bytes=MIB, watch_writes_max=100)
+    options = EngineOptions(disk_reserve_bytes=8 * MIB, segment_bytes=MIB, watch_writes_max=100)
     store, rng = RealStore(small_volume / "store", options, PACKED), Random(0)
     with closing(store.engine) as engine:
         store.write({rng.randbytes(44): bytes(230) for _ in range(80_000)})
