@@ -76,8 +76,6 @@ LATE_IMPORTS = {
     "Lock": "locks",
 }
 """The classes that a table's methods import from `sync` when called, with their modules."""
-TASKLESS = {"get", "put", "delete", "touch", "compare_and_set"}
-"""Methods of tables that need no asyncio task, and so can run in the calling thread."""
 CACHED_GET = """\
 if self._cache is not None and not unsupported:
     items = self._items
@@ -145,13 +143,16 @@ def _render_wrapper(function: Function, target: Target) -> str:
     class_name = returns.strip("'").removeprefix("lazy.").partition("[")[0]
     if class_name == "Coroutine":
         returns = returns.removeprefix("Coroutine[Any, Any, ").removesuffix("]")
+    is_async = class_name == "Coroutine" or isinstance(function, ast.AsyncFunctionDef)
     preamble = CACHED_GET if (target.delegate, function.name) == ("self._items", "get") else ""
-    if target.delegate == "self._table" and function.name in TASKLESS:
+    if is_async and target.delegate == "self._table":
         preamble = "connection, table = self._binding.resolve()\n"
         if function.name == "get":
             preamble += _render_local_get(function.args) + _render_blocking_get(function.args)
         call = f"connection.run({call.removeprefix('self._')})"
-    elif class_name == "Coroutine" or isinstance(function, ast.AsyncFunctionDef):
+    elif is_async and target.delegate in ("self._part", "self._items"):
+        call = f"self._connector.call(lambda: {call})"
+    elif is_async:  # administration changes state that no reset could repair after an interrupt
         call = f"{'self._connector' if target.classes else 'db'}.wait(lambda: {call})"
     elif class_name in ITERATORS:
         call = f"{class_name}(self._connector.connection(), {call})"

@@ -902,6 +902,15 @@ class Database:
         router.calls.require_usable()
         return router
 
+    def _reset_requests(self) -> None:
+        """Repair the state that requests share, after a blocking caller was interrupted in it."""
+        router = self._require_router()
+        assert self._operations is not None, "the database is open"
+        for part in router.calls, router.links, router.slow_nodes, self._operations._in_flight:
+            part.reset()
+        if self._transactions is not None:
+            self._transactions._replace_engine()
+
     def _require_router(self) -> Router:
         if self._router is None:
             raise Closed("the database is not open; use `async with connect(...) as db`")

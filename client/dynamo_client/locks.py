@@ -13,7 +13,7 @@ clock may be a pause of a virtual machine, so it counts too, until a renewal suc
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from types import TracebackType
@@ -92,8 +92,8 @@ class LockTable(Protocol):
     async def delete(self, key: Key, *, if_version: int, sort_key: Key) -> None:
         """Delete an item."""
 
-    async def _find_version(self, operation_id: str) -> int:
-        """Return the version that a write made, or 0."""
+    async def _resolve_latest_write(self) -> int:
+        """Return the version that this object's latest write made, or 0."""
 
 
 class Lock:
@@ -117,8 +117,8 @@ class Lock:
         self._lease_ms = ttl_ms * (1 - CLOCK_DRIFT) - FUTURE_MS
         self._loop: asyncio.AbstractEventLoop | None = None
         self._token = 0
-        self._unknown_put: str | None = None
-        """The operation id of a put that may have taken the lock."""
+        self._is_put_unknown = False
+        """Whether the latest put may have taken the lock without returning a token."""
         self._renewed_ms = -inf
         """When the latest successful put or touch was sent."""
         self._renewed_unseen_ms = 0.0
@@ -189,7 +189,7 @@ class Lock:
         try:
             while True:
                 try:
-                    await _finish_despite_cancellation(self._attempt(is_contended))
+                    await self._attempt(is_contended)
                     break
                 except (LockHeld, Unavailable) as error:
                     is_contended = is_contended or isinstance(error, LockHeld)
@@ -197,9 +197,7 @@ class Lock:
                         raise
                 await asyncio.sleep(min(backoff.draw_s(JITTER), left_ms / 1000))
         except (DynamoError, asyncio.CancelledError):
-            with suppress(DynamoError):  # the item then expires
-                await self._resolve_put()
-                await self._delete()
+            await self._undo()
             raise
         invalidate_all()  # the previous holder may have written to any table
         self._loss = None
@@ -223,22 +221,36 @@ class Lock:
         if is_contended and (item := await table.get(key, sort_key=sort_key)):
             raise LockHeld(key, self._decode_holder(item.value))
         sent = self._now_ms(), _read_unseen_ms()
+        self._is_put_unknown = True
         try:
             self._token = await table.put(
                 key, self._payload, if_absent=True, sort_key=sort_key, ttl=self._ttl
             )
-        except PreconditionFailed as conflict:
-            raise LockHeld(key, self._decode_holder(conflict.value)) from None
-        except OutcomeUnknown as error:
-            self._unknown_put = error.operation_id
+        except DynamoError as error:
+            self._is_put_unknown = isinstance(error, OutcomeUnknown)
+            if isinstance(error, PreconditionFailed):
+                raise LockHeld(key, self._decode_holder(error.value)) from None
             raise
+        self._is_put_unknown = False
         self._renewed_ms, self._renewed_unseen_ms = sent
 
     async def _resolve_put(self) -> None:
         """Adopt a put whose response was lost, or make sure that it is never applied."""
-        if self._unknown_put is not None:
-            self._token = await self._table._find_version(self._unknown_put)
-            self._unknown_put, self._renewed_ms = None, -inf
+        if self._is_put_unknown:
+            self._token = await self._table._resolve_latest_write()
+            self._is_put_unknown, self._renewed_ms = False, -inf
+
+    async def _undo(self) -> None:
+        """Release the lock, wherever an acquisition or a release has stopped."""
+        self._lose("it was released")
+        if self._renewer is not None:
+            self._renewer.cancel()
+        with suppress(DynamoError):  # the item then expires
+            await self._resolve_put()
+            await self._delete()
+
+    def _start_undo(self) -> None:
+        self._block, self._cleanup = None, asyncio.create_task(self._undo(), name="dynamo-lock")
 
     async def _renew(self, timeout_ms: float) -> bool:
         """Return False if the item has another version. Raises DynamoError."""
@@ -324,7 +336,6 @@ class Lock:
         lost = None if self._may_renew() else self._build_loss()
         is_certain = self._left_ms() > self._measure_step_ms()  # otherwise the delete decides
         self._lose("it was released")
-        self._renewer.cancel()
         try:
             await self._delete()
         except PreconditionFailed:
@@ -338,6 +349,8 @@ class Lock:
         except DynamoError:
             if lost is None:
                 raise
+        finally:  # a blocked caller must not wake a task
+            self._renewer.get_loop().call_soon(self._renewer.cancel)
         return lost
 
     async def _delete(self) -> None:
@@ -371,18 +384,6 @@ def report_loss(lost: LeaseLost | None, error: BaseException | None) -> None:
     if error is None:
         raise lost
     error.add_note(str(lost))
-
-
-async def _finish_despite_cancellation(attempt: Coroutine[Any, Any, None]) -> None:
-    """Delay a cancellation until the attempt ends, so that a lock that it takes is released."""
-    task = asyncio.create_task(attempt)
-    try:
-        await asyncio.wait([task])
-    except asyncio.CancelledError:
-        with suppress(DynamoError):
-            await task
-        raise
-    task.result()
 
 
 def _read_unseen_ms() -> float:

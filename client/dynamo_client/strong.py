@@ -25,7 +25,6 @@ from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_12
-from dynamo.records.operation_token import decode_operation
 from dynamo.records.restamping import may_restamp, restamp
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.tuples import new_tuple
@@ -170,6 +169,7 @@ class StrongTable(Generic[V, MaybeV]):
         self.name, self.codec = name, codec
         self._operations, self._id, self._timeout_ms = operations, id, timeout_ms
         self._cached = cached
+        self._latest_write: tuple[ItemLocation, bytes] | None = None
         self._has_local_gets = operations.local_reads is not None or cached is not None
         self._get_blocking = self._bind_blocking_get()
 
@@ -799,6 +799,7 @@ class StrongTable(Generic[V, MaybeV]):
             operations.reject_if_overloaded(deadline_ms)
         operation = operations.new_operation(0) if first is None else first.operation
         response: Any = first
+        self._latest_write = place, operation
         try:
             if may_group:
                 write = new_tuple(RegisterWrite, (place, expected, payload, trailer[0]))
@@ -812,6 +813,7 @@ class StrongTable(Generic[V, MaybeV]):
                 if type(response) is Failure:
                     operation = operations.new_operation(ahead_ms)
                     operation = restamp(operation, stamp_min) if stamp_min else operation
+                    self._latest_write = place, operation
                 body = (expected, payload, operation)
                 response = await operations.call_coordinator(
                     STRONG_PUT,
@@ -873,11 +875,12 @@ class StrongTable(Generic[V, MaybeV]):
                 item = conflict.item
         raise Conflict(item)
 
-    async def _find_version(self, operation_id: str) -> int:
-        """Return the version that a write made. Return 0 if that is none, which is then final, or
-        if the item has forgotten the write."""
-        _, key, sort_key, operation = decode_operation(operation_id)
-        place, deadline_ms = self._prepare(key, sort_key, None)
+    async def _resolve_latest_write(self) -> int:
+        """Return the version that this object's latest write made, or 0 if it never will."""
+        if self._latest_write is None:
+            return 0
+        written, operation = self._latest_write
+        place, deadline_ms = self._prepare(written.key, written.sort_key, None)
         return await _fence(self._operations, place, operation, deadline_ms) or 0
 
     async def _renew_ttl(self, place: ItemLocation, item: StrongItem, deadline_ms: float) -> Any:

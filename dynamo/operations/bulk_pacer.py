@@ -97,7 +97,7 @@ class BulkPacer:
     """The bulk work of one client, or of all API callers of one node."""
 
     def __init__(self, now_ms: Callable[[], float]) -> None:
-        self._now_ms, self._turns = now_ms, Capacity(SLOTS)
+        self._now_ms, self.turns = now_ms, Capacity(SLOTS)
         self.writes, self.strong_writes = SliceSize(WRITE_SLICE_MIN), SliceSize(WRITE_SLICE_MIN)
         self.reads, self._pages = SliceSize(READ_SLICE_MIN), SliceSize(PAGE_SLICE_MIN)
         self.running = 0
@@ -264,7 +264,7 @@ class BulkPacer:
         """Send a slice and wait until it ends or stalls. Return None if its turn comes too late."""
         share, left_ms = min(weight / chosen, 1.0), until_ms - self._now_ms()
         slots = ceil(share * SLOTS)
-        if left_ms <= 0 or not await self._turns.acquire(slots, left_ms):
+        if left_ms <= 0 or not await self.turns.acquire(slots, left_ms):
             return None
         sent_ms, sending = self._now_ms(), asyncio.ensure_future(send())
         try:
@@ -273,7 +273,7 @@ class BulkPacer:
             sending.cancel()
             raise
         finally:
-            self._turns.release(slots)
+            self.turns.release(slots)
         took_ms = self._now_ms() - sent_ms
         if sending.done() or took_ms >= size.fixed_ms:
             size.record(chosen, share, took_ms)

@@ -12,7 +12,7 @@ class Capacity:
     """A weighted semaphore. Each waiter is an open call with a deadline."""
 
     def __init__(self, items: int) -> None:
-        self._free = items
+        self._size = self._free = items
         self._waiting: OrderedDict[asyncio.Future[None], int] = OrderedDict()
 
     async def run(
@@ -43,7 +43,7 @@ class Capacity:
 
     def release(self, items: int) -> None:
         """Return room for `items`, and admit the waiters that now fit."""
-        self._free += items
+        self._free = min(self._free + items, self._size)
         while self._waiting:
             granted, needed = next(iter(self._waiting.items()))
             if not granted.cancelled():
@@ -52,6 +52,10 @@ class Capacity:
                 self._free -= needed
                 granted.set_result(None)
             del self._waiting[granted]
+
+    def reset(self) -> None:
+        """Free all room, after an interrupt that may have kept its holder from releasing it."""
+        self.release(self._size)
 
     async def _wait(self, items: int) -> None:
         granted = asyncio.get_running_loop().create_future()

@@ -92,7 +92,6 @@ class LockRequest:
         loop = asyncio.get_running_loop()
         key_lock.queue[self] = is_first = loop.create_future()
         timer = loop.call_later(self._left_ms / 1000, _wake, is_first, False)
-        # The callback also gives the loop another turn, which a waiter without a task needs.
         is_first.add_done_callback(lambda _: timer.cancel())
         if not await is_first:
             raise _QUEUED_TOO_LONG.error()

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection
 from functools import partial
+from typing import NamedTuple
 
 from dynamo.messages.fitness import FITNESS_PROBE, FITNESS_REPORT, FitnessReport
 from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, ClusterResponse
@@ -18,6 +19,16 @@ from dynamo_client._cluster.peer import Peer
 from dynamo_client._requests.single import DirectCall
 
 log = logging.getLogger("dynamo_client")
+
+
+class ProbeListener(NamedTuple):
+    """Receives a probe's response. A blocked caller recognizes the type, and runs it itself."""
+
+    then: Callable[[bool], object]
+    epoch: int
+
+    def report(self, done: "asyncio.Future[object]") -> None:
+        self.then(_is_fit(done.result(), self.epoch))
 
 
 class SlowNodeMonitor:
@@ -56,9 +67,8 @@ class SlowNodeMonitor:
         kinds = (FITNESS_PROBE, FITNESS_REPORT) if is_new else (CLUSTER_REQUEST, CLUSTER_RESPONSE)
         call = DirectCall(calls, peer, *kinds, now_ms + PROBE_TIMEOUT_MS + peer.rtt_ms, waits=True)
         calls.begin(call, now_ms, ahead=True)
-        epoch = self._get_epoch()
         assert isinstance(call.future, asyncio.Future), "the client runs on asyncio"
-        call.future.add_done_callback(lambda done: then(_is_fit(done.result(), epoch)))
+        call.future.add_done_callback(ProbeListener(then, self._get_epoch()).report)
         return call
 
     def check(self, peer: Peer, then: Callable[[Peer, bool], object]) -> None:
@@ -68,10 +78,14 @@ class SlowNodeMonitor:
             self.probe(peer, partial(self._end_check, peer))
         self._checks[peer].append(then)
 
+    def reset(self) -> None:
+        """Forget the shared probes, one of which an interrupt may have lost."""
+        self._checks.clear()
+
     def _end_check(self, peer: Peer, is_fit: bool) -> None:
         if is_fit:
             peer.record_fitness(self._calls.now_ms())
-        for then in self._checks.pop(peer):
+        for then in self._checks.pop(peer, ()):
             then(peer, is_fit)
 
     # The detector's `Candidates`

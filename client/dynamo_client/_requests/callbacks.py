@@ -6,6 +6,7 @@ client awaits it, and the blocking client refuses it.
 
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
+from traceback import walk_tb
 from typing import Any, TypeVar, cast
 
 from dynamo.errors import InvalidRequest
@@ -36,6 +37,12 @@ def require_blocking(name: str, fn: F) -> F:
         return result
 
     return cast(F, call)
+
+
+def is_from_callback(error: BaseException) -> bool:
+    """Return whether a function from `require_blocking` raised the error, as it is allowed to."""
+    names = [frame.f_code.co_qualname for frame, _ in walk_tb(error.__traceback__)]
+    return "require_blocking.<locals>.call" in names
 
 
 def _unchanged(value: Any) -> Any:

@@ -227,7 +227,7 @@ class ReadCoalescer:
     def _begin_iteration(self) -> bool:
         """Schedule `flush`, unless the client is idle or a blocked caller runs the loop."""
         calls = self._calls
-        if not (self._was_busy or calls.in_flight) or calls.are_timers_suspended:
+        if not (self._was_busy or calls.in_flight) or calls.is_caller_blocked:
             return False
         if calls.tracer is not None:  # a span belongs to one caller's trace
             return False

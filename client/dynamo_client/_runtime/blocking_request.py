@@ -1,71 +1,101 @@
-"""One request of the sync client: a coroutine that is stepped without an asyncio task."""
+"""A coroutine for which a caller of the sync client waits.
+
+A signal handler can raise anywhere in that caller. `concurrent.futures.Future` would then be left
+with its lock held, and the loop would block on it for ever. Here the loop only releases a lock.
+"""
 
 import asyncio
-from _thread import allocate_lock
+import threading
 from collections.abc import Coroutine
 from contextlib import suppress
-from contextvars import Context
-from typing import Any
+from contextvars import copy_context
+from typing import Any, Final
 
 from dynamo.errors import DynamoError
+from dynamo_client.errors import Closed
+
+WAS_CLOSED: Final = "the database was closed; connect again"
+
+_swap_task: Final[Any] = getattr(asyncio.tasks, "_swap_current_task", None)
+"""Python 3.14 has one current task per thread, which may be the application's. 3.11 lacks this."""
+_enter_task: Final[Any] = _swap_task or asyncio._enter_task
+_leave_task: Final[Any] = asyncio._leave_task
 
 
 class BlockingRequest:
-    """Any thread may step the coroutine, but only while it holds the event loop.
+    """`wait` and `result` run in the caller, and the rest in any thread that holds the event loop.
 
-    The coroutine must not need a current task, which rules out `asyncio.timeout`.
+    While it is stepped it is the current task, with the methods that `asyncio.timeout` and
+    `asyncio.TaskGroup` use.
     """
 
-    __slots__ = (
-        "_awaited",
-        "_context",
-        "_coroutine",
-        "_error",
-        "_is_waiting",
-        "_value",
-        "_wakeup",
-        "is_done",
-    )
-
-    def __init__(
-        self, coroutine: Coroutine[Any, Any, Any], context: Context, awaited: Any = None
-    ) -> None:
-        """`awaited` is the future that the coroutine has yielded, if it has begun."""
-        self._coroutine, self._context = coroutine, context
-        self._awaited: asyncio.Future[Any] | None = awaited
-        if awaited is not None:
-            awaited._asyncio_future_blocking = False
+    def __init__(self, coroutine: Coroutine[Any, Any, Any]) -> None:
+        self._coroutine, self._context = coroutine, copy_context()
+        self._awaited: Any = None
         self._value: Any = None
         self._error: BaseException | None = None
-        self._wakeup = allocate_lock()
+        self._wakeup = threading.Lock()  # looked up now, because gevent may have patched it
         self._wakeup.acquire()
         self.is_done, self._is_waiting = False, True
+        self._cancellations, self._must_cancel = 0, False
 
-    def advance(self) -> bool:
-        """Run to the next `await` if possible, and return whether the request is done.
+    def can_advance(self) -> bool:
+        return self._awaited is None or bool(self._awaited.done())
 
-        A DynamoError is a result. Any other error propagates.
-        """
-        if self._awaited is None or self._awaited.done():
-            try:
-                awaited = self._context.run(self._coroutine.send, None)
-                awaited._asyncio_future_blocking = False  # how a task acknowledges a future
-                self._awaited = awaited
-            except StopIteration as returned:
-                self._value, self.is_done = returned.value, True
-            except DynamoError as error:
-                self._error, self.is_done = error, True
-        return self.is_done
+    def advance(self, loop: Any) -> None:
+        """Run to the next `await`. A DynamoError is a result, and any other error propagates."""
+        outer_task = _swap_task and asyncio.current_task(loop)
+        try:
+            _enter_task(loop, self)
+            if self._must_cancel:
+                self._must_cancel = False
+                self._awaited = self._context.run(self._coroutine.throw, asyncio.CancelledError())
+            else:
+                self._awaited = self._context.run(self._coroutine.send, None)
+            if self._awaited is not None:
+                self._awaited._asyncio_future_blocking = False  # how a task acknowledges a future
+        except StopIteration as returned:
+            self._value, self.is_done = returned.value, True
+        except DynamoError as error:
+            self._error, self.is_done = error, True
+        finally:
+            if _swap_task is None:
+                _leave_task(loop, self)
+            else:
+                _swap_task(loop, outer_task)
+
+    def start_task(self) -> None:
+        """Run the coroutine as a task instead of stepping it."""
+        self._awaited = asyncio.create_task(self._coroutine)
+        self._awaited.add_done_callback(self._finish_task)
+
+    def _finish_task(self, task: Any) -> None:
+        try:
+            self._value = task.result()
+        except BaseException as error:
+            self.fail(error)
+        self.wake()
 
     def fail(self, error: BaseException) -> None:
         """End the request with an error, and cancel the coroutine if it is still running."""
-        self._error, self.is_done = error, True
-        with suppress(asyncio.CancelledError, RuntimeError, StopIteration):
+        self._error = Closed(WAS_CLOSED) if isinstance(error, asyncio.CancelledError) else error
+        self.is_done = True
+        with suppress(asyncio.CancelledError, DynamoError, RuntimeError, StopIteration):
             self._coroutine.throw(asyncio.CancelledError())
 
     def cancel(self) -> None:
-        """Stop a request whose caller has left."""
-        self.fail(asyncio.CancelledError())
+        self._cancellations += 1
+        self._must_cancel = self._awaited is None or not self._awaited.cancel()
+
+    def cancelling(self) -> int:
+        return self._cancellations
+
+    def uncancel(self) -> int:
+        self._cancellations -= 1
+        return self._cancellations
+
+    def done(self) -> bool:
+        return self.is_done
 
     def wait(self) -> None:
         """Block until `wake`."""
@@ -74,7 +104,8 @@ class BlockingRequest:
     def wake(self) -> None:
         """End `wait`. A second call has no effect."""
         if self._is_waiting:
-            self._is_waiting = False
+            # Freed in the caller, an awaited task would run a finalizer that discards Ctrl-C.
+            self._is_waiting, self._awaited = False, None
             self._wakeup.release()
 
     def result(self) -> Any:

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Generic, TypeVar, cast
 
@@ -40,19 +39,19 @@ class Connector:
         key = current_owner(), 0
         while True:
             connection = self._connections.get(key)
-            if connection is None or not connection.is_open:
+            if connection is None or connection.background.loop is None:
                 return self._open(key)
             if not connection.is_nested():
                 return connection
             key = key[0], key[1] + 1
 
-    def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine on the caller's connection."""
-        return self.connection().wait(make)
+    def call(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a request on the caller's connection."""
+        return self.connection().run(make())
 
-    def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
-        """Start a coroutine on the caller's connection."""
-        return self.connection().submit(make)
+    def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a task on the caller's connection."""
+        return self.connection().wait(make)
 
     def close(self) -> None:
         """Close this process's connections. Inherited ones stay referenced, so that their
@@ -66,9 +65,9 @@ class Connector:
     def _open(self, key: tuple[Owner, int]) -> LoopThread:
         connection = self._connections.get(key) or self._start(key)
         try:
-            connection.wait_until_open()
+            connection.background.wait_until_open()
         except BaseException:
-            if connection.has_failed and self._connections.get(key) is connection:
+            if connection.background.failure and self._connections.get(key) is connection:
                 self._connections.pop(key, None)
             raise
         return connection
@@ -80,11 +79,11 @@ class Connector:
             if connection is candidate:
                 if not candidate.is_spare:
                     self._latest = candidate.database
-                candidate.start()
+                candidate.background.start()
         except BaseException:
             if self._connections.get(key) is candidate:
                 self._connections.pop(key, None)
-            candidate.cancel_start()
+            candidate.background.fail(Closed("connecting was interrupted; try again"))
             raise
         return connection
 

@@ -101,7 +101,8 @@ class DatabaseThread:
         async with self._database:
             loop = asyncio.get_running_loop()
             if isinstance(loop, SharedLoop):
-                loop.dispatcher.allow_borrowing(self._database._require_router())
+                calls = self._database._require_router().calls
+                loop.dispatcher.allow_borrowing(calls, self._database._reset_requests)
                 self.dispatcher = loop.dispatcher
             self.loop = loop
             self._settle()

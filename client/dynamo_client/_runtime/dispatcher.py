@@ -6,26 +6,27 @@ loop's thread holds it except while it sleeps with no request in flight.
     idle connection   the caller borrows the loop: it sends, polls and handles the responses
     anything else     the loop's thread steps the request, in one batch with other threads'
 
-A borrower runs only its own request, and hands it over when it is slow, a link fails or another
-thread needs the loop. A signal handler can raise anywhere in a borrower, so an unexpected exception
-resets the request state and the links. No other request is in flight at that point.
+A borrower hands its request over when it is slow, a link fails or another thread needs the loop.
+A signal handler can raise anywhere in the main thread, so an unexpected exception resets the
+request state and the links. A task could not be reset, so the main thread never runs or wakes one.
 """
 
 import asyncio
 import os
 import select
+import signal
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, cast
 
 from dynamo.errors import DynamoError
 from dynamo.process.real_time import choose_clock
-from dynamo_client._cluster.router import Router
-from dynamo_client._runtime.blocking_request import BlockingRequest
+from dynamo_client._cluster.calls import Calls
+from dynamo_client._requests.callbacks import is_from_callback
+from dynamo_client._runtime.blocking_request import WAS_CLOSED, BlockingRequest
 from dynamo_client._runtime.event_loop import Events
 from dynamo_client.errors import Closed
 
@@ -42,6 +43,10 @@ READ_BYTES_MAX: Final = 64 << 10
 
 EVENTS_MAX: Final = 16
 """Sockets that a borrower reads per poll; the others are reported again."""
+
+_SIGNALS: Final = range(1, signal.NSIG)
+_get_handler: Final = vars(signal)["_signal"].getsignal  # without the slow conversion to an enum
+_DEFAULT_HANDLERS: Final[tuple[object, ...]] = 0, 1, None, signal.default_int_handler
 
 _get_ident: Final = threading.get_ident
 _get_running_loop: Final = asyncio._get_running_loop
@@ -60,7 +65,9 @@ class Dispatcher:
         self.is_held_by_caller: Callable[[], bool] = cast(Any, self._lock)._is_owned
         self._own_id, self._main_id = _get_ident(), threading.main_thread().ident
         self._has_worker_threads = False
-        self._router: Router | None = None
+        self._calls = Calls(loop)
+        self._reset: Callable[[], None] | None = None
+        """Set with the connection's `_calls`, once the loop may be lent."""
 
         epoll = vars(select)["epoll"]  # declared for Linux only
         self._borrower_poll = epoll.fromfd(os.dup(self._sockets_fd))
@@ -85,26 +92,41 @@ class Dispatcher:
 
         self.is_stepping = False
         self.flushes: list[Callable[[], object]] = []
-        """The flushes of the links and the read coalescer that stepping has written to."""
+        """What stepping has scheduled for the links, the read coalescer and its own probes."""
+        self._ready: deque[Any] = deque()
+        """The handles of the other callbacks, if the borrower may run them."""
+        self._may_run_tasks = self._has_run_tasks = False
         self.has_new_work = False
         """Whether stepping scheduled a callback that the thread's current sleep does not cover."""
         self.interrupt: BaseException | None = None
         """A signal handler's exception that a transport caught in the borrower."""
         self._is_asleep = self._is_wanted = self._is_polling = self._has_ended = False
 
-    def allow_borrowing(self, router: Router) -> None:
-        """Name the connection whose requests `run` gets."""
+    def allow_borrowing(self, calls: Calls, reset: Callable[[], None]) -> None:
+        """Name the connection's calls, and the function that repairs it after an interrupt."""
         if not self._loop.get_debug():  # debug mode rejects calls from other threads
-            self._router, router.calls.receive = router, self._receive
-            router.calls.has_blocking_callers = True
+            self._calls, self._reset = calls, reset
+            calls.receive, calls.has_blocking_callers = self._receive, True
+
+    def schedule(self, handle: asyncio.Handle) -> None:
+        """Queue a callback that stepping has caused."""
+        if self._may_run_tasks:
+            self._ready.append(handle)
+        else:
+            self.note_work(0.0)
+            self._loop._ready.append(handle)
+
+    def note_work(self, due_s: float) -> None:
+        """Record that the loop's thread must run by a time that its sleep may not cover."""
+        self.has_new_work, self._borrowed_until_s = True, min(self._borrowed_until_s, due_s)
 
     def add_link(self, transport: asyncio.Transport, protocol: asyncio.Protocol) -> None:
         """Let borrowers read a socket."""
         self._links[transport.get_extra_info("socket").fileno()] = transport, protocol
 
     def note_caller(self) -> None:
-        """Record that the calling thread uses this loop. Once a worker has, the main thread stops
-        borrowing: a signal handler could wait for the worker while the loop is borrowed."""
+        """Record that the calling thread uses this loop. Once a worker has, the main thread
+        borrows only if the program has no signal handler, which could wait for that worker."""
         if _get_ident() != self._main_id:
             self._has_worker_threads = True
 
@@ -131,47 +153,37 @@ class Dispatcher:
             if type(result) is partial:
                 return self.run(result(), True, outer_loop)
             self._give_back(outer_loop)
-        except BaseException:
-            if self.is_held_by_caller():
-                self._end_borrowing(None, outer_loop)
+        except BaseException as error:
+            self._end_borrowing(error, outer_loop)
             raise
         return result
 
     def run(
         self, coroutine: Coroutine[Any, Any, Any], is_borrowed: bool = False, outer_loop: Any = None
     ) -> Any:
-        """Return the result of a coroutine that needs no task. An interrupt cancels it.
+        """Return the result of a coroutine. An interrupt cancels it.
 
         The other arguments take over from `try_round`.
         """
-        context = copy_context()
         if not is_borrowed:
             outer_loop = _get_running_loop()
-        request: BlockingRequest | None = None
+        request = BlockingRequest(coroutine)
         try:
             self._callers.add(coroutine)
             if is_borrowed or (len(self._callers) == 1 and self._try_borrow()):
-                try:
-                    awaited = context.run(coroutine.send, None)
-                except StopIteration as returned:  # usual, because a `FirstRound` awaits nothing
-                    self._give_back(outer_loop)
-                    self._callers.discard(coroutine)
-                    return returned.value
-                except DynamoError as error:
-                    request = BlockingRequest(coroutine, context)
-                    request.fail(error)
-                else:
-                    request = BlockingRequest(coroutine, context, awaited)
+                self._may_run_tasks = outer_loop is None and _get_ident() != self._main_id
+                request.advance(self._loop)
+                if not request.is_done:  # a `FirstRound` awaits nothing
                     self._run_borrowed(request)
                 self._give_back(outer_loop)
-            else:
-                request = BlockingRequest(coroutine, context)
             if not request.is_done:
                 self._hand_over(request)
             self._callers.discard(coroutine)
-        except BaseException:
+        except BaseException as error:
             self._callers.discard(coroutine)
-            self._abandon(request or BlockingRequest(coroutine, context), outer_loop)
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._cancel, request)
+            self._end_borrowing(error, outer_loop)
             raise
         return request.result()
 
@@ -191,35 +203,43 @@ class Dispatcher:
     def _try_borrow(self) -> bool:
         if _get_ident() != self._main_id:
             self._has_worker_threads = True
-        elif self._has_worker_threads:
+        elif self._has_worker_threads and _has_signal_handlers():
             return False
         if self._is_wanted or self.has_new_work or not self._lock.acquire(False):
             return False
-        assert self._router is not None, "only an open connection is lent"
         self.is_stepping, self._borrowed_until_s = True, self._read_time_s() + BORROW_S_MAX
         self._idle_poll.modify(self._sockets_fd, 0)
         _set_running_loop(self._loop)
-        self._router.calls.suspend_timers()
+        self._calls.suspend_timers()
         return True
 
     def _run_borrowed(self, request: BlockingRequest) -> None:
-        """Advance the request while it needs only responses and its own timers."""
-        assert self._router is not None, "only an open connection is lent"
-        calls = self._router.calls
+        """Advance the request until it ends or needs the loop's thread."""
+        calls = self._calls
         calls.changes += 1
-        while not (request.advance() or self.has_new_work):
-            due_ms = calls.next_timer_ms()
-            if not self._receive(due_ms):
-                if not due_ms <= calls.now_ms() < self._borrowed_until_s * 1000:
+        while not request.is_done and self._read_time_s() < self._borrowed_until_s:
+            if self._ready:
+                self._has_run_tasks, calls.is_caller_blocked, calls.last_foreign_id = True, False, 0
+                for _ in range(len(self._ready)):
+                    if not (handle := self._ready.popleft()).cancelled():
+                        handle._run()
+            elif self.flushes:
+                self._flush_links()
+            elif not (request.can_advance() or self._receive(calls.next_timer_ms())):
+                if not calls.next_timer_ms() <= calls.now_ms() < calls.foreign_timer_ms:
                     break
                 calls.fire_due_timers()
+            if request.can_advance():
+                request.advance(self._loop)
+        if not (request.is_done and calls.is_idle()):
+            self.has_new_work = True
 
     def _receive(self, until_ms: float) -> float:
         """Wait for data on the links and handle it. Return the time, or 0 on any other event."""
         if self.flushes:
             self._flush_links()
         now_s = self._read_time_s()
-        if self.has_new_work or now_s >= self._borrowed_until_s:
+        if self._ready or now_s >= self._borrowed_until_s:
             return 0.0
         until_s = until_ms / 1000
         if until_s > self._borrowed_until_s:
@@ -248,8 +268,10 @@ class Dispatcher:
             self._flush_links()
         if self.interrupt is not None:
             raise self.interrupt
-        assert self._router is not None, "only an open connection is lent"
-        self._router.calls.resume_timers()
+        self._may_run_tasks = self._has_run_tasks = False
+        while self._ready:
+            self.schedule(self._ready.popleft())
+        self._calls.resume_timers()
         _set_running_loop(outer_loop)
         self._idle_poll.modify(self._sockets_fd, self._readable)
         if self.has_new_work:
@@ -282,26 +304,24 @@ class Dispatcher:
         self._is_asleep = False
         self._loop._write_to_self()
 
-    def _abandon(self, request: BlockingRequest, outer_loop: Any) -> None:
-        """Clean up after an exception at any point of `run`."""
-        if not self.is_held_by_caller():
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(request.cancel)
-            return
-        self._end_borrowing(request, outer_loop)
-
-    def _end_borrowing(self, request: BlockingRequest | None, outer_loop: Any) -> None:
-        assert self._router is not None, "only an open connection is lent"
-        self.is_stepping = True
-        if not self._is_polling:
-            self._router.calls.reset()
-            self._router.links.reset()
-        self._is_polling, self.interrupt = False, None
-        if request is not None:
-            request.cancel()
-        self._give_back(outer_loop)
+    def _end_borrowing(self, error: BaseException, outer_loop: Any) -> None:
+        """Clean up after an exception at any point of `run` or `try_round`."""
+        if self._reset is not None and self.is_held_by_caller():
+            try:
+                self.is_stepping = self.has_new_work = True
+                _set_running_loop(self._loop)
+                if not (self._is_polling or self._has_run_tasks or is_from_callback(error)):
+                    self._reset()
+            finally:
+                self._is_polling, self.interrupt = False, None
+                self._give_back(outer_loop)
 
     # The side of the loop's thread
+
+    def _cancel(self, request: BlockingRequest) -> None:
+        """Let a request whose caller has left run its cleanup."""
+        request.cancel()
+        self._active.append(request)
 
     def select(self, timeout_s: float | None) -> Events:
         """Step the requests, then wait for the sockets; an idle loop can be borrowed meanwhile."""
@@ -327,13 +347,12 @@ class Dispatcher:
         return events
 
     def _is_idle(self) -> bool:
-        if self._router is None or self._active or self._inbox or len(self._callers) > 1:
+        if self._reset is None or self._active or self._inbox or len(self._callers) > 1:
             return False
-        return self._router.calls.failure is None and not self._router.calls.in_flight
+        return self._calls.failure is None and self._calls.is_idle()
 
     def _lend(self, timeout_s: float | None, finished: BlockingRequest | None) -> None:
-        assert self._router is not None, "only an open connection is lent"
-        self._router.calls.changes += 1
+        self._calls.changes += 1
         self._lock.release()
         if finished is not None:
             finished.wake()
@@ -350,19 +369,22 @@ class Dispatcher:
         finished: list[BlockingRequest] = []
         self.is_stepping = True
         for request in requests:
-            if request.is_done:  # cancelled
+            if request.is_done:  # `_cancel` may have listed it twice
                 continue
             try:
-                request.advance()
+                if request.can_advance():
+                    request.advance(self._loop)
             except BaseException as error:
                 request.fail(error)
             (finished if request.is_done else self._active).append(request)
         self._flush_links()
         self.is_stepping = False
-        if len(finished) == 1 and self._router is not None and self._is_idle():
+        for request in self._active:  # one request may have released what another waits for
+            self.has_new_work |= request.can_advance()
+        if len(finished) == 1 and self._is_idle():
             # A stale timer would wake this thread during the caller's next request, which would
             # then be handed over and leave a stale timer again.
-            self._router.calls.cancel_timers()
+            self._calls.cancel_timers()
             self._last_finished, self.has_new_work = finished[0], True
         elif finished:
             self._start_chain(finished)
@@ -385,9 +407,13 @@ class Dispatcher:
         with suppress(IndexError):
             while True:
                 request = self._inbox.popleft()
-                request.fail(Closed("the database was closed; connect again"))
+                request.fail(Closed(WAS_CLOSED))
                 request.wake()
 
     def _flush_links(self) -> None:
         while self.flushes:
             self.flushes.pop()()
+
+
+def _has_signal_handlers() -> bool:
+    return not all(map(_DEFAULT_HANDLERS.__contains__, map(_get_handler, _SIGNALS)))

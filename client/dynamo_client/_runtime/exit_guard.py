@@ -6,26 +6,21 @@ way. A weak reference to the method therefore shows whether the statement is sti
 the manager would not, because a variable or a traceback may keep that alive.
 
 An exit stack can be interrupted before it has registered the method, or after it has taken it. It
-still runs its other callbacks, so the manager registers a second one. If the stack's own exit is
-skipped, its collection shows that its statement has ended.
+still runs its other callbacks, so the manager registers a second one.
 
 A lack of references proves nothing by itself: a program may enter a manager for its whole lifetime.
 """
 
-import dis
 import sys
 import weakref
 from collections.abc import Callable
 from contextlib import AsyncExitStack, ExitStack
 from functools import lru_cache, partial, update_wrapper
-from itertools import pairwise
-from types import CodeType
 from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 _LOOKED_UP = "_looked_up_exit"
-_CALLBACKS = "_exit_callbacks"
 _STACK_ENTRIES = ExitStack.enter_context.__code__, AsyncExitStack.enter_async_context.__code__
 
 
@@ -58,12 +53,7 @@ def watch_block(manager: object) -> tuple[Callable[[], bool], ExitStack | AsyncE
     method, caller = vars(manager).pop(_LOOKED_UP, None), sys._getframe(1).f_back
     if caller is None or caller.f_code not in _STACK_ENTRIES:
         return bool if method is None or method() is None else lambda: method() is None, None
-    stack, user = caller.f_locals["self"], caller.f_back
-    if user is None or not _is_within_stack_statement(user.f_code, user.f_lasti):
-        return bool, stack
-    state, reference = vars(stack), weakref.ref(stack)
-    callbacks = weakref.ref(state[_CALLBACKS])  # `pop_all` replaces them
-    return lambda: reference() is None and state[_CALLBACKS] is callbacks(), stack
+    return bool, caller.f_locals["self"]
 
 
 def watch_explicit_exit(manager: Any) -> Callable[[], bool]:
@@ -75,25 +65,3 @@ def watch_explicit_exit(manager: Any) -> Callable[[], bool]:
     method = partial(type(manager).__exit__, manager)
     counted = vars(manager).setdefault("__exit__", lru_cache(maxsize=0)(method))
     return lambda: bool(counted.cache_info().misses)
-
-
-@lru_cache
-def _is_within_stack_statement(code: CodeType, offset: int) -> bool:
-    """Return whether the call at this offset is `NAME.enter_context` inside `with … as NAME`.
-
-    A stack does not record that it was entered. Unfamiliar bytecode gives False.
-    """
-    bytecode = dis.Bytecode(code)
-    ranges = getattr(bytecode, "exception_entries", ())
-    pairs = {first.offset: (first, second) for first, second in pairwise(bytecode)}
-    methods = [entry.co_name for entry in _STACK_ENTRIES]
-    unbound = {first.argval for first, second in pairs.values() if second.argval in methods}
-    for _ in ranges:  # follows the exception handlers outwards
-        offset = next((each.target for each in ranges if each.start <= offset < each.end), -1)
-        if offset in pairs and pairs[offset][1].opname == "WITH_EXCEPT_START":
-            binding, _ = pairs[min(each.start for each in ranges if each.target == offset)]
-            if binding.opname.startswith("STORE_") and binding.argval in unbound:
-                unbound.remove(binding.argval)
-                if not unbound:
-                    return True
-    return False

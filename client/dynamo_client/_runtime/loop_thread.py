@@ -7,9 +7,9 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar, cast
 
-from dynamo_client._runtime.blocking_task import WAS_CLOSED, BlockingTask
+from dynamo_client._runtime.blocking_request import WAS_CLOSED, BlockingRequest
 from dynamo_client._runtime.database_thread import DatabaseThread
 from dynamo_client._runtime.event_loop import find_green_selector_module
 from dynamo_client.database import Database
@@ -33,47 +33,26 @@ class LoopThread:
     def __init__(self, database: Database, *, is_spare: bool = False) -> None:
         """A spare connection serves nested calls, and no later one continues its sessions."""
         self.database, self.is_spare = database, is_spare
-        self._owner, self._background = current_owner(), DatabaseThread(database)
-        weakref.finalize(self, self._background.stop).atexit = False
-
-    def start(self) -> None:
-        """Begin to connect; `wait_until_open` reports the result."""
-        self._background.start()
-
-    def cancel_start(self) -> None:
-        """Fail a connection whose `start` was interrupted, and may or may not have run."""
-        self._background.fail(Closed("connecting was interrupted; try again"))
-
-    def wait_until_open(self) -> asyncio.AbstractEventLoop:
-        """Return the loop once connected. Raises what `connect` raises."""
-        return self._background.wait_until_open()
-
-    @property
-    def is_open(self) -> bool:
-        """Whether connecting has succeeded."""
-        return self._background.loop is not None
-
-    @property
-    def has_failed(self) -> bool:
-        """Whether the attempt to connect has ended in an error."""
-        return self._background.failure is not None
+        self._owner, self.background = current_owner(), DatabaseThread(database)
+        self.schedule = self.background.schedule
+        weakref.finalize(self, self.background.stop).atexit = False
 
     def close(self) -> None:
         """Close the connection, unless it is a parent process's or the interpreter is exiting."""
-        self._background.stop()
-        thread = self._background.thread
+        self.background.stop()
+        thread = self.background.thread
         may_wait = self._owner == current_owner() and not sys.is_finalizing()
         if may_wait and thread.is_alive() and not self.is_nested():
             thread.join()
 
     def is_nested(self) -> bool:
         """Return whether the caller has interrupted its own request on this connection."""
-        dispatcher = self._background.dispatcher
+        dispatcher = self.background.dispatcher
         return dispatcher is not None and dispatcher.is_borrowed_by_caller()
 
     def is_ready(self) -> bool:
         """Return whether the caller can use this connection, in one call because requests ask."""
-        background = self._background
+        background = self.background
         dispatcher = background.dispatcher
         return not (
             dispatcher is None
@@ -87,12 +66,12 @@ class LoopThread:
 
     def try_round(self, begin: Callable[..., T], *arguments: object) -> T | None:
         """Return the result of a `Dispatcher.try_round`, or None if the request needs `run`."""
-        dispatcher = self._background.dispatcher
+        dispatcher = self.background.dispatcher
         return None if dispatcher is None else dispatcher.try_round(begin, arguments)
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Like `wait` for a coroutine that needs no task, in the calling thread if possible."""
-        dispatcher = self._background.dispatcher
+        """Run a request, in the calling thread if the connection is idle. Ctrl-C cancels it."""
+        dispatcher = self.background.dispatcher
         if dispatcher is not None and not dispatcher.is_held_by_caller():
             result: T = dispatcher.run(coroutine)
             return result
@@ -103,30 +82,31 @@ class LoopThread:
             raise
         return self.wait(lambda: coroutine)
 
-    def wait(self, make: Callable[[], Coroutine[Any, Any, T]], *, cancels: bool = True) -> T:
-        """Run a coroutine on the loop. If `cancels`, an interrupt in the caller cancels it."""
+    def call(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Like `run`, on a connection that the caller may no longer be able to use."""
         self.check()
-        task = BlockingTask(make())
-        try:
-            if not self.schedule(task.start):
-                task.cancel()
-                raise Closed(WAS_CLOSED)
-            task.wait()
-        except BaseException:  # includes KeyboardInterrupt and green-thread timeouts
-            self.schedule(task.cancel if cancels else bool)  # either one wakes the loop
-            raise
-        return task.result()
+        return self.run(make())
 
-    def schedule(self, callback: Callable[[], object]) -> bool:
-        """Call a function on the loop. Return False if that is closed, or a parent process's."""
-        return self._background.schedule(callback)
+    def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a coroutine as a task, which leaves the connection idle while it sleeps."""
+        self.check()
+        request = BlockingRequest(make())
+        try:
+            if self.schedule(request.start_task):
+                request.wait()
+            else:
+                request.fail(Closed(WAS_CLOSED))
+        except BaseException:  # includes KeyboardInterrupt and green-thread timeouts
+            self.schedule(request.cancel)
+            raise
+        return cast(T, request.result())
 
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
-        """Start a coroutine on the loop. Raises Closed. Only `wait` is safe from interrupts."""
+        """Start a coroutine on the loop. Raises Closed. It is not safe from interrupts."""
         loop = self.check()
         coroutine = make()
-        with self._background.closing_lock:
-            if not self._background.is_closed:
+        with self.background.closing_lock:
+            if not self.background.is_closed:
                 future = asyncio.run_coroutine_threadsafe(coroutine, loop)
                 future.add_done_callback(lambda _: self)  # keeps the connection open
                 return future
@@ -141,9 +121,9 @@ class LoopThread:
                 "this iterator or consumer was created before a fork or under another greenlet "
                 "hub; create a new one here"
             )
-        if self._background.is_closed:
+        if self.background.is_closed:
             raise Closed(WAS_CLOSED)
-        if threading.get_ident() == self._background.thread.ident:
+        if threading.get_ident() == self.background.thread.ident:
             raise Closed(
                 "the synchronous client was called from its own loop's thread; "
                 "call it from another thread"
@@ -153,9 +133,9 @@ class LoopThread:
                 "this iterator or consumer was used from inside another request; "
                 "use it after that request returns"
             )
-        if (dispatcher := self._background.dispatcher) is not None:
+        if (dispatcher := self.background.dispatcher) is not None:
             dispatcher.note_caller()
-        return self.wait_until_open()
+        return self.background.wait_until_open()
 
 
 def require_live_interpreter() -> None:

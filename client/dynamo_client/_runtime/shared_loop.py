@@ -3,11 +3,13 @@
 import asyncio
 import select
 import selectors
+from functools import partial
 from ssl import SSLError
 from typing import Any
 
 from dynamo.wire import Link
 from dynamo.wire.tls.transport import TlsProtocol
+from dynamo_client._cluster.slow_nodes import ProbeListener
 from dynamo_client._requests.grouped_read import ReadCoalescer
 from dynamo_client._runtime.dispatcher import READ_BYTES_MAX, Dispatcher
 from dynamo_client._runtime.event_loop import (
@@ -17,7 +19,7 @@ from dynamo_client._runtime.event_loop import (
     find_green_selector_module,
 )
 
-_FLUSHERS = (Link, ReadCoalescer)
+_FLUSHERS = (Link, ReadCoalescer, ProbeListener)
 
 
 def create_loop() -> BackgroundLoop:
@@ -38,19 +40,20 @@ class SharedLoop(BackgroundLoop):
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         """Schedule a callback, except that the dispatcher runs the flushes that it caused."""
         dispatcher = self.dispatcher
-        if dispatcher.is_stepping:
-            if type(getattr(callback, "__self__", None)) in _FLUSHERS and not args:
-                dispatcher.flushes.append(callback)
-                return None
-            dispatcher.has_new_work = True
-            if args and self._is_interrupt(args[0]):  # a transport caught it and is closing
-                dispatcher.interrupt = args[0]
-        return super().call_soon(callback, *args, context=context)
+        if not dispatcher.is_stepping:
+            return super().call_soon(callback, *args, context=context)
+        if type(getattr(callback, "__self__", None)) in _FLUSHERS:
+            dispatcher.flushes.append(partial(callback, *args) if args else callback)
+            return None
+        if args and self._is_interrupt(args[0]):  # a transport caught it and is closing
+            dispatcher.interrupt = args[0]
+        dispatcher.schedule(handle := asyncio.Handle(callback, args, self, context))
+        return handle
 
     def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         """Schedule a timer, which the thread's current sleep may not cover."""
         if self.dispatcher.is_stepping:
-            self.dispatcher.has_new_work = True
+            self.dispatcher.note_work(when)
         return super().call_at(when, callback, *args, context=context)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:

@@ -172,18 +172,9 @@ class CachedReads:
         return shared
 
     async def _wait_for_read(self, read: SharedRead, until_ms: float) -> None:
-        def wake() -> None:
-            if not finished.done():
-                finished.set_result(None)
-
-        loop = asyncio.get_running_loop()
-        finished: asyncio.Future[None] = loop.create_future()
-        read.waiters.append(wake)
-        timer = loop.call_later(self._operations.left_ms(until_ms) / 1000, wake)
-        try:
-            await finished
-        finally:
-            timer.cancel()
+        finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        read.waiters.append(lambda: finished.set_result(None))
+        await asyncio.wait([finished], timeout=self._operations.left_ms(until_ms) / 1000)
 
     def _finish_read(self, names: list[CacheKey], read: SharedRead) -> None:
         for name in names:
@@ -191,7 +182,7 @@ class CachedReads:
                 del self._entries.reads[name]
         with suppress(RuntimeError):  # the loop is closed
             for wake in read.waiters:
-                self._calls.call_soon(wake)  # a blocking request advances only when the loop turns
+                self._calls.call_soon(wake)  # a blocked caller must not wake a task
 
     async def _fill(
         self, names: list[CacheKey], read: SharedRead, deadline_ms: float, load: Load

@@ -448,7 +448,7 @@ class Database:
 
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
         """Start a coroutine in the loop's thread. Raises Closed."""
-        return self._connector.submit(make)
+        return self._connector.connection().submit(make)
 
     def check(self) -> asyncio.AbstractEventLoop:
         """Return the background loop. Raises Closed if the caller cannot use it."""

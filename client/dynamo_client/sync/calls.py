@@ -1,24 +1,17 @@
-"""Block the calling thread on coroutines that run on the background event loop."""
+"""Run a blocking update, whose function is called in the caller's thread between its requests."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial
 from types import coroutine
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from dynamo.operations.key_locks import HELD_LOCKS, RELEASES
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._runtime.loop_thread import LoopThread
 
 T = TypeVar("T")
-
-
-class Caller(Protocol):
-    """Runs coroutines on a background event loop."""
-
-    def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine and return its result."""
 
 
 class _Pause:
@@ -36,7 +29,7 @@ def run_update_in_steps(
     fn: Callable[[Any], Any],
     begin: Callable[[Callable[[Any], Awaitable[Any]]], Coroutine[Any, Any, T]],
 ) -> T:
-    """Run an update whose function is called in this thread. The update must need no task: each
+    """Run an update whose function is called in this thread. No timeout may span a call: each
     stretch between two calls of `fn` is one request, which can run in this thread too."""
     fn, held_before = require_blocking("fn", fn), HELD_LOCKS.get()
     releases: list[Callable[[], None]] = []

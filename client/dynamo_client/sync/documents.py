@@ -28,7 +28,7 @@ class Part(Generic[PartT]):
         """Yield a copy whose changes are buffered, then applied atomically when the block ends."""
         buffer = ChangeBuffer(self._part.document)
         yield type(self)(self._connector, lambda: self._part.of(buffer))
-        self._connector.wait(buffer.send)
+        self._connector.call(buffer.send)
 
     def __repr__(self) -> str:
         part = self._binding.peek()
@@ -38,7 +38,7 @@ class Part(Generic[PartT]):
 
     def get(self) -> Any:
         """Read the current value."""
-        return self._connector.wait(lambda: self._part.get())
+        return self._connector.call(lambda: self._part.get())
 
 
 class Counter(Part[documents.Counter]):
@@ -52,7 +52,7 @@ class Counter(Part[documents.Counter]):
         Raises Unavailable if it was not applied. After OutcomeUnknown, check `db.outcome` instead
         of calling `add` again.
         """
-        self._connector.wait(lambda: self._part.add(amount))
+        self._connector.call(lambda: self._part.add(amount))
 
 
 class Set(Part[documents.Set[V]]):
@@ -62,19 +62,19 @@ class Set(Part[documents.Set[V]]):
 
     def add(self, element: V) -> None:
         """Add an element, which must be hashable and encodable by the table's codec."""
-        self._connector.wait(lambda: self._part.add(element))
+        self._connector.call(lambda: self._part.add(element))
 
     def remove(self, element: V) -> None:
         """Remove an element if it is present."""
-        self._connector.wait(lambda: self._part.remove(element))
+        self._connector.call(lambda: self._part.remove(element))
 
     def clear(self) -> None:
         """Remove all current elements."""
-        self._connector.wait(lambda: self._part.clear())
+        self._connector.call(lambda: self._part.clear())
 
     def get(self) -> set[V]:
         """Read the elements. Lists are returned as tuples."""
-        return self._connector.wait(lambda: self._part.get())
+        return self._connector.call(lambda: self._part.get())
 
 
 class Register(Part[documents.Register[V]]):
@@ -84,15 +84,15 @@ class Register(Part[documents.Register[V]]):
 
     def get(self) -> V | Any:
         """Read the value, or None if it is unset."""
-        return self._connector.wait(lambda: self._part.get())
+        return self._connector.call(lambda: self._part.get())
 
     def put(self, value: V) -> None:
         """Replace the value."""
-        self._connector.wait(lambda: self._part.put(value))
+        self._connector.call(lambda: self._part.put(value))
 
     def clear(self) -> None:
         """Unset the value."""
-        self._connector.wait(lambda: self._part.clear())
+        self._connector.call(lambda: self._part.clear())
 
 
 class Flag(Part[documents.Flag]):
@@ -102,11 +102,11 @@ class Flag(Part[documents.Flag]):
 
     def enable(self) -> None:
         """Set the flag to True."""
-        self._connector.wait(lambda: self._part.enable())
+        self._connector.call(lambda: self._part.enable())
 
     def disable(self) -> None:
         """Set the flag to False."""
-        self._connector.wait(lambda: self._part.disable())
+        self._connector.call(lambda: self._part.disable())
 
 
 class Extreme(Part[documents.Maximum]):
@@ -116,11 +116,11 @@ class Extreme(Part[documents.Maximum]):
 
     def put(self, number: float) -> None:
         """Record a number, which is kept if it is a new extreme."""
-        self._connector.wait(lambda: self._part.put(number))
+        self._connector.call(lambda: self._part.put(number))
 
     def clear(self) -> None:
         """Unset the value."""
-        self._connector.wait(lambda: self._part.clear())
+        self._connector.call(lambda: self._part.clear())
 
 
 class Map(Part[documents.Map[V]]):
@@ -158,7 +158,7 @@ class Map(Part[documents.Map[V]]):
 
     def get(self) -> dict[str, Any]:
         """Read all fields as Python values."""
-        return self._connector.wait(lambda: self._part.get())
+        return self._connector.call(lambda: self._part.get())
 
     def remove(self, name: str) -> None:
         """Remove a field and its current content.
@@ -166,8 +166,8 @@ class Map(Part[documents.Map[V]]):
         Concurrent changes survive. A concurrent increment preserves its coordinator's whole share
         of the counter.
         """
-        self._connector.wait(lambda: self._part.remove(name))
+        self._connector.call(lambda: self._part.remove(name))
 
     def clear(self) -> None:
         """Remove all current fields."""
-        self._connector.wait(lambda: self._part.clear())
+        self._connector.call(lambda: self._part.clear())

@@ -3,8 +3,8 @@
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
+from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.streams import group
-from dynamo_client.sync.calls import Caller
 
 T = TypeVar("T")
 
@@ -17,7 +17,7 @@ def unwrap_leases(leases: object) -> Any:
 class Group(Generic[T]):
     """A member of a consumer group. Use `with`, then `for`, in one thread at a time."""
 
-    def __init__(self, database: Caller, consumer: group.Group[T]) -> None:
+    def __init__(self, database: LoopThread, consumer: group.Group[T]) -> None:
         self._database, self._consumer = database, consumer
 
     @property

@@ -3,17 +3,17 @@
 from typing import Generic, Self, TypeVar, cast
 
 from dynamo.codecs.codec import V
+from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.item import Entry
 from dynamo_client.streams import changes, entries, strong_changes
 from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.sync import lazy_types as lazy
-from dynamo_client.sync.calls import Caller
 
 T = TypeVar("T")
 
 
 class _EntryIterator(Generic[T]):
-    def __init__(self, caller: Caller, source: entries.Entries) -> None:
+    def __init__(self, caller: LoopThread, source: entries.Entries) -> None:
         self._caller, self._source = caller, source
 
     @property
@@ -25,7 +25,7 @@ class _EntryIterator(Generic[T]):
         return self
 
     def __next__(self) -> T:
-        if not (self._source.ready or self._caller.wait(self._source.more)):
+        if not (self._source.ready or self._caller.call(self._source.more)):
             raise StopIteration
         return cast(T, self._source.take())
 
@@ -33,7 +33,7 @@ class _EntryIterator(Generic[T]):
 class _ChangeIterator(Generic[T]):
     def __init__(
         self,
-        caller: Caller,
+        caller: LoopThread,
         source: "changes.Changes | strong_changes.StrongChanges | lazy.TransactionalChanges",
     ) -> None:
         self._caller, self._source = caller, source

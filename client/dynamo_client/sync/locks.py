@@ -39,15 +39,15 @@ class Lock:
     def __enter__(self) -> Self:
         has_ended, stack = watch_block(self)
         # This also keeps the connection open for a lock that the program holds without a reference.
-        was_exited = watch_explicit_exit(self) if stack or has_ended is bool else bool
+        was_exited = watch_explicit_exit(self) if has_ended is bool else bool
         try:
-            self._caller.wait(lambda: self._lock._acquire(lambda: has_ended() or was_exited()))
+            self._caller.call(lambda: self._lock._acquire(lambda: has_ended() or was_exited()))
             if stack is not None:
                 stack.callback(self._caller.schedule, self._lock._abandon)
         except DynamoError:
             raise
         except BaseException:  # an interrupt may arrive just after the lock was taken
-            self._caller.schedule(self._lock._abandon)
+            self._caller.schedule(self._lock._start_undo)
             raise
         return self
 
@@ -61,11 +61,11 @@ class Lock:
         if self._pid != os.getpid():
             return
         try:
-            lost = self._caller.wait(self._lock._release, cancels=False)
+            lost = self._caller.call(self._lock._release)
         except Closed:
             self._lock._lose("its connection was closed")
             lost = self._lock._build_loss()
         except BaseException:
-            self._caller.schedule(self._lock._abandon)
+            self._caller.schedule(self._lock._start_undo)
             raise
         locks.report_loss(lost, error)

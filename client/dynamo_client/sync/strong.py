@@ -202,10 +202,9 @@ class StrongTable(Generic[V, MaybeV]):
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         """
-        return self._connector.wait(
-            lambda: self._table.expires_at(
-                key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported
-            )
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.expires_at(key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported)
         )
 
     def touch(
@@ -250,7 +249,8 @@ class StrongTable(Generic[V, MaybeV]):
         `key`: the partition key, as str or bytes.
         `sort_key`: selects one of the items that share the key; empty by default.
         """
-        self._connector.wait(lambda: self._table.prepare(key, sort_key=sort_key))
+        connection, table = self._binding.resolve()
+        connection.run(table.prepare(key, sort_key=sort_key))
 
     def compare_and_set(
         self,
@@ -298,10 +298,9 @@ class StrongTable(Generic[V, MaybeV]):
         `keys`: up to 1,000 keys or (key, sort key) pairs. The results have the same order.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         """
-        return self._connector.wait(
-            lambda: self._table.batch_get(
-                as_list("keys", keys), timeout_ms=timeout_ms, **unsupported
-            )
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.batch_get(as_list("keys", keys), timeout_ms=timeout_ms, **unsupported)
         )
 
     def batch_put(
@@ -322,10 +321,9 @@ class StrongTable(Generic[V, MaybeV]):
 
         Raises InvalidRequest like `Table.batch_put`.
         """
-        return self._connector.wait(
-            lambda: self._table.batch_put(
-                as_list("writes", writes), timeout_ms=timeout_ms, **unsupported
-            )
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.batch_put(as_list("writes", writes), timeout_ms=timeout_ms, **unsupported)
         )
 
     def query(

@@ -292,10 +292,9 @@ class Table(Generic[V, Current]):
 
         Raises NotFound for a missing item, and otherwise like `get`.
         """
-        return self._connector.wait(
-            lambda: self._table.expires_at(
-                key, sort_key=sort_key, r=r, timeout_ms=timeout_ms, **unsupported
-            )
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.expires_at(key, sort_key=sort_key, r=r, timeout_ms=timeout_ms, **unsupported)
         )
 
     def touch(
@@ -550,8 +549,9 @@ class Table(Generic[V, Current]):
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `blocking_repair`: True to wait until W owners have stored each result, as for `get`.
         """
-        return self._connector.wait(
-            lambda: self._table.batch_get(
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.batch_get(
                 as_list("keys", keys),
                 r=r,
                 timeout_ms=timeout_ms,
@@ -579,8 +579,7 @@ class Table(Generic[V, Current]):
         Raises InvalidRequest, and writes nothing, if a write is invalid or repeats an item, or the
         batch exceeds 1,000 items or 16 MiB.
         """
-        return self._connector.wait(
-            lambda: self._table.batch_put(
-                as_list("writes", writes), w=w, timeout_ms=timeout_ms, **unsupported
-            )
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.batch_put(as_list("writes", writes), w=w, timeout_ms=timeout_ms, **unsupported)
         )

@@ -13,10 +13,10 @@ from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.codec_checks import check_codec
 from dynamo_client._runtime.connector import Connector
+from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.streams.group import GroupOptions
-from dynamo_client.sync.calls import Caller
 from dynamo_client.sync.group import Group, unwrap_leases
 from dynamo_client.sync.iterators import TransactionalChanges
 from dynamo_client.sync.strong import StrongTable
@@ -30,7 +30,7 @@ from dynamo_client.unsupported import TRANSACTIONAL, explain_missing_calls
 class Records(Generic[V]):
     """The items of a query or scan, for one thread at a time."""
 
-    def __init__(self, caller: Caller, source: table.Records[V]) -> None:
+    def __init__(self, caller: LoopThread, source: table.Records[V]) -> None:
         self._caller, self._source = caller, source
 
     @property
@@ -42,14 +42,14 @@ class Records(Generic[V]):
         return self
 
     def __next__(self) -> Record[V]:
-        if not (self._source.ready or self._caller.wait(self._source.more)):
+        if not (self._source.ready or self._caller.call(self._source.more)):
             raise StopIteration
         return self._source.take()
 
 
 @explain_missing_calls(TRANSACTIONAL)
 class TransactionalTable(Generic[V, MaybeV]):
-    """See `dynamo_client.TransactionalTable`. Functions run in the client's own thread."""
+    """See `dynamo_client.TransactionalTable`. Functions may run in the client's own thread."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class TransactionalTable(Generic[V, MaybeV]):
             items = self._items
             if items._cached and (hit := items._cached.find(key, sort_key, timeout_ms)):
                 return items._decode_cached(hit)
-        return self._connector.wait(
+        return self._connector.call(
             lambda: self._items.get(key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported)
         )
 
@@ -116,7 +116,7 @@ class TransactionalTable(Generic[V, MaybeV]):
           this option before. The result is a committed value that was the latest at most 5 s ago.
         `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
-        return self._connector.wait(
+        return self._connector.call(
             lambda: self._items.batch_get(
                 as_list("keys", keys), allow_stale=allow_stale, timeout_ms=timeout_ms, **unsupported
             )
@@ -144,7 +144,7 @@ class TransactionalTable(Generic[V, MaybeV]):
           for a missing item. It may run several times. With asyncio it may be async.
         `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
-        return self._connector.wait(
+        return self._connector.call(
             lambda: self._items.put(
                 key,
                 value,
@@ -174,7 +174,7 @@ class TransactionalTable(Generic[V, MaybeV]):
 
         Raises InvalidRequest like `Table.batch_put`.
         """
-        return self._connector.wait(
+        return self._connector.call(
             lambda: self._items.batch_put(
                 as_list("writes", writes), timeout_ms=timeout_ms, **unsupported
             )
@@ -195,7 +195,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
-        return self._connector.wait(
+        return self._connector.call(
             lambda: self._items.expires_at(
                 key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported
             )
@@ -219,7 +219,7 @@ class TransactionalTable(Generic[V, MaybeV]):
           for a missing item. It may run several times. With asyncio it may be async.
         `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
-        return self._connector.wait(
+        return self._connector.call(
             lambda: self._items.delete(
                 key,
                 sort_key=sort_key,
@@ -248,7 +248,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
-        return self._connector.wait(
+        return self._connector.call(
             lambda: self._items.compare_and_set(
                 key, old, new, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported
             )
@@ -276,7 +276,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit; by default the connection's, but at least 5 s.
         """
-        return self._connector.wait(
+        return self._connector.call(
             lambda: self._items.update(
                 key,
                 require_blocking("fn", fn),

@@ -71,7 +71,7 @@ class Transaction:
         `sort_key`: selects one of the items that share the key; empty by default.
         """
         items: asynchronous.TransactionalTable[V, MaybeV] = _unwrap(table)
-        return self._connector.wait(lambda: self._buffer.get(items, key, sort_key=sort_key))
+        return self._connector.call(lambda: self._buffer.get(items, key, sort_key=sort_key))
 
     def put(
         self, table: TransactionalTable[V, MaybeV], key: Key, value: V, *, sort_key: Key = b""
@@ -96,7 +96,7 @@ class Transaction:
 
 
 class Transactions:
-    """See `dynamo_client.Transactions`. Only `transact` runs its function in the calling thread."""
+    """See `dynamo_client.Transactions`. `transact` runs its function in the calling thread."""
 
     def __init__(self, connector: Connector) -> None:
         self._connector = connector
@@ -147,7 +147,7 @@ class Transactions:
         """
         unwrapped = [optimistic.Action(_unwrap(each[0]), *each[1:]) for each in actions]
         unwrapped = [each._replace(fn=require_blocking("fn", each.fn)) for each in unwrapped]
-        return self._connector.wait(
+        return self._connector.call(
             lambda: self._manager.write(
                 unwrapped, token=token, fingerprint=fingerprint, timeout_ms=timeout_ms
             )
@@ -163,7 +163,7 @@ class Transactions:
         Raises TransactionCancelled if they do not stop changing.
         """
         unwrapped: list[Any] = [(_unwrap(each[0]), *each[1:]) for each in items]
-        return self._connector.wait(lambda: self._manager.read(unwrapped, timeout_ms=timeout_ms))
+        return self._connector.call(lambda: self._manager.read(unwrapped, timeout_ms=timeout_ms))
 
     def transact(self, fn: Callable[[Transaction], T], *, timeout_ms: float | None = None) -> T:
         """Run `fn` as a serializable transaction, again after a conflict, and return its result.
@@ -176,18 +176,18 @@ class Transactions:
         Raises what `fn` raises, or TransactionConflict at the timeout; then nothing was written.
         """
         fn = require_blocking("fn", fn)
-        wait, backoff = self._connector.wait, self._manager._start_backoff(timeout_ms)
+        call, backoff = self._connector.call, self._manager._start_backoff(timeout_ms)
         while True:
             transaction = Transaction(self._connector, timeout_ms)
             try:
                 result = fn(transaction)
             except Exception:
-                if wait(transaction._buffer._is_current):
+                if call(transaction._buffer._is_current):
                     raise
             else:
-                if wait(transaction._buffer._commit):
+                if call(transaction._buffer._commit):
                     return result
-            if not wait(backoff.wait):
+            if not call(backoff.wait):
                 raise TransactionConflict()
 
     # Generated below this line by tools/generate_sync.py; do not edit.

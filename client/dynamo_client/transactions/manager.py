@@ -573,12 +573,18 @@ class Transactions:
             return list_readers(await self._security.describe(), names)
         return b""
 
-    async def _close(self) -> None:
+    def _replace_engine(self) -> None:
+        """Give later requests new queues and locks. The old engine finishes its background work."""
+        old = self._engine
+        self._latest_engine = Engine(old.store.renew())
+        self._latest_engine.background.start(self._close(old))
+
+    async def _close(self, engine: Engine | None = None) -> None:
         try:
             async with grace_period(CLOSE_TIMEOUT_MS / 1000):
-                await self._latest_engine.background.flush()
+                await (engine or self._latest_engine).background.flush()
         finally:
-            await self._latest_engine.background.cancel()
+            await (engine or self._latest_engine).background.cancel()
 
     def _start(self, timeout_ms: float | None = None) -> float:
         """Return the deadline of a request that starts now. Raises InvalidRequest."""

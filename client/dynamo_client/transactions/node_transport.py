@@ -49,6 +49,7 @@ class NodeTransport:
         calls = self._router.calls
         if calls.now_ms() >= self._identified_until_ms:
             calls.require_usable()
+            await calls.sleep(0)  # leaves a blocked caller, whose Ctrl-C could keep the lock held
             async with self._identifying:
                 if calls.now_ms() >= self._identified_until_ms:
                     await self._identify()

@@ -428,7 +428,7 @@ def test_a_transactional_hit_is_a_copy_and_expires(
     value = {"until": db._database.transactions._engine.store.wall_ms() // 1000 + 600}
     table.put(key, value)
     table.get(key).clear()
-    monkeypatch.delattr(LoopThread, "wait")
+    monkeypatch.delattr(LoopThread, "run")
     assert table.get(key) == value
     clock = SimpleNamespace(**vars(own_writes.time))
     clock.monotonic = partial(float, clock.monotonic() + 601)

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import itertools
 import signal
 import sys
 import threading
@@ -14,6 +13,7 @@ from typing import Any
 import pytest
 from cluster_thread import ClusterThread, cluster_thread
 from fake_cluster import hang_up, silent
+from interrupts import interrupt_at
 
 from dynamo.messages.kv import PUT, REPLICA_GET
 from dynamo_client import Closed, Codec, DynamoError, OutcomeUnknown
@@ -159,30 +159,6 @@ def test_a_signal_handler_can_close_the_database(db: Database) -> None:
         db.status()
 
 
-def interrupt_at(point: int, error: BaseException, request: Callable[[], object]) -> bool:
-    """Raise `error` at the nth place where a signal handler can run; False if there are fewer."""
-    places = itertools.count()
-
-    def profile(frame: Any, event: str, _: object) -> None:
-        is_finalizer = frame.f_code.co_name in ("__del__", "<genexpr>")
-        if event in ("call", "c_return") and not is_finalizer and next(places) == point:
-            raise error
-
-    raised = None
-    try:
-        sys.setprofile(profile)
-        request()
-    except BaseException as caught:
-        raised = caught
-    finally:
-        sys.setprofile(None)
-    if next(places) <= point:
-        assert raised is None
-        return False
-    assert raised is error or getattr(raised, "__cause__", None) is error, (point, raised)
-    return True
-
-
 @pytest.mark.slow
 @pytest.mark.usefixtures("explicit_collections")
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -210,8 +186,10 @@ def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeoutError])
 def test_an_interrupt_of_a_request_that_is_handed_over_reaches_the_caller(
-    cluster: ClusterThread, kind: type[BaseException]
+    cluster: ClusterThread, kind: type[BaseException], request: pytest.FixtureRequest
 ) -> None:
+    previous = signal.signal(signal.SIGUSR1, print)
+    request.addfinalizer(lambda: signal.signal(signal.SIGUSR1, previous))
     with connect(cluster.seeds) as db, ThreadPoolExecutor(1) as pool:
         pool.submit(db.table("session").get, "k").result()  # now the main thread never borrows
         for _ in range(3):  # a caller wakes the loop's thread only if that is asleep

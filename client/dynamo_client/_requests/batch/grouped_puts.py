@@ -54,7 +54,7 @@ class PutCoalescer:
         if not self._count:
             is_idle = not (self._was_busy or calls.in_flight)
             # A blocked caller runs no further iteration, and a span belongs to one caller.
-            if is_idle or calls.are_timers_suspended or calls.tracer is not None:
+            if is_idle or calls.is_caller_blocked or calls.tracer is not None:
                 return None
             calls.call_soon(self.flush)
         self._count += 1

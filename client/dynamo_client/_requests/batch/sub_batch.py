@@ -167,9 +167,9 @@ class SubBatchSender:
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting.append(turn)
             await turn
-        else:
-            self._is_taken = True
+        elif not calls.is_caller_blocked:
             asyncio.get_running_loop().call_soon(self._resume_next)
+            self._is_taken = True  # last, or an interrupt could leave it set for ever
         return responses
 
     def _resume_next(self) -> None:
