@@ -216,8 +216,8 @@ class Dispatcher:
     def _run_borrowed(self, request: BlockingRequest) -> None:
         """Advance the request until it ends or needs the loop's thread."""
         calls = self._calls
-        calls.changes += 1
         while not request.is_done and self._read_time_s() < self._borrowed_until_s:
+            calls.changes += 1  # a task may install a view
             if self._ready:
                 self._has_run_tasks, calls.is_caller_blocked, calls.last_foreign_id = True, False, 0
                 for _ in range(len(self._ready)):

@@ -202,6 +202,20 @@ def test_an_open_watch_leaves_the_connection_idle(db: Any, is_stepped: Any) -> N
             signal.signal(signal.SIGUSR2, previous)
 
 
+def test_a_task_in_the_callers_thread_ends_a_choice_of_owners(db: Any, is_stepped: Any) -> None:
+    calls, seen = db._database._router.calls, list[int]()
+
+    async def request() -> None:
+        await asyncio.sleep(0)
+        before = calls.changes
+        await asyncio.create_task(asyncio.sleep(0))  # like a refresh of the ring
+        seen.append(calls.changes - before)
+
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(is_stepped, partial(db._connector.call, request)).result()
+    assert seen[-1] > 0
+
+
 def test_a_stepped_request_can_use_timeouts_and_task_groups(db: Any) -> None:
     async def fail() -> None:
         raise KeyError
