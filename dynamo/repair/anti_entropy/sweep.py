@@ -7,8 +7,8 @@ from dynamo.component import Component, Decision, NeedsRepair
 from dynamo.model.keys import partition_bounds, register_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import PREFETCH_RETRY_MS
-from dynamo.repair.anti_entropy.service import PAUSE_MS
 from dynamo.repair.anti_entropy.trees import ROWS_MAX, MerkleTrees
+from dynamo.repair.passes.service import PAUSE_MS
 
 SWEEP_PAUSE_MS = 500.0
 """Pause between sweep steps of about 2 ms: a million items take half an hour. Raising it finds

@@ -45,7 +45,8 @@ class RecordPasses(Passes):
         """The count of refused writes, and the earliest time to act on its next rise."""
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return super().handlers() | {
+        return {
+            **super().handlers(),
             ReadSketch: lambda peer, ask, _: [Send(peer, self._responder.read_sketch(peer, ask))],
             TreeSketch: self.on_response,
             ListItemsResponse: self.on_response,
@@ -89,7 +90,7 @@ class RecordPasses(Passes):
 
     def _wait_an_interval(self, peer: NodeId) -> None:
         """The higher name waits slightly longer, so that one pass serves both nodes."""
-        delay_ms = self._node.timing.exchange_interval_ms
+        delay_ms = float(self._node.timing.exchange_interval_ms)
         delay_ms += self._first_delay_ms // 10 if peer < self._node.me else 0
         self._local[peer].regular_ms = self._now().monotonic_ms + delay_ms
         self._follow_up_ms.pop(peer, None)
