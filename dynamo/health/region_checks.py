@@ -7,7 +7,7 @@ from dynamo.health.loss_summary import format_names, name_tables
 from dynamo.health.losses import LossModel, list_user_tables
 from dynamo.health.regions import RegionState, format_lag, list_lags, list_states
 from dynamo.model.system_tables import GATEWAY_JOBS, SHARED
-from dynamo.model.transactional_regions import Regions, choose_shared_regions, holds_items, protects
+from dynamo.model.transactional_regions import list_unprotected
 
 
 def check_regions(cluster: ClusterReport) -> Iterator[Finding]:
@@ -35,18 +35,8 @@ def check_regions(cluster: ClusterReport) -> Iterator[Finding]:
 def _check_shared_tables(cluster: ClusterReport) -> Iterator[Finding]:
     """Find the tables that were created during a ring change, ahead of the shared tables' move."""
     shared = [table.regions for table in cluster.tables if table.name in SHARED]
-    tables = {
-        name: table.regions
-        for name, table, _ in list_user_tables(cluster)
-        if holds_items(table) and name != GATEWAY_JOBS
-    }
-    wanted = choose_shared_regions([*tables.values()], ())
-
-    def is_behind(current: Regions, table: Regions) -> bool:
-        can_improve = protects(wanted, table) or not dict(table).keys() <= dict(current).keys()
-        return can_improve and not protects(current, table)
-
-    if names := [at for at in tables if any(is_behind(each, tables[at]) for each in shared)]:
+    stored = list_unprotected(cluster.tables)
+    if names := [name for name, table, _ in list_user_tables(cluster) if table.name in stored]:
         regions = format_names(sorted({at for each in shared for at, _ in each}), last="or")
         yield Finding(
             "warning",

@@ -441,7 +441,7 @@ def test_a_slow_transaction_has_longer_before_it_is_aborted_across_the_wan() -> 
     RegionSimulation(shape=SHAPE).run(scenario)
 
 
-def test_a_table_is_created_during_a_join_and_the_shared_tables_follow_afterwards() -> None:
+def test_a_table_is_created_during_a_join_and_the_shared_tables_follow_afterwards(caplog) -> None:
     async def is_reported(db: Database) -> bool:
         return any("tx- tables" in each.problem for each in check_regions(await fetch_cluster(db)))
 
@@ -455,7 +455,9 @@ def test_a_table_is_created_during_a_join_and_the_shared_tables_follow_afterward
             assert (await eu.change_members("join", *joiner)).verdict == "won"
             await simulation.passing(1500)
             start = cluster.topology.copy_start
+            assert "may not survive" not in caplog.text
             await tables.create_table("orders", regions=GLOBAL, change_log=True)
+            assert "tx.orders may not survive" in caplog.text
             await put_together(us, ("orders", "a", 1), ("near", "a", 2))
             assert cluster.topology.is_changing_ring
             assert cluster.topology.copy_start == start
