@@ -37,7 +37,7 @@ from dynamo.repair.anti_entropy.trees import MerkleStore, TreeName
 from dynamo.repair.gc.missing_values import decode_collected
 from dynamo.repair.gc.stable_vectors import SeenVector
 from dynamo.repair.passes.local import LocalPuller
-from dynamo.repair.passes.pages import unpack_leaves
+from dynamo.repair.passes.pages import ITEM, unpack_leaves
 from dynamo.repair.passes.puller import Ask, Rows, Steps
 from dynamo.repair.state import RepairState
 
@@ -141,6 +141,10 @@ class SessionPuller(LocalPuller):
             self._state.in_sync.record_equal_roots(self.peer, name, self.began_ms)
         return PassDiffers(PASS_DIFFERS, answer.id, {}, answer.nodes, answer.floors, ())
 
+    def _needs_all_leaves(self, name: TreeName) -> bool:
+        """Only the descent shows that the peer is rebuilding: it would list its items anyway."""
+        return False
+
     def _select(self, name: TreeName, tree: HashTree, node: int, children: bytes) -> list[int]:
         """Include those that are empty at the peer, which may have collected their tombstones."""
         return tree.differing(node, children)
@@ -151,12 +155,12 @@ class SessionPuller(LocalPuller):
         packed = b"".join(leaf.to_bytes(2, "big") for leaf in sorted(unpack_leaves(leaves)))
         request = ListItems(*self._start(LIST_ITEMS), *name, packed, after, upto)
         listing: ListItemsResponse = yield Ask(self.peer, request, ListItemsResponse)
-        mine, theirs = dict(rows), dict(listing.items)
+        mine, theirs = {key: ITEM.unpack(item)[1] for key, item in rows}, dict(listing.items)
         self._host.metrics.keys_compared += len(mine.keys() | theirs.keys())
         for key in mine:
             if listing.taken and key <= min(upto, listing.upto) and key not in theirs:
                 self._drop_if_collected(name, key, listing.taken)
-        keys = [key for key in theirs if self._trees.hash_item(key, mine.get(key)) != theirs[key]]
+        keys = [key for key in theirs if mine.get(key, 0) != theirs[key]]
         if self._trees.refusal() == DISK_FULL and not mine.keys() >= set(keys):
             self.failed.add(name)
             keys = [key for key in keys if key in mine]

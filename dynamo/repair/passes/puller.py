@@ -204,7 +204,7 @@ class Puller:
     def _descend(self, names: list[TreeName]) -> Steps[None]:
         """Find the leaves that still differ after writes in flight have arrived."""
         names = [name for name in names if self._may_copy(name)] if self.is_local else names
-        empty = [name for name in names if (tree := self._trees.tree(name)) and not tree.hash(ROOT)]
+        empty = [name for name in names if self._needs_all_leaves(name)]
         self.tasks += [self._pull_tree(name, ALL_LEAVES) for name in empty]
         names = [name for name in names if name not in empty]
         nodes = [(name, ROOT) for name in names]
@@ -226,6 +226,11 @@ class Puller:
             doubted = shrunk
         self._complete(name for name in names if name not in leaves)
         self.tasks += [self._pull_tree(name, pack_leaves(each)) for name, each in leaves.items()]
+
+    def _needs_all_leaves(self, name: TreeName) -> bool:
+        """Return whether to skip the descent, because the local tree is empty."""
+        tree = self._trees.tree(name)
+        return tree is not None and not tree.hash(ROOT)
 
     def _is_doubted(self, name: TreeName, leaves: list[int]) -> bool:
         """Return whether comparing again is cheaper than the scan that it may spare."""
@@ -249,7 +254,8 @@ class Puller:
     ) -> Steps[dict[Node, bytes]]:
         """Return the nodes whose hashes differ, each with the peer's children if `wanted`.
 
-        `offsets` are XORed into the local hashes. They need nodes that fit in one request.
+        `offsets` are XORed into the local hashes. A write may outdate those of a later request,
+        whose node then differs.
         """
         unequal: dict[Node, bytes] = {}
         for first in range(0, len(nodes), NODES_AT_ONCE_MAX):
@@ -325,7 +331,7 @@ class Puller:
 
     def _pull_recent(self, name: TreeName, leaves: bytes) -> Steps[bytes]:
         """Merge the items that either side wrote lately; return the leaves that need a scan."""
-        rows = self._trees.read_recent_rows(name, unpack_leaves(leaves))
+        rows = self._pack_rows(self._trees.read_recent_rows(name, unpack_leaves(leaves)))
         page = yield from self._pull_items(name, leaves, ItemKey(b""), ItemKey(b""), rows)
         yield from self._fetch(name, page.headers)
         leaves = yield from self._compare_leaves(name, leaves, {})
@@ -387,6 +393,7 @@ class Puller:
         while not self._trees.load_leaves(count_leaves(leaves), after, until):
             yield Pause(PREFETCH_RETRY_MS)
         rows, end = list_rows(self._trees, name, leaves, after, until)
+        rows = self._pack_rows(rows)
         page = yield from self._pull_items(name, leaves, after, end, rows)
         if page.upto <= after or page.losses.get(name[0]) == UNAVAILABLE:
             self.failed.add(name)
@@ -399,8 +406,8 @@ class Puller:
     def _pull_items(
         self, name: TreeName, leaves: bytes, after: ItemKey, upto: ItemKey, rows: Rows
     ) -> Steps[PulledItems]:
-        """Request and merge the items in a range that are not among the local `rows`."""
-        held = b"".join(self._pack_item(*row) for row in rows)
+        """Request and merge the items in a range that are not among the packed local `rows`."""
+        held = b"".join(item for _, item in rows)
         is_full = self._trees.refusal() == DISK_FULL
         header = self._host.build_header(PULL_ITEMS, self.peer)
         page = yield from self._merge(
@@ -408,6 +415,10 @@ class Puller:
         )
         self._host.metrics.keys_compared += len(rows) + len(page.items)
         return page
+
+    def _pack_rows(self, rows: Rows) -> Rows:
+        """Replace each record by its `ITEM`, so that a waiting task holds no page of values."""
+        return [(key, self._pack_item(key, record)) for key, record in rows]
 
     def _pack_item(self, key: ItemKey, record: bytes) -> bytes:
         return pack_item(key, record)
@@ -444,7 +455,9 @@ class Puller:
             mine = EMPTY_RECORD
         if supersedes(mine, strip_payloads(theirs)):
             return False
-        is_full = self._trees.refusal() == DISK_FULL and not self._trees.may_unblock_gc(name[0])
+        is_full = self._trees.refusal() == DISK_FULL and (
+            not self._trees.may_unblock_gc(name[0]) or name in self._trees.list_paused()
+        )
         if is_full and adds_values(mine, theirs):
             self.failed.add(name)
             return False

@@ -76,6 +76,12 @@ class RecordPasses(Passes):
             return due_ms
         return self._refusals_ms if due_ms is None else min(due_ms, self._refusals_ms)
 
+    def tables_changed(self) -> None:
+        """In a session, a peer reports no differences below the root of a tree that it rebuilds."""
+        for peer, running in self._running.items():
+            if isinstance(running.puller, SessionPuller):
+                running.puller.failed.update(self._agendas[peer].names)
+
     def delete_collected(
         self, peer: NodeId, name: TreeName, rows: Iterable[tuple[ItemKey, bytes]]
     ) -> None:

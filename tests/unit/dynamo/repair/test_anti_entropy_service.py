@@ -4,6 +4,7 @@ import pytest
 from anti_entropy_replicas import TIMING, AntiEntropyReplicas
 from records import record
 
+from dynamo.config import TableConfig
 from dynamo.merkle.tree import ROOT
 from dynamo.messages.anti_entropy import (
     ANTI_ENTROPY_REQUEST,
@@ -22,8 +23,8 @@ from dynamo.messages.events import Send
 from dynamo.messages.kv import ReplicaPage, StatusResponse
 from dynamo.messages.passes import ComparePass, PulledItems
 from dynamo.model.keys import partition_bounds
-from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.ports import BARRIER
+from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.ports import BARRIER, DISK_FULL
 from dynamo.protocol import PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.records.codec import decode_record
 from dynamo.repair.anti_entropy import older_releases
@@ -473,3 +474,52 @@ def test_a_node_that_stalls_during_a_backlog_still_serves_its_peers() -> None:
     world["n2"].engine.refusal = lambda: "memory full"
     world.pass_ms(TIMING.exchange_interval_ms)
     assert world.key(b"only on n2") in world.held("n1")
+
+
+def has_merged(world: AntiEntropyReplicas, key: bytes) -> bool:
+    """Return whether n1's copies report would confirm the key's partition against n2."""
+    return world["n1"].passes.state.in_sync.merged_ms(world["n2"].name, world.tree_of(key)) > 0
+
+
+@with_each_release
+def test_a_tree_that_the_peer_rebuilds_during_a_pass_is_not_confirmed(protocol: int) -> None:
+    world = AntiEntropyReplicas(partitions=1)
+    world.put_everywhere(KEYS)
+    world.put("n2", KEYS[0], 2)
+    world["n2"].exchange.pace(PAUSE_MS / FOLLOW_UP_MS)
+    linked(world, protocol).pass_ms(FOLLOW_UP_MS + 1.5 * TIMING.repair_delay_ms)
+    tables = tuple(TableConfig(f"t{id}", TableId(id), 2, 1, 1) for id in (1, 2))
+    for owner in world.owners.values():
+        owner.trees.set_tables(tables)
+        owner.passes.tables_changed()
+    world["n2"].trees.forest.clear(PartitionId(0))  # its scan takes longer than n1's
+    world.pass_ms(RETRY_MS)
+    assert world.held("n1")[world.key(KEYS[0])] == record(1)
+    assert not has_merged(world, KEYS[0])
+    assert_converges(world)
+
+
+@with_each_release
+def test_an_empty_tree_takes_nothing_from_a_rebuilding_peer(protocol: int) -> None:
+    """The peer's disk may have been reverted to before a delete."""
+    world = AntiEntropyReplicas(partitions=1)
+    world.put("n2", KEYS[0])
+    world["n2"].ready.clear()
+    linked(world, protocol).pass_ms(2 * FOLLOW_UP_MS)
+    assert world.held("n1") == {}
+    assert not has_merged(world, KEYS[0])
+
+
+def test_a_tree_that_is_paused_during_its_last_page_does_not_match() -> None:
+    world = AntiEntropyReplicas(partitions=1)
+    for key in KEYS[: 2 * RECORDS_AT_ONCE]:
+        world.put("n2", key)
+    owner = linked(world)["n1"]
+    while not world.held("n1"):
+        world.pass_ms(PAUSE_MS)
+    owner.engine.refusal, owner.engine.has_repair_reserve = lambda: DISK_FULL, lambda: True
+    owner.trees.gc_repairs_through, owner.replica.may_unblock_gc = 0, owner.trees.may_unblock_gc
+    owner.trees.list_paused, owner.replica.is_paused = owner.trees.names, lambda key: True
+    world.pass_ms(RETRY_MS)
+    assert len(world.held("n1")) == RECORDS_AT_ONCE
+    assert not world.in_sync("n1")
