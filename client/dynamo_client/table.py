@@ -21,7 +21,7 @@ from dynamo.model.system_tables import describe_direct_write
 from dynamo.model.types import TableId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.retries import late_after
-from dynamo.records.codec import parse_context
+from dynamo.records.codec import covers_values, parse_context
 from dynamo.records.expiry_times import NEVER
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
@@ -274,7 +274,8 @@ class Table(Generic[V, Current]):
         if context is None:
             found = await operations.get(handle, key, sort_key, None, time_limit)
             context = found.context
-            if not found.found:
+            # An emptied document keeps its expiry until it is deleted.
+            if not found.found and not (self._documents and covers_values(context)):
                 return context
         return await operations.put(handle, key, sort_key, REMOVED, context, w, time_limit)
 

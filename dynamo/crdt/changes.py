@@ -45,6 +45,14 @@ def is_counter_change(change: Change) -> bool:
     return isinstance(change, Entry) and change.kind is Kind.COUNTER
 
 
+def adds_entry(payload: bytes) -> bool:
+    """Return whether a request's payload is valid and has more than removals."""
+    try:
+        return any(isinstance(change, Entry) for change in decode_changes(payload))
+    except InvalidRequest:
+        return False
+
+
 def increments_counter(payload: bytes) -> bool:
     """Return whether a request's payload is valid and increments any counter."""
     try:

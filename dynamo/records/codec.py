@@ -256,6 +256,11 @@ def parse_context(context: bytes) -> CausalContext:
     return CausalContext(history, stamp, operations)
 
 
+def covers_values(context: bytes) -> bool:
+    """Return whether a reader's context covers any value, even a hidden one such as a marker."""
+    return bool(context) and parse_context(context).stamp > 0
+
+
 def _validate_history(history: History) -> None:
     """Raise InvalidContext for a history that would break interval arithmetic."""
     vector, gaps = history

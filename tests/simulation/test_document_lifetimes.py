@@ -22,11 +22,14 @@ from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.ring import isolation
 from dynamo.testing.cluster.network import DIALER
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
+from dynamo_client.backups.restoring import plain_values
+from dynamo_client.transfer.rows import Row
 
 pytestmark = pytest.mark.slow
 
 CARTS = TableConfig("carts", TableId(1), 3, 1, 3, "crdt", ttl="2s")
 """With W=N, a touch reads only one owner."""
+WITHOUT_TTL = TableConfig("carts", TableId(1), 3, 1, 3, "crdt")
 QUICK = replace(TIMING, skew_ms_max=100, exchange_interval_ms=300, tombstone_age_ms=500)
 FIVE = ScenarioConfig(nodes=5, spares=0, partitions=16, tables=(CARTS,), timing=QUICK)
 KEY, LEASE_MS, HOUR_MS = b"cart", 3000, 3_600_000
@@ -184,6 +187,48 @@ def test_an_emptied_document_is_hidden_and_then_collected(ttl_ms):
         assert carts.count() == 0
 
     run(scenario)
+
+
+@pytest.mark.parametrize("how", ["deleted", "emptied without a TTL"])
+def test_a_reused_document_gets_its_own_ttl(how):
+    async def scenario(simulation, db):
+        table = db.table("carts")
+        await table.map(KEY, ttl="1h" if how == "deleted" else "1s").counter("apples").add(1)
+        await table.map(KEY).remove("apples")
+        if how == "deleted":
+            await table.delete(KEY)
+        await table.map(KEY, ttl="1s").counter("pears").add(1)
+        await simulation.passing(1500)
+        assert not (await table.get(KEY)).found
+
+    timing = replace(QUICK, tombstone_age_ms=HOUR_MS)
+    Simulation(0, FIVE._replace(tables=(WITHOUT_TTL,), timing=timing)).run(scenario)
+
+
+def test_a_restore_over_a_document_sets_the_saved_expiry():
+    async def scenario(carts):
+        await carts.add(carts.near, "apples", ttl_ms=HOUR_MS)
+        payloads = (await carts.ask(carts.near, Get, GET, 3, True, False)).payloads
+        await plain_values._write_document(carts.db, "carts", Row(KEY, b"", payloads, (1000,)), 0)
+        await carts.expect("apples")
+        await carts.wait(1500)
+        assert not (await carts.db.table("carts").get(KEY)).found
+
+    run(scenario)
+
+
+def test_a_permanent_document_is_collected_if_emptied_after_its_markers_expired():
+    async def scenario(carts):
+        table = carts.db.table("carts")
+        await table.map(KEY, ttl="1s").counter("apples").add(1)
+        await table.map(KEY).counter("apples").add(1)
+        await carts.wait(4000)
+        assert await table.map(KEY).counter("apples").get() == 2
+        await table.map(KEY).remove("apples")
+        await carts.wait(5000)
+        assert carts.count() == 0
+
+    run(scenario, shape=FIVE._replace(tables=(WITHOUT_TTL,)))
 
 
 @pytest.mark.parametrize("fault", ["death", "death of two workers", "partition", "ring change"])

@@ -21,7 +21,7 @@ from dynamo.coordination.writes.documents import (
 )
 from dynamo.coordination.writes.lease import check_lease
 from dynamo.coordination.writes.record_cache import CachedRecord
-from dynamo.crdt.changes import increments_counter
+from dynamo.crdt.changes import adds_entry, increments_counter
 from dynamo.crdt.entries import Removal, decode_changes
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
 from dynamo.messages.kv import OutcomeRequest, Put
@@ -425,7 +425,11 @@ def _apply_put(
         seems_expired = 0 < find_last_expiry_ms(record) <= expiry.after_ms
         if seems_expired and not state.peers.clocks.is_checked():
             return _EXPIRY_UNCHECKED  # a new generation would discard the entries
-        if state.protocol >= PROTOCOL_14 and _changes_lifetime(table, request, record):
+        # A removal without any TTL leaves the markers, or the next entry would inherit the default.
+        is_marked = bool(
+            table.ttl_ms or request.ttl_ms or (record.expiries and adds_entry(payload))
+        )
+        if is_marked and state.protocol >= PROTOCOL_14:
             default_ms = max(table.ttl_ms or state.timing.tombstone_age_ms, 1)
             finite = (
                 expiry

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from dynamo.crdt.documents import list_crdts
-from dynamo.crdt.entries import CHANGES_MAX, Entry, Kind, Removal, encode_changes
+from dynamo.crdt.entries import CHANGES_MAX, Entry, Kind, encode_changes
 from dynamo.errors import InvalidRequest, Unavailable
 from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.types import ItemKey
@@ -118,11 +118,11 @@ async def _insert_in_batches(db: Database, name: str, rows: list[Row], now_ms: i
 
 
 async def _write_document(db: Database, name: str, row: Row, now_ms: int) -> None:
-    """Clear the document first, so that a repeated restore does not add to its counters."""
+    """Delete the document first, so that neither its counters nor its expiry carry over."""
     ttl = compute_ttl(max(row.expiries_ms, default=NEVER), now_ms)
     table = db.table(name, RAW)
     root = table.map(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS, ttl=ttl)
-    await root.document.remove(Removal(()))
+    await table.delete(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS)
     entries = _list_entries(row.payloads)
     view = db.view()
     size = view.table(name).value_bytes_max or view.limits.value_bytes_max

@@ -7,6 +7,7 @@ import typer
 from dynamo.codecs.json_view import format_value
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.json_files import parse_json
+from dynamo.records.codec import covers_values
 from dynamo.table_model import DynamoDBModel, TableModel
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands import strong
@@ -247,13 +248,16 @@ async def _delete(
         return await strong.delete(db, target, if_version)
     _reject_if_version(target, if_version)
     table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
+    rule = db.view().table(target.table).conflict_rule
     # Without a context, a delete removes only a last-write-wins value.
-    if blind and (rule := db.view().table(target.table).conflict_rule) != "lww":
+    if blind and rule != "lww":
         raise InvalidRequest(f"a blind delete removes nothing from a {rule} table; omit --blind")
     if context is None and not blind:
         item = await table.get(target.key, sort_key=target.sort_key)
         context = item.context
         if not item.found:
+            if rule == "crdt" and covers_values(context):  # end an emptied document's expiry
+                await table.delete(target.key, context, sort_key=target.sort_key, w=w)
             report = {
                 **target.as_json(),
                 "outcome": "not found",

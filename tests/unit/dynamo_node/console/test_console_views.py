@@ -6,9 +6,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.config import TableConfig
+from dynamo.crdt.entries import Entry, Kind, encode_change
 from dynamo.health.reports import SAMPLE_INTERVAL_MS, TrafficSample
 from dynamo.metrics import LATENCY_BOUNDS_MS
+from dynamo.model.causal_history import Dot
 from dynamo.records.codec import encode_record
+from dynamo.records.markers import build_marker_id
 from dynamo.records.record import (
     EMPTY_CONTEXT,
     EMPTY_RECORD,
@@ -55,6 +58,22 @@ def test_only_new_samples_are_requested_and_old_ones_are_dropped() -> None:
     later_ms = NOW_MS + (SAMPLES_MAX + 1) * SAMPLE_INTERVAL_MS
     log.add("n1", [], later_ms, later_ms)
     assert not any(log.points(NOW_MS))
+
+
+def test_a_document_that_a_marker_keeps_alive_is_missing_from_an_empty_replica() -> None:
+    line = encode_change(Entry(("apples",), Kind.COUNTER, 1))
+    entry = Value("n1/a", 1, 1, operation_id(1, 1, 1), line)
+    marker = Value("n1/a", 2, 1, build_marker_id(Dot("n1/a", 2), is_anchor=True), None)
+    record = EMPTY_RECORD._replace(
+        history=EMPTY_RECORD.history.with_dot("n1/a", 2, 0),
+        values=(entry, marker),
+        expiries={marker.operation: 900, entry.operation: 100},
+    )
+    copies = ReplicaCopy("n1", True, encode_record(record)), ReplicaCopy("n2", True, None)
+    table = TableConfig("cart", 1, conflict_rule="crdt")
+    item = compare_replicas(ItemCopies(0, (), RetryWindow(64, 1000), copies), table, 500)
+    assert [each.state for each in item.replicas] == ["current", "missing"]
+    assert [each.expires_ms for each in item.siblings] == [900]
 
 
 def test_replicas_are_compared_with_their_merge() -> None:

@@ -9,7 +9,7 @@ from dynamo.errors import CorruptData
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.types import NodeId
 from dynamo.records.codec import decode_document_value, decode_record, live_payloads
-from dynamo.records.expiry import live_values, strip_expired
+from dynamo.records.expiry import align_expiries, live_values, strip_expired
 from dynamo.records.record import EMPTY_RECORD, Record, merge
 from dynamo.strong.acceptor_store import ONLY_COPIED
 from dynamo.strong.register import decode_register
@@ -63,6 +63,9 @@ def compare_replicas(item: ItemCopies, table: TableConfig, now_ms: int) -> ItemS
             copies.append(copy._replace(problem=str(error)))
     join = partial(merge, rule=table.conflict_rule, window=item.window)
     merged = reduce(join, records.values(), EMPTY_RECORD)
+    if table.conflict_rule == "crdt":  # an entry lives as long as its generation
+        merged = align_expiries(merged)
+        records = {node: align_expiries(record) for node, record in records.items()}
     replicas = [_compare(copy, records.get(copy.node), merged, now_ms) for copy in copies]
     fields = []
     if table.conflict_rule == "crdt":
