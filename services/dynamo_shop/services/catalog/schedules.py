@@ -135,9 +135,9 @@ class PriceSchedules:
     ) -> AsyncIterator[None]:
         """Write the products within this context, so that a sale price never lacks its end.
 
-        `edited` has their former prices. Until the context ends, a cancelled schedule stays, and
-        one that replaces another applies to the former price too. Timers precede their schedule,
-        so another product's equal schedule needs no write.
+        `edited` has their former prices. Until the context ends, a running sale keeps its end, and
+        a schedule that replaces another applies to the former price too. Timers precede their
+        schedule, so another product's equal schedule needs no write.
         """
         items = await read_batch(self._table, ids, None, deadline)
         written_ms = self._wall_ms() + round(deadline.left_ms())
@@ -155,7 +155,11 @@ class PriceSchedules:
         async def delete(id: str) -> None:
             await self._table.delete(id, timeout_ms=deadline.left_ms())
 
+        ended = [id for id in ids if items[id].values and id not in schedules]
+        last_prices = {id: _from_value(items[id].values[0]).changes[-1][1] for id in ended}
+        running = [id for id in ended if id in edited and edited[id] != last_prices[id]]
         try:
+            await for_each(sorted({*ended} - {*running}), delete, WRITE_CONCURRENCY)
             await self.timers.set_all(dues_ms, deadline)
             await write_batch(self._table, writes, deadline)
             self.forget(*ids)
@@ -163,8 +167,7 @@ class PriceSchedules:
             stored = await read_batch(self._table, interim, None, deadline) if interim else {}
             writes = [Write(id, _as_value(schedules[id]), stored[id].context) for id in interim]
             await write_batch(self._table, writes, deadline)
-            ended = [id for id in ids if items[id].values and id not in schedules]
-            await for_each(ended, delete, WRITE_CONCURRENCY)
+            await for_each(running, delete, WRITE_CONCURRENCY)
         finally:
             self.forget(*ids)
 
