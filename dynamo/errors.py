@@ -26,6 +26,19 @@ class DynamoError(Exception):
         return _restore_error, (type(self), self.args), self.__dict__
 
 
+def reraise_interrupt(error: Exception) -> None:
+    """Raise a caught error again if it came from a signal handler, and so not from the data.
+
+    A handler is recognized by its argument: the frame that it interrupted, which is its caller.
+    """
+    trace = error.__traceback__
+    while trace and (trace := trace.tb_next):
+        if (caller := trace.tb_frame.f_back) is not None:
+            for value in trace.tb_frame.f_locals.values():
+                if caller is (value[-1] if type(value) is tuple and value else value):
+                    raise error
+
+
 def _restore_error(error_type: type[DynamoError], args: tuple[object, ...]) -> DynamoError:
     error = error_type.__new__(error_type)
     error.args = args

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeAlias
 
 from dynamo.codecs.codec import V
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.model.table_config import TableConfig
 from dynamo_client._requests.callbacks import call_and_await
 from dynamo_client.item import Item
@@ -77,6 +77,7 @@ class MergingDecoder:
         try:
             self._result = [await _apply(self._merge, self._decode(payloads))]
         except Exception as error:
+            reraise_interrupt(error)
             self._result = error
         self._prepared = payloads
 

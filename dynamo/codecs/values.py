@@ -8,7 +8,7 @@ import msgpack
 
 from dynamo.codecs.codec import Codec as Codec
 from dynamo.codecs.extension_types import pack_extension, unpack_extension
-from dynamo.errors import CannotDecode, CannotEncode
+from dynamo.errors import CannotDecode, CannotEncode, reraise_interrupt
 
 
 def encode_value(codec: Codec, value: Any) -> bytes:
@@ -16,6 +16,7 @@ def encode_value(codec: Codec, value: Any) -> bytes:
     try:
         payload = cast(Any, codec.encode)(value)  # a user's codec may return any type
     except Exception as error:
+        reraise_interrupt(error)
         raise CannotEncode(f"{codec.name} cannot write the value: {error}") from error
     if type(payload) is not bytes:
         raise CannotEncode(f"{codec.name} encoded the value as {type(payload).__name__}, not bytes")
@@ -29,6 +30,7 @@ def decode_value(codec: Codec, payload: bytes) -> Any:
     try:
         return codec.decode(payload)
     except Exception as error:
+        reraise_interrupt(error)
         message = f"the stored value was not written with {codec.name}: {error}"
         raise CannotDecode(message) from error
 

@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeAlias
 
 import msgpack
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, reraise_interrupt
 
 DEPTH_MAX = 8
 """The maximum nesting of maps."""
@@ -114,6 +114,7 @@ def decode_change(payload: bytes) -> Change:
             *path, number, content = parts
             change = Entry(tuple(path), Kind(number), content)
     except Exception as error:
+        reraise_interrupt(error)
         raise InvalidRequest(f"the value is not a document change: {error}") from None
     if encode_change(change) != payload:
         raise InvalidRequest("the document change must use the shortest msgpack encoding")
@@ -134,7 +135,8 @@ def decode_changes(payload: bytes) -> tuple[Change, ...]:
     try:
         several = msgpack.unpackb(payload, use_list=False)
         is_single = type(several[0]) is not bytes
-    except Exception:
+    except Exception as error:
+        reraise_interrupt(error)
         is_single = True  # decoding it below reports the error
     if is_single:
         return (decode_change(payload),)

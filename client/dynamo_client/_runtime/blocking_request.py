@@ -70,10 +70,9 @@ class BlockingRequest:
         self._awaited.add_done_callback(self._finish_task)
 
     def _finish_task(self, task: Any) -> None:
-        try:
+        self._error = Closed(WAS_CLOSED) if task.cancelled() else task.exception()
+        if self._error is None:
             self._value = task.result()
-        except BaseException as error:
-            self.fail(error)
         self.wake()
 
     def fail(self, error: BaseException) -> None:

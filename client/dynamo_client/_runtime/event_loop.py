@@ -74,6 +74,9 @@ class SelectorProxy(selectors.BaseSelector):
     def unregister(self, fileobj: Any) -> selectors.SelectorKey:
         return self._selector.unregister(fileobj)
 
+    def modify(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
+        return self._selector.modify(fileobj, events, data)
+
     def get_map(self) -> Mapping[Any, selectors.SelectorKey]:
         return self._selector.get_map()
 

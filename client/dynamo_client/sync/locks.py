@@ -1,6 +1,7 @@
 """The blocking interface to `dynamo_client.locks`."""
 
 import os
+from contextlib import suppress
 from types import TracebackType
 from typing import Self
 
@@ -47,7 +48,7 @@ class Lock:
         except DynamoError:
             raise
         except BaseException:  # an interrupt may arrive just after the lock was taken
-            self._caller.schedule(self._lock._start_undo)
+            self._undo()
             raise
         return self
 
@@ -66,6 +67,12 @@ class Lock:
             self._lock._lose("its connection was closed")
             lost = self._lock._build_loss()
         except BaseException:
-            self._caller.schedule(self._lock._start_undo)
+            self._undo()
             raise
         locks.report_loss(lost, error)
+
+    def _undo(self) -> None:
+        """Release the lock before an interrupt propagates, because it may close the client."""
+        self._caller.schedule(self._lock._start_undo)
+        with suppress(Closed):
+            self._caller.wait(self._lock._release)

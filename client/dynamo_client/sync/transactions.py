@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Never, Self, TypeVar
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.transactions.errors import TransactionConflict
 from dynamo.transactions.schema import (
     BackfillProgress,
@@ -181,7 +181,8 @@ class Transactions:
             transaction = Transaction(self._connector, timeout_ms)
             try:
                 result = fn(transaction)
-            except Exception:
+            except Exception as error:
+                reraise_interrupt(error)
                 if call(transaction._buffer._is_current):
                     raise
             else:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from dynamo.codecs.values import MSGPACK, encode_value
 from dynamo.dynamodb.stored_items import Checked
-from dynamo.errors import InvalidRequest, Unavailable
+from dynamo.errors import InvalidRequest, Unavailable, reraise_interrupt
 from dynamo.model.transactional_regions import Regions
 from dynamo.operations.key_locks import KeyLocks
 from dynamo.transactions.engine.background import run_all
@@ -311,6 +311,7 @@ def _propose(target: Target, fn: Update, old: bytes | None) -> _Proposal:
             return _Proposal(Change(item, "check", etag=etag), old)
         new = encode(value.value if type(value) in (Checked, Unchecked) else value)
     except Exception as error:
+        reraise_interrupt(error)
         return _Proposal(Change(item, "check", etag=_NO_ETAG), old, error)
     return _Proposal(Change(item, "put" if new else "delete", new, etag), old)
 

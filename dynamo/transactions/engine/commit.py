@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from dynamo.errors import InvalidRequest, OutcomeUnknown, UnknownTable
+from dynamo.errors import DynamoError, InvalidRequest, OutcomeUnknown, UnknownTable
 from dynamo.transactions.engine import edits
 from dynamo.transactions.engine.background import TIMEOUT_MS, run_all
 from dynamo.transactions.engine.catalog import COMMITS, ItemLocation, TableRef
@@ -187,12 +187,13 @@ class _Attempt:
         engine.recovery.in_progress.add(self._id)
         try:
             results[self._primary_at] = await self._commit(intent, mark, retired)
-        except (OutcomeUnknown, asyncio.CancelledError):
-            engine.background.start(self._recover(intent))
-            raise
-        except Exception:
-            engine.recovery.in_progress.discard(self._id)
-            self._roll_back()
+        except (Exception, asyncio.CancelledError) as error:
+            is_expected = isinstance(error, _Failed | _Committed | DynamoError)
+            if is_expected and not isinstance(error, OutcomeUnknown):
+                engine.recovery.in_progress.discard(self._id)
+                self._roll_back()
+            else:  # the commit may have been applied
+                engine.background.start(self._recover(intent))
             raise
         applied, receipt = self._release(is_committed=True), engine.receipts.add(mark)
         engine.background.start(self._finish(mark, applied, receipt))

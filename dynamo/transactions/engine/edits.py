@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from dynamo.dynamodb.stored_items import Checked
-from dynamo.errors import Code, Failure, InvalidRequest
+from dynamo.errors import Code, Failure, InvalidRequest, reraise_interrupt
 from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.engine.catalog import ItemLocation, OpenTable, TableRef
 from dynamo.transactions.expiry import check_expiry, has_expired
@@ -136,6 +136,7 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
         for index in () if is_unchecked else item.table.indexes.values():
             index.check_change(old, new)
     except Exception as error:
+        reraise_interrupt(error)
         raise UpdateRejected(error) from None
     return Proposal(image, _assign_rows(store, item, envelope, old, new))
 

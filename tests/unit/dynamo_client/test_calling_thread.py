@@ -8,7 +8,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from inspect import getmembers, isfunction
 from typing import Any
@@ -16,9 +16,12 @@ from typing import Any
 import pytest
 from interrupts import interrupt_at
 
+from dynamo.transactions.engine.commit import _Attempt
 from dynamo.util.build import BUILD
 from dynamo_client import sync
 from dynamo_client._runtime.blocking_request import BlockingRequest
+from dynamo_client._runtime.loop_thread import LoopThread
+from dynamo_client.locks import Lock
 from dynamo_node import ThreadedCluster
 
 pytestmark = [
@@ -271,3 +274,81 @@ def test_an_interrupt_spares_later_requests_and_a_watch(
     assert x == y
     db.close()
     gc.collect()  # coroutines that were interrupted before they began warn here, not later
+
+
+@contextmanager
+def signal_in(function: Any, error: type[BaseException]) -> Iterator[list[str]]:
+    """Run a raising signal handler when this thread next enters a function, and list that entry."""
+    entries: list[str] = []
+
+    def handle(*_: object) -> None:
+        raise error
+
+    def profile(frame: Any, event: str, _: object) -> None:
+        if event == "call" and frame.f_code is function.__code__:
+            entries.append(event)
+            signal.raise_signal(signal.SIGUSR1)
+
+    previous = signal.signal(signal.SIGUSR1, handle)
+    sys.setprofile(profile)
+    try:
+        yield entries
+    finally:
+        sys.setprofile(None)
+        signal.signal(signal.SIGUSR1, previous)
+
+
+@pytest.mark.parametrize("name", ["plain", "strong", "items"])
+@pytest.mark.parametrize(("method", "function"), [("batch_get", "decode"), ("batch_put", "encode")])
+def test_a_signal_handlers_error_is_not_an_items_error(
+    db: Any, is_stepped: Any, name: str, method: str, function: str
+) -> None:
+    request = partial(TABLE_CALLS[method], SUBJECTS[name](db))
+    convert = getattr(sync.MSGPACK, function)
+    request()
+    for _ in range(ATTEMPTS):
+        is_stepped(bool)
+        with suppress(TimeoutError), signal_in(convert, TimeoutError) as entries:
+            request()
+            assert not entries, "the handler's error was discarded"
+        if entries:
+            return
+    pytest.fail("the request never ran in this thread")
+
+
+def test_ctrl_c_that_closes_the_client_frees_a_lock(db: Any, seeds: str, monkeypatch: Any) -> None:
+    delete = Lock._delete
+
+    async def delete_late(lock: Lock) -> None:
+        for key in KEYS:
+            await lock._table.get(key, sort_key=b"")
+        await delete(lock)
+
+    def run_program() -> None:
+        with (
+            sync.connect(seeds) as own,
+            ExitStack() as stack,
+            own.strong("ledger").lock("last", ttl="1h"),
+        ):
+            stack.enter_context(signal_in(LoopThread.call, KeyboardInterrupt))
+
+    monkeypatch.setattr(Lock, "_delete", delete_late)
+    with pytest.raises(KeyboardInterrupt):
+        run_program()
+    assert not db.strong("ledger").get("last")
+
+
+def test_a_foreign_error_after_a_commit_does_not_undo_a_part(db: Any, monkeypatch: Any) -> None:
+    """Job runners raise their time limits in worker threads, which run the commit."""
+    commit = _Attempt._commit
+
+    async def commit_and_fail(*arguments: Any) -> None:
+        await commit(*arguments)
+        raise TimeoutError
+
+    monkeypatch.setattr(_Attempt, "_commit", commit_and_fail)
+    table = db.transactions.table("items")
+    with pytest.raises(TimeoutError):
+        db.transactions.write([(table, key, lambda _: 1) for key in "pq"])
+    db.transactions.flush()
+    assert table.batch_get(["p", "q"]) == [1, 1]
