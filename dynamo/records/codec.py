@@ -20,7 +20,7 @@ import mmh3
 import msgpack
 from msgspec.msgpack import Encoder
 
-from dynamo.errors import CorruptData, InvalidContext
+from dynamo.errors import CorruptData, InvalidContext, reraise_interrupt
 from dynamo.model.causal_history import COUNTER_INFINITY, NO_GAPS, History
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import ItemKey, OperationId
@@ -122,6 +122,7 @@ def decode_record(data: bytes) -> Record:
     except CorruptData:
         raise
     except Exception as error:
+        reraise_interrupt(error)
         raise CorruptData(f"record cannot be decoded: {error}") from error
     if data[MARK_AT : MARK_AT + MARK_BYTES] != mark:
         raise CorruptData("the record's version mark is at the wrong offset")
@@ -200,6 +201,7 @@ def decode_document_value(payload: bytes) -> Value:
     try:
         value = Value._make(_unpack(payload, use_list=False))
     except Exception as error:
+        reraise_interrupt(error)
         raise CorruptData(f"cannot decode a document entry: {error}") from None
     if not has_types(value, _VALUE, _TOMBSTONE):
         raise CorruptData("cannot decode a document entry: wrong field types")
@@ -248,6 +250,7 @@ def parse_context(context: bytes) -> CausalContext:
     try:
         vector, gaps, stamp, operations = _unpack(body[5:], use_list=False, strict_map_key=False)
     except Exception as error:
+        reraise_interrupt(error)
         raise InvalidContext(_MALFORMED_CONTEXT) from error
     history = History(vector, gaps or NO_GAPS)
     _validate_history(history)

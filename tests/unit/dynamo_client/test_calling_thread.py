@@ -305,6 +305,7 @@ def test_a_signal_handlers_error_is_not_an_items_error(
 ) -> None:
     request = partial(TABLE_CALLS[method], SUBJECTS[name](db))
     convert = getattr(sync.MSGPACK, function)
+    SUBJECTS[name](db).put("b", 255)  # like a timestamp, it has no shortcut past the codec
     request()
     for _ in range(ATTEMPTS):
         is_stepped(bool)
