@@ -13,13 +13,13 @@ import pytest
 from backup_checks import back_up_and_restore, content, dynamo, numbers, one_node
 from botocore.exceptions import BotoCoreError, ClientError
 from cluster_process import until
-from fake_s3 import CUT, FLIP, FakeS3, fake_s3, point_boto3_at
+from fake_s3 import CUT, DROP, FLIP, FakeS3, fake_s3, point_boto3_at
 from recovery_simulation import archiving
 
 from dynamo.encryption.key_file import create_key_file
 from dynamo.process.child import ChildProcess, tie_to_parent
 from dynamo_client import Database, backups
-from dynamo_client.backups.repository import streams
+from dynamo_client.backups.repository import s3, streams
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.locations import open_location
@@ -43,6 +43,21 @@ def bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeS3]:
     monkeypatch.setattr(boto3, "Session", lambda: session)
     with fake_s3(monkeypatch) as bucket:
         yield bucket
+
+
+@pytest.mark.parametrize("fault", ["SlowDown", DROP])
+def test_an_upload_outlasts_a_brief_outage(
+    bucket: FakeS3, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    monkeypatch.setattr(s3, "UPLOAD_PAUSES_S", (0.001,) * 5)
+    location, faults = open_location(PLACE), [fault] * 5
+    bucket.fault = lambda method, key: faults.pop() if faults else None
+    location.write("file", b"content")
+    assert location.read("file") == b"content"
+    for lasting in [fault] * 6, ["AccessDenied"]:
+        faults += lasting
+        with pytest.raises(LocationError):
+            location.write("other", b"content")
 
 
 async def test_broken_downloads_are_repeated(bucket: FakeS3, db: Database) -> None:

@@ -14,6 +14,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import pytest
 
 CUT, FLIP = "cut the body", "flip a bit of the body"
+DROP = "close the connection"
 PAGE_KEYS = 7
 
 
@@ -31,7 +32,7 @@ class FakeS3:
         self.is_versioned = self.is_locked = False
         self.archived: set[str] = set()
         self.fault: Callable[[str, str], str | None] = lambda method, key: None
-        """Returns CUT, FLIP or the code of an error for a request."""
+        """Returns CUT, DROP, FLIP or the code of an error for a request."""
         self._numbers, self._lock = count(), threading.Lock()
 
     def current(self) -> dict[str, bytes]:
@@ -48,9 +49,12 @@ class FakeS3:
         query = {name: values[0] for name, values in parse_qs(url.query, True).items()}
         body = request.rfile.read(int(request.headers.get("Content-Length", 0)))
         fault = self.fault(request.command, key)
+        if fault == DROP:
+            request.close_connection = True
+            return
         with self._lock:
             if fault not in (None, CUT, FLIP):
-                status, content = _build_error(403, fault)
+                status, content = _build_error(503 if fault == "SlowDown" else 403, fault)
             elif request.command == "PUT":
                 status, content = self._put(key, body, request.headers.get("Content-MD5"))
             elif request.command == "DELETE":

@@ -10,7 +10,8 @@ from typing import Any
 
 import boto3
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError
+from botocore.exceptions import ConnectionError as ConnectError
 from urllib3.exceptions import HTTPError
 
 from dynamo.errors import InvalidRequest
@@ -23,6 +24,9 @@ from dynamo_client.backups.repository.files import (
 
 DOWNLOAD_ATTEMPTS = 5
 """botocore retries a request, with backoff, only until it has the response's headers."""
+UPLOAD_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 15.0)
+"""Between the attempts of an upload, whose failure costs a whole backup or export. botocore alone
+gives up within 3 s."""
 
 _AFTER_DIGITS = ":"
 _ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")
@@ -153,4 +157,18 @@ def create_client() -> Any:
         for option in ("request_checksum_calculation", "response_checksum_validation")
     }
     config = Config(connect_timeout=10, read_timeout=30, retries={"mode": "standard"}, **checksums)
-    return boto3.Session().client("s3", config=config)
+    client = boto3.Session().client("s3", config=config)
+    if not os.environ.get("AWS_MAX_ATTEMPTS"):
+        client.meta.events.register("needs-retry.s3.PutObject", _choose_upload_pause_s)
+    return client
+
+
+def _choose_upload_pause_s(
+    attempts: int, response: Any, caught_exception: Exception | None, **_: Any
+) -> float | None:
+    """Return the pause before the next attempt, or None to leave the decision to botocore."""
+    if response is None:
+        is_outage = isinstance(caught_exception, ConnectError | HTTPClientError)
+    else:
+        is_outage = response[0].status_code in (429, 500, 502, 503, 504)
+    return UPLOAD_PAUSES_S[attempts - 1] if is_outage and attempts <= len(UPLOAD_PAUSES_S) else None
