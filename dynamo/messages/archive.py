@@ -22,6 +22,17 @@ RENEW, HOLD, MARK, RESUME = range(4)
 """The steps of `MarkLog`. A restore point takes all four if there are transactional tables."""
 
 
+def join_stream(name: str, lease: str) -> str:
+    """Return the `stream` of a position that was offered under `lease`. It needs protocol 14."""
+    return f"{name}#{lease}" if lease else name
+
+
+def split_stream(stream: str) -> tuple[str, str]:
+    """Return the log's name, and the lease or an empty string."""
+    name, _, lease = stream.partition("#")
+    return name, lease
+
+
 def _has_short_names(raw: tuple[Any, ...]) -> bool:
     return 0 < len(raw[2]) <= NAME_CHARS_MAX and len(raw[3]) <= 64
 
@@ -81,7 +92,8 @@ class LogPosition(NamedTuple):
     """Every write that the node has acknowledged is in the groups of `stream` up to `position`.
 
     `archiver` holds the lease, if anyone does. `was_held` tells whether its hold had lasted until
-    this request. `policy` changes whenever the users and roles do.
+    this request. `policy` changes whenever the users and roles do. After HOLD and MARK, `stream`
+    includes the lease (`join_stream`).
     """
 
     kind: int
@@ -99,7 +111,10 @@ LOG_POSITION = declare(LogPosition, 303)
 
 
 class ReadLog(NamedTuple):
-    """Request the records after one group and up to another, of `tables` or else of all."""
+    """Request the records after one group and up to another, of `tables` or else of all.
+
+    If `stream` includes a lease that was not offered `until_group`, the node reports a gap.
+    """
 
     kind: int
     id: int

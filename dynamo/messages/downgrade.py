@@ -3,7 +3,7 @@
 Releases before protocol 12 close the link on a message with a field that they do not know.
 """
 
-from dynamo.messages.archive import LOG_PAGE
+from dynamo.messages.archive import LOG_PAGE, LOG_POSITION, split_stream
 from dynamo.messages.batch import BATCH_RESPONSE, REPLICA_RECORDS
 from dynamo.messages.kv import REPLICA_RECORD, REPLICA_REFUSED
 from dynamo.messages.registry import SPECS, Message
@@ -38,6 +38,8 @@ def downgrade_for_client(protocol: int, message: Message) -> Message:
     if message[0] in (SNAPSHOT_PAGE, LOG_PAGE):
         rows = tuple([(key, _alias_stripped(key, data)) for key, data in message[2]])
         return (*message[:2], rows, *message[3:])
+    if message[0] == LOG_POSITION:  # Its archiver would take each lease for another log.
+        return (*message[:4], split_stream(message[4])[0], *message[5:])
     if message[0] == REPLICA_RECORD and has_stripped_value(message[2]):
         return REPLICA_REFUSED, message[1], STRIPPED
     if message[0] == REPLICA_RECORDS:

@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 from backup_checks import flip_bit
-from recovery_simulation import archiving, restore_cart, simulate
 from simulated_loop import AS_OVER_TCP, Simulation
 
 from dynamo.model.keys import table_of_key
@@ -242,28 +241,3 @@ def test_machines_that_were_reverted_with_their_memory_are_read_again(
 
     for value in "undone", "latest":
         Simulation(0, FIVE).run(partial(scenario, value))
-
-
-def test_an_archiver_does_not_continue_the_log_of_reverted_machines(tmp_path: Path) -> None:
-    """Their logs pass the archived positions again before the archiver is back."""
-    keys = {b"%d" % number for number in range(40)}
-
-    async def before(simulation: Simulation, db: Database) -> None:
-        async with archiving(db, tmp_path / "archive") as archiver:
-            await db.table("cart").put("undone", 1)
-            await archiver.flush()
-        (tmp_path / "archive").rename(tmp_path / "kept")
-
-    async def after(simulation: Simulation, db: Database) -> None:
-        async with archiving(db, tmp_path / "archive"):
-            pass  # The images are from here.
-        (tmp_path / "archive").rename(tmp_path / "unused")
-        (tmp_path / "kept").rename(tmp_path / "archive")
-        for key in sorted(keys):
-            await db.table("cart").put(key, 1)
-        await simulation.passing(10_000)
-        async with db.clone() as other, archiving(other, tmp_path / "archive") as archiver:
-            assert await restore_cart(db, tmp_path / "archive", await archiver.flush()) == keys
-
-    simulate(before)
-    simulate(after)

@@ -10,6 +10,7 @@ The oldest archiver of an archive gets its lease, so all nodes come to choose th
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import Any, cast
 from zlib import crc32
 
@@ -23,6 +24,7 @@ from dynamo.messages.archive import (
     HOLD_MS,
     LOG_PAGE,
     LOG_POSITION,
+    MARK,
     NO_TRIALS,
     RESUME,
     FollowLog,
@@ -33,6 +35,8 @@ from dynamo.messages.archive import (
     ReportTables,
     ReportTrial,
     StopArchive,
+    join_stream,
+    split_stream,
 )
 from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import failed
@@ -40,7 +44,8 @@ from dynamo.model.keys import find_item, table_of_key
 from dynamo.model.system_tables import is_transactional
 from dynamo.model.types import Actor, Instant, ItemKey, TableId
 from dynamo.ports import ARCHIVES, BARRIER, RecordStore
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_14
+from dynamo.repair.backup.offers import LogOffers
 from dynamo.repair.backup.reports import TableReports, TrialReports
 
 ARCHIVES_MAX = 8
@@ -64,11 +69,9 @@ class _Archive:
     archived: int = 0
     restorable_ms: float | None = None
     """The latest restorable time, or else when this process first knew of the archive."""
-    offered: int = 0
-    """The highest position that its archivers can have reached."""
-    unread: range = range(0)
-    """Positions logged while no archiver was connected, and not served since. An archiver that is
-    at one of them has read another history, which a revert of this machine has undone."""
+    lease: str = ""
+    offered: int | None = None
+    """The position that is durably saved for this lease."""
 
 
 class ArchiveService(Component):
@@ -92,6 +95,7 @@ class ArchiveService(Component):
         """When each archive's hold expires."""
         self._delayed: list[Retry] = []
         self._tables, self._trials = TableReports(), TrialReports(store)
+        self._offers = LogOffers(store)
         self._origin: dict[str, Any] = {}
         self.may_log_deleted_values: Callable[[], bool] = lambda: False
         """While this returns True, no archiver gets the lease, as if the node were down."""
@@ -102,7 +106,7 @@ class ArchiveService(Component):
         with suppress(CorruptData, msgspec.DecodeError):  # the archivers register again
             if stored := store.get_meta(ARCHIVES):
                 names = msgspec.msgpack.decode(stored, type=list[str])
-                self._archives = {name: _Archive(offered=store.feed.position()) for name in names}
+                self._archives = {name: _Archive() for name in names}
                 self._retain()
 
     def handlers(self) -> dict[type[Any], Handler]:
@@ -179,20 +183,19 @@ class ArchiveService(Component):
             return [Send(source, failed(request.id, Failure(Code.NOT_SERVING, problem)))]
         if self.may_log_deleted_values():
             return [self._describe(source, request.id, "")]
-        position = self._store.feed.position()
         if name not in self._archives:
             if len(self._archives) == ARCHIVES_MAX:
                 problem = f"there are {ARCHIVES_MAX} continuous backups; see `dynamo backup stop`"
                 return [Send(source, failed(request.id, Failure(Code.INVALID_REQUEST, problem)))]
-            self._archives[name] = _Archive(restorable_ms=now_ms, offered=position)
+            self._archives[name] = _Archive(restorable_ms=now_ms)
             self._save()
         archive = self._archives[name]
         if now_ms >= archive.lease_ends_ms or request.archiver <= archive.archiver:
             if archive.archiver != request.archiver:
                 self._tables.forget(name)
-            if archive.client != source:
-                archive.unread = range(archive.offered + 1, position)
             archive.archiver, archive.client = request.archiver, source
+            grant = repr((request.archiver, request.id, source, now)).encode()
+            archive.lease, archive.offered = sha256(grant).hexdigest()[:16], None
             archive.lease_ends_ms = now_ms + LEASE_MS
             self._holds.pop(name, None)
         return [self._describe(source, request.id, archive.archiver), *self._resume()]
@@ -207,7 +210,6 @@ class ArchiveService(Component):
             other = archive.archiver if archive and is_leased else ""
             return [self._describe(source, request.id, "" if other == request.archiver else other)]
         archive.lease_ends_ms = now_ms + LEASE_MS
-        archive.offered = self._store.feed.position()
         if request.lag_ms >= 0:
             archive.restorable_ms = now_ms - request.lag_ms
         if request.stream == self._stream and request.archived != archive.archived:
@@ -215,6 +217,9 @@ class ArchiveService(Component):
             self._retain()
         if request.step == HOLD:
             self._holds[name] = now_ms + HOLD_MS
+        if request.step in (HOLD, MARK) and self._protocol() >= PROTOCOL_14:
+            return self._offer(source, request, archive)
+        if request.step == HOLD:
             respond = OnDurable(lambda _: [self._describe(source, request.id, request.archiver)])
             self._store.put_meta(BARRIER, b"", respond)
             return []
@@ -223,12 +228,29 @@ class ArchiveService(Component):
             self._holds.pop(name, None)
         return [response, *self._resume()]
 
+    def _offer(self, source: Source, request: MarkLog, archive: _Archive) -> Sequence[Decision]:
+        """Respond with a saved position. HOLD always saves one, which is its write barrier."""
+        lease, offered = archive.lease, archive.offered
+        found = self._locate(request.id, request.archiver, request.archive in self._holds)
+        found = found._replace(stream=join_stream(self._stream, lease))
+        if request.step == MARK and offered is not None and self._offers.is_current(offered):
+            return [Send(source, found._replace(position=offered))]
+
+        def respond(now_ms: float) -> Sequence[Decision]:
+            if archive.lease == lease:
+                archive.offered = found.position
+            return [Send(source, found)]
+
+        self._offers.add(request.archive, lease, found.position, OnDurable(respond))
+        return []
+
     def _stop(self, source: Source, request: StopArchive, now: Instant) -> Sequence[Decision]:
         archive = self._archives.get(request.archive)
         if archive is not None and now.monotonic_ms < archive.lease_ends_ms:
             return [self._describe(source, request.id, archive.archiver)]
         if self._archives.pop(request.archive, None) is not None:
             self._save()
+        self._offers.forget(request.archive)
         self._tables.forget(request.archive)
         self._trials.forget(request.archive)
         respond = OnDurable(lambda _: [self._describe(source, request.id, "")])
@@ -256,23 +278,23 @@ class ArchiveService(Component):
 
     def _read(self, source: Source, request: ReadLog, now: Instant) -> Sequence[Decision]:
         groups = None
-        own = [each for each in self._archives.values() if each.client == source]
-        is_undone = bool(own) and all(request.after_group in each.unread for each in own)
-        if request.stream == self._stream and self._archives and not is_undone:
+        stream, lease = split_stream(request.stream)
+        is_undone = bool(lease) and not self._offers.covers(lease, request.until_group)
+        if stream == self._stream and self._archives and not is_undone:
             groups = self._store.feed.read(request.after_group, request.until_group)
         if groups is None:
             return [Send(source, LogPage(LOG_PAGE, request.id, (), request.after_group, False))]
         items = _list_records(groups, frozenset(request.tables))
         page = LogPage(LOG_PAGE, request.id, items, request.after_group + len(groups), True)
-        for archive in own:
-            if request.after_group < archive.unread.start <= page.upto:
-                archive.unread = range(page.upto + 1, archive.unread.stop)
         return [Send(source, page)]
 
     def _describe(self, source: Source, id: int, archiver: str, was_held: bool = False) -> Send:
+        return Send(source, self._locate(id, archiver, was_held))
+
+    def _locate(self, id: int, archiver: str, was_held: bool) -> LogPosition:
         log = self._stream, self._store.feed.position(), self._actor
         state = self._epoch(), crc32(self._policy())
-        return Send(source, LogPosition(LOG_POSITION, id, archiver, was_held, *log, *state))
+        return LogPosition(LOG_POSITION, id, archiver, was_held, *log, *state)
 
     def _resume(self) -> list[Decision]:
         if self._holds:

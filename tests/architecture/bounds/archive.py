@@ -55,6 +55,7 @@ ARCHIVE: tuple[Bound, ...] = (
 ARCHIVE_OTHER_LIMITS = {
     "dynamo.messages.archive:NAME_CHARS_MAX": "length of a location's name, and of a problem",
     "dynamo.repair.backup.archive:BOOTS_MAX": "starts in a node's status; the oldest is left out",
+    "dynamo.repair.backup.offers:LEASES_MAX": "remembered leases; an older one needs a new backup",
     f"{_CLIENT}.periods:LAG_MS_MAX": "what counts as recent, or as in the future",
     f"{_CLIENT}.replay:MERGE_BYTES_MAX": "versions of one item in memory; they are merged",
     f"{_CLIENT}.span_writer:SEEN_BYTES_MAX": "duplicate detection; it starts again",

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
-from dynamo.messages.archive import NO_TRIALS
+from dynamo.messages.archive import NO_TRIALS, split_stream
 from dynamo.model.types import NodeId
 from dynamo.terminal import escape_controls
 from dynamo.util.durations import duration_ms
@@ -467,7 +467,8 @@ class Archiver:
         for node in selection.nodes:
             region = selection.find_region(node)
             if found := cut.positions.get(node):
-                streams[node] = Stream(found.stream, found.position, region)
+                name, lease = split_stream(found.stream)
+                streams[node] = Stream(name, found.position, region, lease=lease)
             else:
                 streams[node] = earlier.get(node) or Stream("", 0, region, is_lost=True)
         return Summary(epoch, selection.view.window, self._key_file is not None, streams)
@@ -493,11 +494,10 @@ class Archiver:
         lag_ms = -1 if measured_ms is None else measured_ms
         if found is None or not self._has_resumed:
             return "", 0, lag_ms
-        needed = [each.stored.get(node) or Stream(found.stream, 0, "") for each in self._writers]
-        positions = [
-            each.position for each in needed if each.name == found.stream and not each.is_lost
-        ]
-        return found.stream, min([found.position, *positions]), lag_ms
+        name, _ = split_stream(found.stream)
+        needed = [each.stored.get(node) or Stream(name, 0, "") for each in self._writers]
+        positions = [each.position for each in needed if each.name == name and not each.is_lost]
+        return name, min([found.position, *positions]), lag_ms
 
     @contextmanager
     def _report(self, activity: str) -> Iterator[None]:

@@ -10,9 +10,11 @@ from collections import deque
 from contextlib import suppress
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import InvalidRequest
-from dynamo.messages.archive import LogPage
+from dynamo.messages.archive import LogPage, join_stream, split_stream
 from dynamo.model.restores import RESTORING_FLAG
 from dynamo.model.types import NodeId, TableId
 from dynamo_client.backups.continuous.completeness import Selection, judge_point
@@ -136,6 +138,7 @@ class SpanWriter:
             self._entries.append(marked.schema)
             self._schema = marked.schema
         self._update_streams(marked)
+        await self._confirm_streams(marked.cut)
         await self._read_logs(marked)
         if self._bytes < CHUNK_BYTES and self.waiting[0] is marked:
             self._add_point(self.waiting.popleft())
@@ -188,11 +191,29 @@ class SpanWriter:
     def _update_streams(self, marked: Marked) -> None:
         streams = self.summary.streams
         for node, found in marked.cut.positions.items():
-            known = streams.get(node) or Stream(found.stream, 0, "")
-            is_lost = known.is_lost or known.name != found.stream or known.position > found.position
+            name, lease = split_stream(found.stream)
+            known = streams.get(node) or Stream(name, 0, "", lease=lease)
+            is_lost = known.is_lost or known.name != name or known.position > found.position
             region = marked.selection.find_region(node)
-            streams[node] = Stream(known.name, known.position, region, is_lost)
+            streams[node] = replace(known, region=region, is_lost=is_lost)
             self.summary.actors.add(found.actor)
+
+    async def _confirm_streams(self, cut: Cut) -> None:
+        """Ask each node with a new lease whether its log still continues the archived one."""
+        streams = self.summary.streams
+        leases = {node: split_stream(found.stream)[1] for node, found in cut.positions.items()}
+        nodes = [n for n in leases if not streams[n].is_lost and streams[n].lease != leases[n]]
+
+        async def confirm(node: NodeId) -> LogPage | None:
+            known = streams[node]
+            stream = join_stream(known.name, known.lease)
+            return await self._logs.read(node, stream, known.position, known.position, ())
+
+        for node, page in zip(nodes, await asyncio.gather(*map(confirm, nodes)), strict=True):
+            if page is None:
+                del cut.positions[node]
+            else:
+                streams[node] = replace(streams[node], lease=leases[node], is_lost=not page.reaches)
 
     def _list_unread(self, cut: Cut) -> list[NodeId]:
         streams = self.summary.streams
@@ -214,9 +235,10 @@ class SpanWriter:
 
         async def read(node: NodeId) -> LogPage | None:
             stream, until = streams[node], cut.positions[node].position
+            name = join_stream(stream.name, stream.lease)
             deadline_s = loop.time() + PAGE_TIMEOUT_MS / 1000
             while loop.time() < deadline_s:
-                page = await self._logs.read(node, stream.name, stream.position, until, tables)
+                page = await self._logs.read(node, name, stream.position, until, tables)
                 if page is None or not page.reaches or page.upto > stream.position:
                     return page
                 await asyncio.sleep(EMPTY_PAGE_PAUSE_S)
@@ -227,8 +249,7 @@ class SpanWriter:
                 if page is None:
                     del cut.positions[node]
                     continue
-                name, region = streams[node].name, streams[node].region
-                streams[node] = Stream(name, page.upto, region, not page.reaches)
+                streams[node] = replace(streams[node], position=page.upto, is_lost=not page.reaches)
                 self._add_rows(page)
 
     def _add_rows(self, page: LogPage) -> None:

@@ -71,6 +71,8 @@ class Stream(Struct, frozen=True):
     region: str
     is_lost: bool = False
     """Whether a part is missing for good. The node then counts for no point of the span."""
+    lease: str = ""
+    """The lease under which the node offered `position`. Empty before protocol 14."""
 
 
 class Stretch(Struct):

@@ -10,6 +10,7 @@ from dynamo.messages.archive import (
     FOLLOW_LOG,
     HOLD,
     HOLD_MS,
+    MARK,
     MARK_LOG,
     READ_LOG,
     RENEW,
@@ -20,6 +21,7 @@ from dynamo.messages.archive import (
     ReadLog,
     ReportTrial,
 )
+from dynamo.messages.downgrade import downgrade_for_client
 from dynamo.model.keys import item_key
 from dynamo.model.types import Instant
 from dynamo.repair.backup.archive import (
@@ -29,6 +31,7 @@ from dynamo.repair.backup.archive import (
     LEASE_MS,
     ArchiveService,
 )
+from dynamo.repair.backup.offers import LEASES_MAX
 from dynamo.repair.handoff.hints import hint_key
 from dynamo.storage.memory.engine import MemoryEngine
 
@@ -80,6 +83,18 @@ def test_trial_results_are_bounded_and_become_overdue_also_after_a_restart() -> 
     for service in (node.service, Node(node.store).service):
         assert service.status(0)["trials"]["1"] == {"failure": "damaged", "is_overdue": False}
         assert service.status(1001)["trials"]["0"] == {"failure": "", "is_overdue": True}
+
+
+def test_only_recent_leases_are_continued_and_released_archivers_see_none() -> None:
+    node, offers = Node(protocol=14), []
+    for client in range(LEASES_MAX + 1):
+        node.follow(client=client)
+        offers.append(node.mark(MARK, client=client))
+    assert {downgrade_for_client(13, each)[4] for each in offers} == {"log"}
+    node = Node(node.store, protocol=14)
+    reads = [ReadLog(READ_LOG, 1, each.stream, each.position, each.position, ()) for each in offers]
+    assert [node.send(read).reaches for read in reads] == [False] + [True] * LEASES_MAX
+    assert not node.send(reads[1]._replace(until_group=offers[2].position)).reaches
 
 
 def test_nothing_is_kept_before_the_upgrade_is_finalized() -> None:
