@@ -354,6 +354,7 @@ MUTATIONS = {
             tables=(replace(SMALL.tables[0], sloppy=False),),
             timing=SLOW_REPAIR,
         ),
+        seed=1,
     ),
     "bare dot shipped": Mutation(
         "The history is replicated without the siblings that it covers, so they vanish.",

@@ -26,7 +26,7 @@ MUTATIONS = {
         # Only an unconfirmed fold depends on this guard; the lower bound makes those frequent.
         ((documents, "_knows_since", lambda *_: 0), (counters, "PENDING_MAX", 1)),
         _CRASHES,
-        seed=3,
+        seed=1,
     ),
     "increment folded before duplicates are ruled out": Mutation(
         "Two coordinators each add a hedged increment to their sum, and the total is wrong.",
@@ -37,7 +37,7 @@ MUTATIONS = {
         "A concurrently added element is removed.",
         ((documents, "_is_covered", lambda *_: True),),
         _CUT_OFF,
-        seed=4,
+        seed=1,
     ),
     "compound change shares one entry id": Mutation(
         "Replacing or removing one entry removes the others.",
