@@ -11,6 +11,7 @@ The core passes errors as `Failure` values; clients and API servers turn them in
 """
 
 from enum import IntEnum
+from itertools import pairwise
 from typing import NamedTuple
 
 from dynamo.reasons import Reason, parse_reason, parse_required_stamp
@@ -29,14 +30,18 @@ class DynamoError(Exception):
 def reraise_interrupt(error: Exception) -> None:
     """Raise a caught error again if it came from a signal handler, and so not from the data.
 
-    A handler is recognized by its argument: the frame that it interrupted, which is its caller.
+    A handler is recognized by its arguments: a number, then the interrupted frame, its caller.
     """
     trace = error.__traceback__
     while trace and (trace := trace.tb_next):
-        if (caller := trace.tb_frame.f_back) is not None:
-            for value in trace.tb_frame.f_locals.values():
-                if caller is (value[-1] if type(value) is tuple and value else value):
-                    raise error
+        code, values = trace.tb_frame.f_code, trace.tb_frame.f_locals
+        count = code.co_argcount + code.co_kwonlyargcount
+        arguments = [values.get(name) for name in code.co_varnames[:count]]
+        for name in code.co_varnames[count : count + 1]:  # *args, if the function has them
+            arguments += values[name] if type(values.get(name)) is tuple else ()
+        for number, frame in pairwise(arguments):
+            if isinstance(number, int) and frame is not None and frame is trace.tb_frame.f_back:
+                raise error
 
 
 def _restore_error(error_type: type[DynamoError], args: tuple[object, ...]) -> DynamoError:
