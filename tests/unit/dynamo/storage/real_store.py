@@ -3,6 +3,7 @@
 import os
 import shutil
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from dynamo.encryption.keyring import Keyring
@@ -10,7 +11,7 @@ from dynamo.model.types import ItemKey
 from dynamo.ports import RecordStore
 from dynamo.storage import DiskFull, EngineOptions, open_engine
 from dynamo.storage.offline import read_store
-from dynamo.storage.port import ValueFormats
+from dynamo.storage.port import ValueFormats, WriteGroup
 
 OPTIONS = EngineOptions(segment_bytes=1 << 17, slice_bytes=1 << 16, disk_reserve_bytes=0)
 PLAIN, PACKED = ValueFormats(), ValueFormats(is_finalized=True, splits_states=True)
@@ -50,8 +51,20 @@ class RealStore:
         self.state += b"."
         self.engine.put_meta("state", self.state)
         while (group := self.engine.take_group()) is not None:
-            group.run()
+            self._append(group)
             self.engine.synced(group)
+
+    def _append(self, group: WriteGroup) -> None:
+        """Retry as a node does while the log leaves the last free space to a checkpoint."""
+        for _ in range(3):
+            try:
+                return group.run()
+            except DiskFull as error:
+                if "last free space" not in str(error):
+                    raise
+            with suppress(DiskFull):
+                self.idle(1)
+        return group.run()
 
     def drop(self, prefix: bytes) -> None:
         self.write({key: None for key in self.model if key.startswith(prefix)})
