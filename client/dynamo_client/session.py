@@ -20,7 +20,7 @@ from dynamo.messages.query import QueryResponse
 from dynamo.messages.stream import WatchResponse
 from dynamo.model.ranges import KeyRange, RangeScan
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import ItemKey, NodeId
+from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.operations.scheduler import AsyncioScheduler
 from dynamo.operations.session_reads import catch_up, catch_up_batch, wait_for_writes
 from dynamo.process import real_time as time
@@ -150,6 +150,12 @@ class SessionOperations:
             except _RegionChanged:
                 continue
 
+    def check_keys(
+        self, id: TableId, keys: Sequence[tuple[object, object]]
+    ) -> list[tuple[bytes, bytes]]:
+        """Return each (key, sort key) as bytes. Raises InvalidRequest."""
+        return self._operations.check_keys(id, keys)
+
     async def get_batch(
         self, handle: TableHandle, keys: Sequence[tuple[object, object]], r: Any, timeout: TimeLimit
     ) -> list[ReadResult]:
@@ -234,7 +240,8 @@ class SessionOperations:
         self._record_write(handle, *before)
         for write, result in zip(writes, results, strict=True):
             if isinstance(result, bytes):
-                self._state.wrote(self._state_key(handle, write.key, write.sort_key), result)
+                state_key = self._state_key(handle, write.key, write.sort_key)
+                self._state.wrote(state_key, result, gone=write.value is REMOVED)
         return results
 
     async def touch(

@@ -31,6 +31,7 @@ from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.calls import SHED
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_timeout_ms
+from dynamo_client._requests.batch.deletes import delete_in_parts
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.batch.strong_puts import FirstOutcome, RegisterWrite, put_in_batches
@@ -547,6 +548,43 @@ class StrongTable(Generic[V, MaybeV]):
         finally:
             for item in items if self.name in CACHED_SINCE_S else ():
                 record_write(self.name, *item)
+
+    async def batch_delete(
+        self,
+        /,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> list[DynamoError | None]:
+        """Delete many items independently; return None or an error for each.
+
+        The batch is not a transaction. A missing or repeated item is not an error.
+
+        `keys`: any number of keys or (key, sort key) pairs. The results have the same order.
+        `timeout_ms`: the time limit for each 1,000 items; by default the connection's.
+
+        Raises InvalidRequest like `Table.batch_delete`.
+        """
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
+        operations = self._operations
+        timeout_ms = as_timeout_ms(self._timeout_ms if timeout_ms is None else timeout_ms)
+
+        async def delete(items: list[tuple[bytes, bytes]]) -> list[DynamoError | None]:
+            deadline_ms = operations.deadline_ms(timeout_ms)
+            writes = [
+                new_tuple(RegisterWrite, (operations.place(self._id, *item), ANY_VERSION, None, 0))
+                for item in items
+            ]
+            try:
+                results = await self._put_all(writes, [None] * len(writes), deadline_ms)
+            finally:
+                for item in items if self.name in CACHED_SINCE_S else ():
+                    record_write(self.name, *item)
+            return [None if isinstance(each, int) else each for each in results]
+
+        return await delete_in_parts(operations.check_keys(self._id, as_key_pairs(keys)), delete)
 
     def query(
         self,

@@ -12,7 +12,14 @@ from typing_extensions import TypeVar
 
 from dynamo.codecs.codec import V
 from dynamo.codecs.keys import as_key
-from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest, Unavailable
+from dynamo.errors import (
+    DeadlineExceeded,
+    DynamoError,
+    Failure,
+    InvalidRequest,
+    Unavailable,
+    ValueTooLarge,
+)
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.model.keep import Keep
@@ -25,7 +32,9 @@ from dynamo.records.codec import covers_values, parse_context
 from dynamo.records.expiry_times import NEVER
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
-from dynamo_client._requests.arguments import as_list
+from dynamo_client._requests.arguments import as_list, as_timeout_ms
+from dynamo_client._requests.batch.deletes import delete_in_parts
+from dynamo_client._requests.batch.fan_out import gather_results
 from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.codec_checks import begin_update
 from dynamo_client._requests.expiry import build_unread_error
@@ -61,6 +70,8 @@ asyncio client accepts an async one."""
 
 PAUSE_MS_MIN, PAUSE_MS_MAX = 5.0, 200.0
 """Bounds of the jittered exponential backoff between attempts of an update."""
+_LARGE_DELETES = 16
+"""How many items that did not fit a batch read are read and deleted at once."""
 _WRITE_DEFAULTS = tuple(Write(None, None))
 
 
@@ -270,14 +281,8 @@ class Table(Generic[V, Current]):
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
         operations = self._operations if session is None else session.instead_of(self._operations)
-        handle, time_limit = self._handle._replace(codec=RAW), self._start_deadline(timeout_ms)
-        if context is None:
-            found = await operations.get(handle, key, sort_key, None, time_limit)
-            context = found.context
-            # An emptied document keeps its expiry until it is deleted.
-            if not found.found and not (self._documents and covers_values(context)):
-                return context
-        return await operations.put(handle, key, sort_key, REMOVED, context, w, time_limit)
+        time_limit = self._start_deadline(timeout_ms)
+        return await self._delete(operations, key, sort_key, context, w, time_limit)
 
     async def update(
         self,
@@ -576,10 +581,87 @@ class Table(Generic[V, Current]):
             write if isinstance(write, Write) else _as_write(write)
             for write in as_list("writes", writes)
         ]
+        return await self._write_batch(batch, w, self._time_limit(timeout_ms))
+
+    async def batch_delete(
+        self,
+        /,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        w: int | None = None,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> list[bytes | DynamoError]:
+        """Delete many items independently; return a new context or an error for each.
+
+        Like `delete` without a context, it reads the items and deletes the values that it finds.
+        A missing or repeated item is not an error.
+
+        `keys`: any number of keys or (key, sort key) pairs. The results have the same order.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit for each 1,000 items; by default the connection's.
+
+        Raises InvalidRequest, and deletes nothing, if a key or an option is invalid.
+        """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
+        timeout_ms = as_timeout_ms(self._time_limit(timeout_ms).timeout_ms)
+        items = self._operations.check_keys(self._handle.table, as_key_pairs(keys))
+        return await delete_in_parts(items, partial(self._delete_batch, w, timeout_ms))
+
+    async def _delete(
+        self,
+        operations: ItemOperations,
+        key: Key,
+        sort_key: Key,
+        context: bytes | None,
+        w: int | None,
+        time_limit: TimeLimit,
+    ) -> bytes:
+        handle = self._handle._replace(codec=RAW)
+        if context is None:
+            found = await operations.get(handle, key, sort_key, None, time_limit)
+            context = found.context
+            if not self._needs_delete(found):
+                record_write(self.name, as_key(key), as_key(sort_key))  # it may still be cached
+                return context
+        return await operations.put(handle, key, sort_key, REMOVED, context, w, time_limit)
+
+    def _needs_delete(self, found: Item) -> bool:
+        """An emptied document keeps its expiry until it is deleted."""
+        return found.found or (self._documents and covers_values(found.context))
+
+    async def _delete_batch(
+        self, w: int | None, timeout_ms: float, items: list[tuple[bytes, bytes]]
+    ) -> list[bytes | DynamoError]:
+        operations, time_limit = self._operations, self._start_deadline(timeout_ms)
+        found = await operations.get_batch(
+            self._handle._replace(codec=RAW), items, None, time_limit
+        )
+        results: dict[tuple[bytes, bytes], bytes | DynamoError] = {}
+        writes: dict[tuple[bytes, bytes], Write] = {}
+        for item, each in zip(items, found, strict=True):
+            results[item] = each.context if isinstance(each, Item) else each
+            if isinstance(each, Item) and self._needs_delete(each):
+                writes[item] = Write(item[0], REMOVED, each.context, item[1])
+            elif self.name in CACHED_SINCE_S:  # another process may have deleted a cached item
+                record_write(self.name, *item)
+        if writes:
+            written = await self._write_batch([*writes.values()], w, time_limit)
+            results.update(zip(writes, written, strict=True))
+        # These values were beyond the size limit of a batch read.
+        if unread := [item for item in items if isinstance(results[item], ValueTooLarge)]:
+            calls = [
+                partial(self._delete, operations, *item, None, w, time_limit) for item in unread
+            ]
+            results.update(zip(unread, await gather_results(calls, _LARGE_DELETES), strict=True))
+        return [*results.values()]
+
+    async def _write_batch(
+        self, batch: list[Write], w: int | None, time_limit: TimeLimit
+    ) -> list[bytes | DynamoError]:
         try:
-            return await self._operations.put_batch(
-                self._handle, batch, w, self._time_limit(timeout_ms)
-            )
+            return await self._operations.put_batch(self._handle, batch, w, time_limit)
         finally:
             for write in batch if self.name in CACHED_SINCE_S else ():
                 with suppress(InvalidRequest):
@@ -734,7 +816,7 @@ class InternalTable(Table):
     async def _refuse(self, *arguments: Any, **options: Any) -> Any:
         raise InvalidRequest(describe_direct_write(self.name))
 
-    put = touch = delete = update = batch_put = _refuse
+    put = touch = delete = update = batch_put = batch_delete = _refuse
 
 
 def check_watch_cursor(cursor: object, existing: bool) -> None:
@@ -749,7 +831,7 @@ def as_key_pairs(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]
     """Normalize a batch's keys to (key, sort key) pairs. Raises InvalidRequest."""
     pairs = [key if isinstance(key, tuple) else (key, b"") for key in as_list("keys", keys)]
     if not {2}.issuperset(map(len, pairs)):
-        raise InvalidRequest("batch_get and `in` take keys or (key, sort key) pairs")
+        raise InvalidRequest("batch_delete, batch_get and `in` take keys or (key, sort key) pairs")
     return pairs
 
 

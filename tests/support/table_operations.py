@@ -200,6 +200,17 @@ async def _batch_put(case: Case) -> Any:
     return results[0]
 
 
+@operation("batch_delete(keys)", "context", "context", "None", "Written")
+async def _batch_delete(case: Case) -> Any:
+    for value, sort_key in enumerate(("", "a", "b", "kept")):
+        await case.seed(value + 1, sort_key)
+    keys = [case.key, *((case.key, sort_key) for sort_key in ("a", "missing", "b", "a"))]
+    results = await settle(case.table.batch_delete(each for each in keys))
+    assert ([*map(type, results)], await case.read()) == ([type(results[0])] * 5, [4])
+    assert await settle(case.table.batch_delete([])) == []
+    return results[0]
+
+
 @operation("query(key)", "Entry", "Entry", "StrongEntry", "Record")
 async def _query(case: Case) -> Any:
     async def query(**options: Any) -> list[int]:

@@ -6,7 +6,7 @@ from typing import Any, Protocol
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.stream import WatchResponse
 from dynamo.model.ranges import KeyRange, RangeScan
-from dynamo.model.types import ItemKey, NodeId
+from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo_client._requests.batch.items import ReadResult
 from dynamo_client._requests.batch.operations import Write, WriteResult
 from dynamo_client._requests.operations import RangeSelection, TableHandle, TimeLimit
@@ -38,6 +38,11 @@ class ItemOperations(Protocol):
         time_limit: TimeLimit,
     ) -> Coroutine[Any, Any, bytes]:
         """Write an item and return its new context."""
+
+    def check_keys(
+        self, id: TableId, keys: Sequence[tuple[object, object]]
+    ) -> list[tuple[bytes, bytes]]:
+        """Return each (key, sort key) as bytes. Raises InvalidRequest."""
 
     def get_batch(
         self,

@@ -90,6 +90,7 @@ class LazyTransactionalTable(UnboundTable[V, MaybeV], LazyGroups[TransactionalCh
     compare_and_set = forward(TransactionalTable[V, MaybeV].compare_and_set)
     batch_get = forward(TransactionalTable[V, MaybeV].batch_get)
     batch_put = forward(TransactionalTable[V, MaybeV].batch_put)
+    batch_delete = forward(TransactionalTable[V, MaybeV].batch_delete)
     expires_at = forward(TransactionalTable[V, MaybeV].expires_at)
     watch = forward_iterator(TransactionalTable[V, MaybeV].watch)
     query = forward_iterator(TransactionalTable[V, MaybeV].query)

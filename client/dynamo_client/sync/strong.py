@@ -326,6 +326,28 @@ class StrongTable(Generic[V, MaybeV]):
             table.batch_put(as_list("writes", writes), timeout_ms=timeout_ms, **unsupported)
         )
 
+    def batch_delete(
+        self,
+        /,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> list[DynamoError | None]:
+        """Delete many items independently; return None or an error for each.
+
+        The batch is not a transaction. A missing or repeated item is not an error.
+
+        `keys`: any number of keys or (key, sort key) pairs. The results have the same order.
+        `timeout_ms`: the time limit for each 1,000 items; by default the connection's.
+
+        Raises InvalidRequest like `Table.batch_delete`.
+        """
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.batch_delete(as_list("keys", keys), timeout_ms=timeout_ms, **unsupported)
+        )
+
     def query(
         self,
         /,

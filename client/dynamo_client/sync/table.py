@@ -583,3 +583,28 @@ class Table(Generic[V, Current]):
         return connection.run(
             table.batch_put(as_list("writes", writes), w=w, timeout_ms=timeout_ms, **unsupported)
         )
+
+    def batch_delete(
+        self,
+        /,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        w: int | None = None,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> list[bytes | DynamoError]:
+        """Delete many items independently; return a new context or an error for each.
+
+        Like `delete` without a context, it reads the items and deletes the values that it finds.
+        A missing or repeated item is not an error.
+
+        `keys`: any number of keys or (key, sort key) pairs. The results have the same order.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit for each 1,000 items; by default the connection's.
+
+        Raises InvalidRequest, and deletes nothing, if a key or an option is invalid.
+        """
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.batch_delete(as_list("keys", keys), w=w, timeout_ms=timeout_ms, **unsupported)
+        )

@@ -180,6 +180,30 @@ class TransactionalTable(Generic[V, MaybeV]):
             )
         )
 
+    def batch_delete(
+        self,
+        /,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> list[Written[V, MaybeV] | DynamoError]:
+        """Delete many items independently; return a `Written` or an error for each.
+
+        The batch is not a transaction. A missing or repeated item is not an error.
+
+        `keys`: any number of keys or (key, sort key) pairs. The results have the same order.
+        `timeout_ms`: the time limit for each 1,000 items; by default the connection's, but at least
+          5 s.
+
+        Raises InvalidRequest like `Table.batch_delete`.
+        """
+        return self._connector.call(
+            lambda: self._items.batch_delete(
+                as_list("keys", keys), timeout_ms=timeout_ms, **unsupported
+            )
+        )
+
     def expires_at(
         self,
         /,

@@ -24,6 +24,7 @@ from dynamo.transactions.tables import EngineTables
 from dynamo.transactions.values import Record, Replace, Update, Updated, Written
 from dynamo.util.tuples import new_tuple
 from dynamo_client._requests.arguments import as_flag, as_key, as_list
+from dynamo_client._requests.batch.deletes import delete_in_parts
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
 from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.bounds import Bounds as Bounds
@@ -271,6 +272,37 @@ class TransactionalTable(Generic[V, MaybeV]):
         finally:
             for item in updates if CACHED_SINCE_S else ():
                 record_write(QUALIFIER + self.name, *item)
+
+    async def batch_delete(
+        self,
+        /,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> list[Written[V, MaybeV] | DynamoError]:
+        """Delete many items independently; return a `Written` or an error for each.
+
+        The batch is not a transaction. A missing or repeated item is not an error.
+
+        `keys`: any number of keys or (key, sort key) pairs. The results have the same order.
+        `timeout_ms`: the time limit for each 1,000 items; by default the connection's, but at least
+          5 s.
+
+        Raises InvalidRequest like `Table.batch_delete`.
+        """
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
+
+        async def delete(items: list[tuple[bytes, bytes]]) -> list[Any]:
+            changes = [(*item, self._replace_if(None, None)) for item in items]
+            try:
+                return await self._write_all(changes, self._start(timeout_ms), is_delete=True)
+            finally:
+                for item in items if CACHED_SINCE_S else ():
+                    record_write(QUALIFIER + self.name, *item)
+
+        return await delete_in_parts([parse_keys(*pair) for pair in as_key_pairs(keys)], delete)
 
     async def expires_at(
         self,
@@ -572,19 +604,24 @@ class TransactionalTable(Generic[V, MaybeV]):
         return conversion.load_written(written)
 
     async def _write_all(
-        self, changes: list[tuple[bytes, bytes, Update]], deadline_ms: float
+        self,
+        changes: list[tuple[bytes, bytes, Update]],
+        deadline_ms: float,
+        *,
+        is_delete: bool = False,
     ) -> list[Any]:
         """Apply functions of stored values to distinct items; return each `Written` or error."""
         results, unfinished = await self._write_direct(changes, deadline_ms)
+        write = partial(self._write, is_delete=is_delete)
 
         async def resume(at: int) -> Written:
             if (written := await unfinished[at]()) is not None:
                 return self._conversion.load_written(written)
-            return await self._write(*changes[at], deadline_ms)
+            return await write(*changes[at], deadline_ms)
 
         if len(results) < len(changes):
             left = [at for at in range(len(changes)) if at not in results and at not in unfinished]
-            puts = [partial(self._write, *changes[at], deadline_ms) for at in left]
+            puts = [partial(write, *changes[at], deadline_ms) for at in left]
             # An unfinished write may last until the deadline, so it takes no slot of the others.
             resumed, written = await asyncio.gather(
                 gather_results([partial(resume, at) for at in unfinished]),

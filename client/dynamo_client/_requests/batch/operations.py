@@ -50,6 +50,7 @@ from dynamo_client._requests.batch.items import BatchLocations, BatchRead, ReadR
 from dynamo_client._requests.batch.sub_batch import IN_FLIGHT_ITEMS_MAX, SubBatch, SubBatchSender
 from dynamo_client._requests.batch.write import Write as Write
 from dynamo_client._requests.operations import (
+    REMOVED,
     ItemLocation,
     Operations,
     Reads,
@@ -103,6 +104,21 @@ class BatchOperations(Operations):
         self._sender = SubBatchSender(self._calls)
         self._decided = DecidedBallots()
         self.strong_puts = PutCoalescer(router)
+
+    def check_keys(
+        self, id: TableId, keys: Sequence[tuple[object, object]]
+    ) -> list[tuple[bytes, bytes]]:
+        """Return each (key, sort key) as bytes. Raises InvalidRequest."""
+        limits = self._router.view.limits
+        key_bytes_max, sort_key_bytes_max = limits.key_bytes_max, limits.sort_key_bytes_max
+        pairs = [
+            (as_key(key), sort_key if type(sort_key) is bytes else as_key(sort_key))
+            for key, sort_key in keys
+        ]
+        for key, sort_key in pairs:
+            if not 0 < len(key) <= key_bytes_max or len(sort_key) > sort_key_bytes_max:
+                self.place(id, key, sort_key)  # raises KeyTooLarge
+        return pairs
 
     async def get_batch(
         self,
@@ -346,19 +362,17 @@ class BatchOperations(Operations):
         items: list[BatchWriteFields] = []
         sizes: list[int] = []
         for at, (_, value, context, _, ttl) in enumerate(writes):
-            key, sort_key, payload = (
-                places.keys[at],
-                places.sort_keys[at],
-                encode_value(codec, value),
-            )
-            if len(payload) > size_max:
+            key, sort_key = places.keys[at], places.sort_keys[at]
+            payload = None if value is REMOVED else encode_value(codec, value)
+            size = 0 if payload is None else len(payload)
+            if size > size_max:
                 self.check(places.at(at), payload)  # raises ValueTooLarge
             covered, operation = (
                 as_context(context),
                 clock.operation(now_ms, 0, (id, key, sort_key)),
             )
             items.append((key, sort_key, covered, payload, operation, False, parse_ttl_ms(ttl)))
-            sizes.append(len(payload))
+            sizes.append(size)
         check_size(sum(sizes))
         options = 0 if w is None else as_quorum("W", w, places.table), handle.strict
         return _BatchRequest(BATCH_PUT, places, items, sizes, options, deadline_ms)
@@ -430,9 +444,10 @@ class BatchOperations(Operations):
             return write_error(failure, place, operation)
         handle = TableHandle(place.table.id, RAW, place.strict, ttl=ttl)
         time_limit, tried = TimeLimit(0.0, deadline_ms), (operation, failure.unknown)
+        value = REMOVED if payload is None else payload
         try:
             context = await self.put(
-                handle, place.key, place.sort_key, payload, covered, w, time_limit, tried
+                handle, place.key, place.sort_key, value, covered, w, time_limit, tried
             )
         except DynamoError as error:
             # A put that could not start, as on a closed client, says nothing about the batch.
@@ -460,13 +475,9 @@ class BatchOperations(Operations):
         """Like `place` for many items, with the table and limits looked up once."""
         strict, view = handle.strict, self._router.view
         table = view.table_by_id(handle.table)
-        id, partitions, limits = table.id, view.ring.partitions, view.limits
-        key_bytes_max, sort_key_bytes_max = limits.key_bytes_max, limits.sort_key_bytes_max
+        id, partitions = table.id, view.ring.partitions
         places = BatchLocations(table, strict)
-        for raw_key, raw_sort_key in keys:
-            key, sort_key = as_key(raw_key), as_key(raw_sort_key)
-            if not 0 < len(key) <= key_bytes_max or len(sort_key) > sort_key_bytes_max:
-                self.place(id, key, sort_key)  # raises KeyTooLarge
+        for key, sort_key in self.check_keys(id, keys):
             places.keys.append(key)
             places.sort_keys.append(sort_key)
             places.partitions.append(partition_of(token_of(id, key), partitions))

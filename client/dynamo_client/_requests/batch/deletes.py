@@ -1,0 +1,40 @@
+"""Delete any number of items as consecutive batches, for every kind of table."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from dynamo.errors import Code, DynamoError, Failure, Unavailable
+from dynamo.messages.batch import BATCH_ITEMS_MAX
+
+T = TypeVar("T")
+
+_NOT_SENT = Failure(
+    Code.NOT_SERVING,
+    f"the delete was not sent, because {BATCH_ITEMS_MAX} before it failed; retry it later",
+)
+
+
+async def delete_in_parts(
+    items: list[tuple[bytes, bytes]],
+    delete: Callable[[list[tuple[bytes, bytes]]], Awaitable[Sequence[T | DynamoError]]],
+) -> list[T | DynamoError]:
+    """Return the result for each (key, sort key). A repeated item is deleted once.
+
+    Each part has its own timeout. The call therefore ends at a part for which the cluster is
+    unavailable, or an outage would cost one timeout per part.
+    """
+    distinct = list(dict.fromkeys(items))
+    results: list[T | DynamoError] = []
+    for start in range(0, len(distinct), BATCH_ITEMS_MAX):
+        part = distinct[start : start + BATCH_ITEMS_MAX]
+        try:
+            results += await delete(part)
+        except Unavailable as error:
+            results += [error] * len(part)
+        if all(isinstance(each, Unavailable) for each in results[start:]):
+            results += [_NOT_SENT.error()] * (len(distinct) - len(results))
+            break
+    if len(distinct) == len(items):
+        return results
+    by_item = dict(zip(distinct, results, strict=True))
+    return [by_item[item] for item in items]
