@@ -32,4 +32,4 @@ def __getattr__(name: str) -> Any:
     try:
         return getattr(import_module(_MODULES[name]), name)
     except ModuleNotFoundError as missing:
-        raise ImportError(f"{missing}; {format_install_line('node')}") from missing
+        raise ImportError(f"{missing}; {format_install_line('embedded')}") from missing

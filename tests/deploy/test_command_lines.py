@@ -197,4 +197,6 @@ def test_the_image_has_the_extra_of_every_feature() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     for_contributors = {"bench", "dev", "examples", "fuzz", "peers"}
     (extras,) = re.findall(r"ARG EXTRAS=(.*)", (DEPLOY / "Dockerfile").read_text())
-    assert {*extras.split(",")} == project["optional-dependencies"].keys() - for_contributors
+    assert "dynamo-kv[embedded]" in project["optional-dependencies"]["node"]
+    installed = {*extras.split(","), "embedded"}
+    assert installed == project["optional-dependencies"].keys() - for_contributors

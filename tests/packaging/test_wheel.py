@@ -54,6 +54,7 @@ PACKAGES = {
     "backup": ["dynamo_client"],
     "bench": ["dynamo", "dynamo_bench"],
     "dynamodb": ["dynamo_ddb"],
+    "embedded": ["dynamo_node.embedded"],
     "examples": ["dynamo_pytest"],
     "fuzz": ["atheris"],
     "ion": ["dynamo_ddb"],
@@ -78,6 +79,23 @@ with sync.connect(sys.argv[1], timeout_ms=30_000, connect_timeout_ms=30_000) as 
     sync_backups.create_backup(db, "backups")
     sync_backups.restore_table(db, "backups", "accounts", as_table="copy")
     assert db.transactions.table("copy").get("alice") == 5
+"""
+EMBEDDED_PROGRAM = """
+from importlib.util import find_spec
+from dynamo_client import sync, sync_backups
+from dynamo_node import Embedded, ThreadedCluster
+
+assert not any(map(find_spec, ("aiohttp", "cryptography", "google", "grpc", "uvloop")))
+with ThreadedCluster(1) as cluster:
+    stores = {"a": Embedded("own"), "b": Embedded("shared", shared=True), "c": cluster.seeds}
+    for name, seeds in stores.items():
+        with sync.connect(seeds, timeout_ms=30_000, connect_timeout_ms=30_000) as db:
+            db.create_table("notes")
+            db.table("notes").put("long", "tea" * 9000, ttl="1h")
+            assert db.table("notes").get("long").value == "tea" * 9000
+            accounts = db.transactions.table(db.transactions.create_table("accounts"))
+            db.transact(lambda transaction: transaction.put(accounts, "alice", 5))
+            sync_backups.create_backup(db, name)
 """
 RUN_PATIENTLY = """
 import runpy, sys
@@ -212,11 +230,24 @@ def test_a_feature_names_its_missing_extra(install: Install, dynamo: Dynamo) -> 
     assert_names_extra(node.run("dynamo-node", "up", "--dynamodb-port=1", "--data=x"), "dynamodb")
     assert_names_extra(install("bench").run("dynamo-bench", "chaos-shop"), "shop")
     embedding = client.run("python", "-c", "from dynamo_node import Embedded")
-    assert "pip install 'dynamo-kv[node]'" in embedding.stderr
+    assert "pip install 'dynamo-kv[embedded]'" in embedding.stderr
     (client.directory / "cluster.yml").touch()
-    assert_names_extra(client.run("dynamo", "--data=.", "status"), "node")
+    assert_names_extra(client.run("dynamo", "--data=.", "status"), "embedded")
+    assert_names_extra(install("embedded").run("dynamo-node", "--help"), "node")
+    program = "from dynamo_node import ThreadedCluster\nwith ThreadedCluster(1, secure=True): pass"
+    assert (
+        "pip install 'dynamo-kv[node]'" in install("embedded").run("python", "-c", program).stderr
+    )
     gateway = node.run("python", "-c", "import dynamo_ddb.threaded")
     assert "pip install 'dynamo-kv[dynamodb]'" in gateway.stderr
+
+
+def test_the_embedded_store_needs_no_server_library(install: Install) -> None:
+    user = install("embedded")
+    user.check("python", "-c", EMBEDDED_PROGRAM)
+    dynamo = "dynamo", "--data=shared", "--timeout-ms=30000"
+    assert "teatea" in user.check(*dynamo, "get", "notes", "long")
+    assert json.loads(user.run(*dynamo, "--json", "doctor").stdout)
 
 
 def test_a_node_serves_its_pages(port: int) -> None:

@@ -8,6 +8,7 @@ from dynamo.encryption.errors import KeyUnavailable, NoKeyFile
 from dynamo.encryption.key_file import create_key_file
 from dynamo.errors import InvalidCertificate, StorageFailed
 from dynamo.membership.upgrade import has_protocol_10
+from dynamo.process.extras import format_install_line
 from dynamo.storage.engine import NOT_FINALIZED
 from dynamo.storage.offline import read_store
 from dynamo.wire.tls import Tls
@@ -56,8 +57,10 @@ def is_secured(config: ClusterConfig, directory: Path) -> bool:
 
 def create_secrets(config: ClusterConfig, directory: Path) -> None:
     """Create the missing files of `secure_config`. Raises CannotStart."""
-    from dynamo.certificates import CertificateDirectory  # Plain clusters do not need X.509.
-
+    try:
+        from dynamo.certificates import CertificateDirectory  # Plain clusters do not need X.509.
+    except ModuleNotFoundError as missing:
+        raise CannotStart(f"{missing}; {format_install_line('node')}") from missing
     create_key(config, directory)
     try:
         CertificateDirectory(certificate_path(directory)).initialize(config.nodes)
