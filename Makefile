@@ -10,12 +10,17 @@ BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
 RUNNABLE := $(VENV)/.runnable
 LOWEST := build/lowest
+# The newest supported Python, which production is advised to use, has an environment of its own.
+NEWEST_PYTHON ?= python3.14
+ON_NEWEST := --no-print-directory PYTHON=$(NEWEST_PYTHON) VENV=build/newest BUILDS=.compiled/newest
 # Builds with the compiled core, by optimization level: 3 is shipped and benchmarked; 0 builds
 # five times faster and is tested.
-SHIPPED := .compiled/3
-TESTED := .compiled/0
+BUILDS := .compiled
+SHIPPED := $(BUILDS)/3
+TESTED := $(BUILDS)/0
 COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/unit/dynamo_ddb tests/guarantees/scenarios \
     $(addprefix tests/,properties/test_kernel_fuzz.py guarantees/durability/test_killed_processes.py guarantees/known_outcomes/test_outcome_resolution.py)
+CLIENT_TESTED := tests/unit/dynamo_client tests/unit/dynamo/test_compiled_core.py
 LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
     $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)
 # Tests of modules that are not compiled.
@@ -37,6 +42,8 @@ NICE := nice -n 15
 TIMED = bash -c 'echo "$$0: started"; "$$@" 2>&1 | while IFS= read -r line || [ -n "$$line" ]; do echo "$$0: $$line"; done; \
     status=$${PIPESTATUS[0]}; echo "$$0: took $$SECONDS s"; exit $$status' $@
 PYTEST_STAGE = -q -n 2 --dist worksteal --durations 10 --junit-xml build/reports/$@.xml
+PYTEST_COMPILED = DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(TIMED) $(BIN)/python -P $(BIN)/pytest \
+    $(PYTEST_STAGE) -p no:cacheprovider -o pythonpath=tests/support
 SECONDS_PER_CELL ?= 10
 # $(call flag,NAME,--option) gives the option for NAME=1, and nothing for NAME=0.
 flag = $(if $(filter-out 0 1,$($1)),$(error $1 must be 0 or 1),$(if $(filter 1,$($1)),$2))
@@ -46,7 +53,7 @@ refuse = $(foreach name,$1,$(if $(findstring command,$(origin $(name))),$(error 
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run wheel portable-wheel test test-rest test-all test-system test-operations test-long essential processes foreground peers-extra test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run wheel portable-wheel test test-rest test-all test-system test-operations test-long essential processes foreground peers-extra test-external test-fast test-upgrade test-lowest test-newest test-newest-compiled quick compiled-client generate docs background check tidy types real virtual compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
 # ARGS takes further options of `dynamo-node up`, such as ARGS=--no-restart.
 run: $(RUNNABLE)
@@ -115,6 +122,20 @@ test-lowest:
 	    --extra node --extra shop --extra bench --extra parquet --extra examples --extra stripe -e .
 	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) hypothesis localstripe pytest-xdist
 	$(LOWEST)/bin/pytest -q -m 'not long' -n 2 -W ignore::DeprecationWarning $(LOWEST_TESTED)
+
+# The quick tests on the newest Python. The architecture tests only read the source.
+test-newest:
+	@$(MAKE) $(ON_NEWEST) quick
+
+quick: $(INSTALLED)
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'not (slow or long or integration)' $(filter-out tests/architecture,$(FAST))
+
+# The client's tests on the build that production runs. Warnings are errors, in child processes too.
+test-newest-compiled:
+	@$(MAKE) $(ON_NEWEST) compiled-client
+
+compiled-client: $(TESTED)/.built
+	@PYTHONWARNINGS=error $(PYTEST_COMPILED) -m 'not long' $(CLIENT_TESTED)
 
 foreground: $(INSTALLED)
 	@$(MAKE) --no-print-directory -j 1 real essential
@@ -285,11 +306,9 @@ compiler: $(INSTALLED)
 
 # The core's own tests, against the wheel instead of the source.
 test-compiled: $(TESTED)/.built
-	@DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(TIMED) $(BIN)/python -P $(BIN)/pytest \
-	    $(PYTEST_STAGE) -p no:cacheprovider -o pythonpath=tests/support \
-	    -m 'compiled or not (slow or long or integration)' $(COMPILED_TESTED) $(UNCOMPILED:%=--ignore=%)
+	@$(PYTEST_COMPILED) -m 'compiled or not (slow or long or integration)' $(COMPILED_TESTED) $(UNCOMPILED:%=--ignore=%)
 
-.compiled/%/.built: $(INSTALLED) $(SOURCES)
+$(BUILDS)/%/.built: $(INSTALLED) $(SOURCES)
 	@$(HAS_COMPILER) || { echo "make: compiling needs a C compiler and Python's headers;" \
 	    "make bench CORE=source measures plain Python."; exit 1; }
 	@echo "Compiling the core into $(@D); it takes some minutes the first time."

@@ -147,17 +147,32 @@ HOT_MODULES = [
 
 COMPILER = "mypy==2.4.1"
 
+
+def patch_runtime(original: Path, directory: Path) -> None:
+    """Write a file of mypyc's runtime in which `await` forwards exceptions as Python does.
+
+    mypyc calls `throw(type, value, traceback)`, which warns since Python 3.12. Where warnings are
+    errors, that warning would replace every cancellation.
+    """
+    source = (original / "misc_ops.c").read_text("utf-8")
+    deprecated = "(_m, type, value, traceback, NULL)"
+    if source.count(deprecated) != 1:
+        sys.exit(f"mypyc's runtime has changed; build with {COMPILER}, or update patch_runtime")
+    directory.mkdir(parents=True, exist_ok=True)
+    (directory / "misc_ops.c").write_text(source.replace(deprecated, "(_m, value, NULL)"), "utf-8")
+
+
 if os.environ.get("DYNAMO_COMPILE") != "1":
     setup()
 elif "egg_info" in sys.argv or "dist_info" in sys.argv:
     # mypyc type-checks our imports, so they are build requirements too.
     project = tomllib.loads(Path("pyproject.toml").read_text("utf-8"))["project"]
     extras = project["optional-dependencies"]
-    imported = [*project["dependencies"], *extras["node"], *extras["dynamodb"]]
+    imported = [*project["dependencies"], *extras["embedded"], *extras["node"], *extras["dynamodb"]]
     imported = [each for each in imported if not each.startswith(project["name"])]
     setup(setup_requires=[COMPILER, *imported])
 else:
-    from mypyc.build import mypycify
+    from mypyc.build import include_dir, mypycify
 
     # To look for warnings in generated code takes the compiler two minutes.
     variables = sysconfig.get_config_vars()
@@ -168,4 +183,7 @@ else:
     base = f"build/{level}"  # each its own, so that two may be built at a time
     arguments = ["--follow-imports=silent", *HOT_MODULES]  # the others may lack their type stubs
     modules = mypycify(arguments, opt_level=level, debug_level="0", target_dir=base)
+    patch_runtime(Path(include_dir()), Path(base, "runtime"))
+    for module in modules:
+        module.include_dirs.insert(0, f"{base}/runtime")
     setup(ext_modules=modules, options={"build": {"build_base": base}})
