@@ -170,6 +170,7 @@ def _render_wrapper(function: Function, target: Target) -> str:
     statement = call if returns == "None" else f"return {call}"
     body = indent(f'"""{docstring}"""\n{preamble}{statement}', "    ")
     parameters = AWAITABLE_RESULT.sub("", ast.unparse(function.args))
+    parameters = parameters.replace("Condition[MaybeV]", "Callable[[MaybeV], bool]")
     return f"\ndef {function.name}({parameters}) -> {returns}:\n{body}"
 
 

@@ -402,7 +402,7 @@ class Database:
         """
         view = self._require_router().view
         assert self._operations is not None, "the database is open"
-        if type(operation_id) is not str:
+        if not isinstance(operation_id, str):
             raise InvalidRequest(f"operation_id must be str, not {type(operation_id).__name__}")
         table, key, sort_key, operation = decode_operation(operation_id)
         if table not in view.tables and view.restored:
@@ -600,7 +600,7 @@ class Database:
         `fields`: the settings to change, as for `create_table`, except `conflict_rule`.
         """
         _refuse_transactional("alter_table", fields)
-        if type(name) is str and name not in self.view().by_name:
+        if isinstance(name, str) and name not in self.view().by_name:
             name = find_store_name(name, await self.tables())
         await self._require_room(name, fields)
         if fields.get("regions") and (owner := await self._find_owner(name)):
@@ -673,7 +673,7 @@ class Database:
         """Return whether the table exists. Raises SettingsDiffer."""
         from dynamo_client._requests.existing_tables import compare_settings, require_same
 
-        if type(name) is not str or name not in await self.tables():
+        if not isinstance(name, str) or name not in await self.tables():
             return False
         require_same(name, compare_settings(self.view().table(name), fields))
         self._warn_of_ignored(name, fields)
@@ -681,7 +681,7 @@ class Database:
 
     async def _is_only_transactional(self, name: object) -> bool:
         """Raises UnknownTable if the name may mean a plain table that is gone, as in a retry."""
-        if type(name) is not str or name in self.view().by_name:
+        if not isinstance(name, str) or name in self.view().by_name:
             return False
         router = self._router_for_request()
         await router.refresh()
@@ -697,14 +697,14 @@ class Database:
 
     async def _find_owner(self, items: object) -> str | None:
         """Return the transactional table whose items are in this table, if any."""
-        if not (type(items) is str and items.startswith(ITEMS_PREFIX)):
+        if not (isinstance(items, str) and items.startswith(ITEMS_PREFIX)):
             return None
         names = await self.transactions.list_tables()
         return next((name for name in names if name_items(name) == items), None)
 
     async def _require_room(self, name: object, fields: dict[str, Any]) -> None:
         """Refuse to spread a strong table onto full disks, where its reads would fail too."""
-        table = self.view().by_name.get(name) if type(name) is str else None
+        table = self.view().by_name.get(name) if isinstance(name, str) else None
         if table is None or not table.is_strong:
             return
         gaining = admin.list_gaining_nodes(table, fields, self.view().rings)

@@ -28,6 +28,7 @@ from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_10
 from dynamo.security.access_keys import RANDOM_BYTES, AccessKey
 from dynamo.security.audit.chain import LOGS, AuditEntry, Head, decode_entry, verify_log
+from dynamo.util.builtin_types import is_integer
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
@@ -344,7 +345,7 @@ class Security:
 
 
 def _encode_rate(per_second: int | None) -> int:
-    if per_second is not None and (type(per_second) is not int or per_second < 1):
+    if per_second is not None and (not is_integer(per_second) or per_second < 1):
         raise InvalidRequest(f"per_second={per_second!r} must be a positive integer, or None")
     return per_second or 0
 

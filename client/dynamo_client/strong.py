@@ -27,6 +27,7 @@ from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_12
 from dynamo.records.restamping import may_restamp, restamp
 from dynamo.transactions.errors import PreconditionFailed
+from dynamo.util.builtin_types import is_integer
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.calls import SHED
 from dynamo_client._cluster.connections import JITTER
@@ -51,7 +52,14 @@ from dynamo_client._requests.operations import (
     TableHandle,
     write_error,
 )
-from dynamo_client._requests.ttl import KEEP, Ttl, parse_reported_ms, parse_ttl_ms, to_datetime
+from dynamo_client._requests.ttl import (
+    KEEP,
+    Duration,
+    Ttl,
+    parse_reported_ms,
+    parse_ttl_ms,
+    to_datetime,
+)
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
@@ -226,7 +234,7 @@ class StrongTable(Generic[V, MaybeV]):
           async.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live: a duration such as `"90s"`, `"15m"`, `"12h"` or `"30d"`, a
+        `ttl`: the time to live: seconds, a duration such as `"15m"`, `"12h"` or `"30d"`, a
           timedelta or `"never"`; by default the table's TTL. `"keep"` keeps an existing item's
           expiry.
         """
@@ -323,7 +331,7 @@ class StrongTable(Generic[V, MaybeV]):
         extended.
 
         `key`: the partition key, as str or bytes.
-        `ttl`: a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
         `if_version`: raise Conflict if the item has another version than this, or has expired.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
@@ -696,7 +704,7 @@ class StrongTable(Generic[V, MaybeV]):
         self,
         key: Key,
         *,
-        ttl: Ttl = "30s",
+        ttl: Duration = "30s",
         wait_ms: float = 60_000,
         holder: V | None = None,
         sort_key: Key = b"",
@@ -997,6 +1005,6 @@ def _expected_version(if_absent: bool, if_version: int | None) -> int:
         raise InvalidRequest("pass `if_absent` or `if_version`, not both")
     if if_version is None:
         return NO_VALUE if if_absent else ANY_VERSION
-    if type(if_version) is not int or not 0 <= if_version < 1 << 63:
+    if not is_integer(if_version) or not 0 <= if_version < 1 << 63:
         raise InvalidRequest(f"if_version must be an int from 0 to 2**63 - 1, not {if_version!r}")
     return if_version

@@ -1,6 +1,7 @@
 """Keys as callers give them."""
 
 from dynamo.errors import InvalidRequest
+from dynamo.util.builtin_types import to_builtin
 
 
 def as_key(key: object) -> bytes:
@@ -14,5 +15,7 @@ def as_key(key: object) -> bytes:
             ) from None
     if type(key) is bytes:
         return key
+    if isinstance(key, (str, bytes)):
+        return as_key(to_builtin(key))
     remedy = "; pass the sort key separately, as `sort_key`" if type(key) is tuple else ""
     raise InvalidRequest(f"a key must be str or bytes, not {type(key).__name__}{remedy}")

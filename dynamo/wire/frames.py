@@ -22,6 +22,7 @@ from msgspec import EncodeError
 from msgspec.msgpack import Encoder
 
 from dynamo.errors import ProtocolViolation, ValueTooLarge
+from dynamo.util.builtin_types import encode_subclass
 
 Message = tuple[Any, ...]
 """A tuple that starts with its kind. The other fields are validated by the receiver."""
@@ -53,7 +54,7 @@ _UNPACK_ERRORS: Final = (*_VALUE_ERRORS, msgpack.UnpackException)
 """Neither library has a root exception. `Exception` would also catch what a signal handler raises
 in the sync client, such as a task's time limit."""
 
-_pack: Final = Encoder().encode
+_pack: Final = Encoder(enc_hook=encode_subclass).encode
 _unpackb: Final = msgpack.unpackb
 _read_header: Final = Struct(">IBQ").unpack_from
 _write_header: Final = Struct(">IBQ").pack

@@ -16,7 +16,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar, cast, ge
 import msgpack
 import msgspec
 
-from dynamo.errors import IncompatiblePeer, ProtocolViolation, WrongCluster
+from dynamo.errors import IncompatiblePeer, ProtocolViolation, WrongCluster, reraise_interrupt
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.wire.wrong_protocol import describe_mismatch, encode_http_refusal
 
@@ -216,6 +216,7 @@ def _decode(body: bytes) -> Hello | Refusal:
     try:
         fields = msgpack.unpackb(body)
     except Exception as error:  # msgpack has no root exception
+        reraise_interrupt(error)
         raise ProtocolViolation(f"a hello is not msgpack: {type(error).__name__}") from error
     if type(fields) is not dict:
         raise ProtocolViolation("a hello is not a map")

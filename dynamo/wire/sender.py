@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, cast
 
+from dynamo.errors import reraise_interrupt
 from dynamo.process import real_time as time
 from dynamo.wire.frames import PACK_ERRORS, FrameEncoder, Message, pack_message, too_large
 from dynamo.wire.limits import LinkLimits
@@ -189,6 +190,7 @@ class Sender(asyncio.Protocol):
                     raise too_large(len(data), self._encoder.message_bytes_max)
                 valid.append(data)
             except Exception as error:
+                reraise_interrupt(error)
                 problem = f"a message of kind {message[0]} to {self.address} was dropped: {error}"
                 self._loop.call_exception_handler({"message": problem, "exception": error})
         return valid

@@ -18,6 +18,7 @@ from dynamo.model.table_config import TableConfig, parse_regions
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
 from dynamo.transactions.errors import TableExists
+from dynamo.util.builtin_types import is_number, to_builtin
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.single import DirectCall
@@ -87,7 +88,7 @@ async def change_table(
     Raises InvalidRequest if it is rejected, Unavailable if there is no majority or a membership
     change outlasts the timeout.
     """
-    if type(name) is not str:
+    if not isinstance(name, str):
         raise InvalidRequest(f"a table name must be str, not {type(name).__name__}")
     options = format_options(options)
     fields: tuple[object, ...] = (name, options)
@@ -117,8 +118,11 @@ async def change_table(
 
 def format_options(options: dict[str, Any]) -> dict[str, Any]:
     """Return a table's settings as the nodes take them."""
+    options = {name: to_builtin(value) for name, value in options.items()}
     if isinstance(ttl := options.get("ttl"), timedelta):
-        return {**options, "ttl": f"{ttl.total_seconds():f}".removesuffix(".000000") + "s"}
+        ttl = ttl.total_seconds()
+    if is_number(ttl):
+        options["ttl"] = f"{ttl}".removesuffix(".0") + "s"
     return options
 
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 from dynamo.codecs.keys import as_key as as_key
 from dynamo.errors import InvalidContext, InvalidQuorum, InvalidRequest
 from dynamo.model.table_config import TableConfig
+from dynamo.util.builtin_types import to_builtin
 
 TIMEOUT_MS_MAX: Final = 86_400_000.0
 """One day."""
@@ -17,6 +18,8 @@ _NUMBER_TYPES: Final = (int, float)
 def as_context(value: object) -> bytes | None:
     if value is None or type(value) is bytes:
         return value
+    if isinstance(value, bytes):
+        return as_context(to_builtin(value))
     raise InvalidContext(f"a context must be bytes, not {type(value).__name__}")
 
 
@@ -24,6 +27,8 @@ def as_quorum(letter: str, value: object, table: TableConfig) -> int:
     """Return a valid R or W; None selects the table's. Raises InvalidQuorum."""
     if value is None:
         return table.r if letter == "R" else table.w
+    if type(value) is not int:
+        value = to_builtin(value)
     if type(value) is not int or not 1 <= value <= table.n_least:
         raise InvalidQuorum(f"{letter}={value} is not within 1 to N={table.n_least}")
     return value

@@ -9,7 +9,7 @@ from inspect import isawaitable, iscoroutine, iscoroutinefunction
 from traceback import walk_tb
 from typing import Any, TypeVar, cast
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.transactions.errors import TransactionCancelled, TransactionConflict
 
 T = TypeVar("T")
@@ -91,6 +91,7 @@ class Deferred:
             result = await call_and_await(self._fn, self._load(argument))
             self._answer = shown, self._store(result), None
         except Exception as error:
+            reraise_interrupt(error)
             self._answer = shown, None, error
 
 

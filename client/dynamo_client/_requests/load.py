@@ -13,6 +13,7 @@ from dynamo.operations.load import members
 from dynamo.operations.load.summary import LoadReport, summarize_load
 from dynamo.security.transactional import QUALIFIER, name_items
 from dynamo.transactions.storage.layout import find_store_name
+from dynamo.util.builtin_types import is_integer, is_number
 from dynamo_client._cluster.router import Router
 
 SLOW_MS_MAX = 3_600_000
@@ -21,13 +22,11 @@ SLOW_MS_MAX = 3_600_000
 async def fetch_load(
     router: Router, ask: Callable[..., Any], table: str | None, seconds: int, wait_s: float | None
 ) -> LoadReport:
-    if type(seconds) is not int or not WINDOW_S_MIN <= seconds <= WINDOW_S_MAX:
+    if not is_integer(seconds) or not WINDOW_S_MIN <= seconds <= WINDOW_S_MAX:
         raise InvalidRequest(f"seconds must be {WINDOW_S_MIN} to {WINDOW_S_MAX}, not {seconds!r}")
-    if wait_s is not None and not (
-        type(wait_s) in (int, float) and isfinite(wait_s) and wait_s >= 0
-    ):
+    if wait_s is not None and not (is_number(wait_s) and isfinite(wait_s) and wait_s >= 0):
         raise InvalidRequest(f"wait_s must be a number of seconds or None, not {wait_s!r}")
-    if table is not None and type(table) is not str:
+    if table is not None and not isinstance(table, str):
         raise InvalidRequest(f"a table name must be str, not {type(table).__name__}")
     await router.refresh()
     view, stored = router.view, ""
@@ -60,7 +59,7 @@ async def configure_log(
         raise InvalidRequest("nothing to change; pass level, slow_ms or both")
     if level is not None and level not in LOG_LEVELS:
         raise InvalidRequest(f"the log level must be debug, info or warning, not {level!r}")
-    if slow_ms is not None and (type(slow_ms) is not int or not 0 < slow_ms <= SLOW_MS_MAX):
+    if slow_ms is not None and (not is_integer(slow_ms) or not 0 < slow_ms <= SLOW_MS_MAX):
         raise InvalidRequest(f"slow_ms must be 1 to {SLOW_MS_MAX}, not {slow_ms!r}")
     await router.refresh()
     names = [at for at in router.view.rings.members if node in (None, at, node_of(at))]

@@ -6,14 +6,17 @@ from typing import NamedTuple, TypeAlias
 from dynamo.errors import InvalidRequest
 from dynamo.messages.ttl import FOREVER_MS, NOT_REPORTED
 from dynamo.records import expiry_times
-from dynamo.util.durations import duration_ms
+from dynamo.util.builtin_types import is_number
+from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN, duration_ms
 
 NEVER = "never"
 KEEP = "keep"
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
-Ttl: TypeAlias = str | timedelta | None
-"""`90s`, `15m`, `12h`, `30d`, a timedelta, `never`, or None for the table's TTL.
+Duration: TypeAlias = float | str | timedelta
+"""A number of seconds, a string such as `90s`, `15m`, `12h` or `30d`, or a timedelta."""
+Ttl: TypeAlias = Duration | None
+"""A duration, `never`, or None for the table's TTL.
 `put` and `update` also take `keep`: an existing item keeps its expiry."""
 
 
@@ -46,9 +49,17 @@ def parse_ttl_ms(ttl: object) -> int:
         return FOREVER_MS
     if ttl == KEEP:
         raise InvalidRequest(f"ttl=`{KEEP}` is for put and update; give a duration here")
+    if is_number(ttl):
+        if not TTL_MS_MIN <= ttl * 1000 <= TTL_MS_MAX:
+            raise InvalidRequest(
+                f"ttl must be from 1 to {TTL_MS_MAX // 1000:,} seconds or `{NEVER}`, not {ttl!r}"
+            )
+        return round(ttl * 1000)
     if isinstance(ttl, timedelta):
         return max(int(ttl / timedelta(milliseconds=1)), 1)  # nodes enforce the minimum
     try:
         return duration_ms(ttl)  # type: ignore[arg-type]
     except ValueError as error:
-        raise InvalidRequest(f"ttl must be a timedelta, `{NEVER}` or a duration: {error}") from None
+        raise InvalidRequest(
+            f"ttl must be seconds, a timedelta, `{NEVER}` or a duration: {error}"
+        ) from None

@@ -9,6 +9,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from dynamo.process import real_time as time
+from dynamo.util.builtin_types import is_integer
 
 SLOTS: Final = 1 << 14
 """Raising it costs 8 bytes each; lowering it makes a write invalidate more unrelated items."""
@@ -39,7 +40,7 @@ def record_write(table: str, key: bytes, sort_key: bytes, w: object = None) -> N
     if table in CACHED_SINCE_S:
         slot, now_s = find_slot(table, key, sort_key), time.monotonic()
         lowest = MARKS[slot].w if now_s < MARKS[slot].at_s + RECENT_S else inf
-        MARKS[slot] = WriteMark(now_s, min(w, lowest) if type(w) is int and w > 0 else lowest)
+        MARKS[slot] = WriteMark(now_s, min(w, lowest) if is_integer(w) and w > 0 else lowest)
 
 
 def invalidate_table(table: str) -> None:

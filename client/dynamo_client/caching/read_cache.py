@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, TypeAlias
 from weakref import WeakKeyDictionary
 
 from dynamo.errors import InvalidRequest
+from dynamo.util.builtin_types import is_integer
 from dynamo_client.caching.own_writes import WriteMark
 
 ENTRY_OVERHEAD_BYTES = 700
@@ -30,7 +31,7 @@ class ReadCache:
         `max_age`: how long after its read began an item may be served, such as `500ms` or `5s`.
         `max_bytes`: the size at which the least recently used items are evicted.
         """
-        if type(max_bytes) is not int or max_bytes <= ENTRY_OVERHEAD_BYTES:
+        if not is_integer(max_bytes) or max_bytes <= ENTRY_OVERHEAD_BYTES:
             raise InvalidRequest(
                 f"max_bytes must be an int above {ENTRY_OVERHEAD_BYTES}, not {max_bytes!r:.100}"
             )

@@ -11,6 +11,7 @@ from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import KeyRange, RangeScan, encode_cursor
 from dynamo.model.types import ItemKey
 from dynamo.operations.wide_scans import read_next
+from dynamo.util.builtin_types import is_integer
 from dynamo_client._requests.ttl import parse_reported_ms
 from dynamo_client.item import Entry
 from dynamo_client.merging import Decode, MergingDecoder
@@ -32,7 +33,7 @@ class Entries(Generic[V]):
 
         With `is_wide`, a scan reads several partitions at once.
         """
-        if limit is not None and (type(limit) is not int or limit < 1):
+        if limit is not None and (not is_integer(limit) or limit < 1):
             raise InvalidRequest(f"limit must be a positive integer or None, got {limit!r}")
         self._read, self._decode, self._is_wide = read, decode, is_wide
         self._unread: RangeScan | None = scan

@@ -21,6 +21,7 @@ from uuid import uuid4
 from dynamo.errors import CursorTooOld, DynamoError, InvalidRequest, Unavailable
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey
+from dynamo.util.builtin_types import is_integer
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.errors import LeaseLost, OutcomeUnknown
 from dynamo_client.streams.group_state import (
@@ -151,7 +152,7 @@ class Group(Generic[T]):
     ) -> None:
         """Raises InvalidRequest for invalid `leases` or options."""
         check_duration("processing_ms", processing_ms)
-        if type(slices) is not int or not 1 <= slices <= SLICES_MAX:
+        if not is_integer(slices) or not 1 <= slices <= SLICES_MAX:
             raise InvalidRequest(
                 f"slices must be an integer from 1 to {SLICES_MAX}, got {slices!r}"
             )

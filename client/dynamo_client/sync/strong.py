@@ -11,13 +11,13 @@ from dynamo_client import strong
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import require_blocking
-from dynamo_client._requests.ttl import Ttl
+from dynamo_client._requests.ttl import Duration, Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client.codecs import Codec
 from dynamo_client.strong import StrongItem, StrongWrite
 from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update_in_steps
-from dynamo_client.table import Condition, Key, as_key_pairs
+from dynamo_client.table import Key, as_key_pairs
 from dynamo_client.unsupported import STRONG, explain_missing_calls
 
 
@@ -117,7 +117,7 @@ class StrongTable(Generic[V, MaybeV]):
         *,
         if_absent: bool = False,
         if_version: int | None = None,
-        condition: Condition[MaybeV] | None = None,
+        condition: Callable[[MaybeV], bool] | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
@@ -136,7 +136,7 @@ class StrongTable(Generic[V, MaybeV]):
           async.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live: a duration such as `"90s"`, `"15m"`, `"12h"` or `"30d"`, a
+        `ttl`: the time to live: seconds, a duration such as `"15m"`, `"12h"` or `"30d"`, a
           timedelta or `"never"`; by default the table's TTL. `"keep"` keeps an existing item's
           expiry.
         """
@@ -161,7 +161,7 @@ class StrongTable(Generic[V, MaybeV]):
         key: Key,
         *,
         if_version: int | None = None,
-        condition: Condition[MaybeV] | None = None,
+        condition: Callable[[MaybeV], bool] | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         **unsupported: Never,
@@ -224,7 +224,7 @@ class StrongTable(Generic[V, MaybeV]):
         extended.
 
         `key`: the partition key, as str or bytes.
-        `ttl`: a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
         `if_version`: raise Conflict if the item has another version than this, or has expired.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
@@ -470,7 +470,7 @@ class StrongTable(Generic[V, MaybeV]):
         self,
         key: Key,
         *,
-        ttl: Ttl = "30s",
+        ttl: Duration = "30s",
         wait_ms: float = 60000,
         holder: V | None = None,
         sort_key: Key = b"",

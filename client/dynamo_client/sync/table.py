@@ -251,7 +251,7 @@ class Table(Generic[V, Current]):
         `sort_key`: selects one of the items that share the key; empty by default.
         `w`: how many replicas must store the write; by default the table's W.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live: a duration such as `"90s"`, `"15m"`, `"12h"` or `"30d"`, a
+        `ttl`: the time to live: seconds, a duration such as `"15m"`, `"12h"` or `"30d"`, a
           timedelta or `"never"`; by default the table's TTL. `"keep"` keeps an existing item's
           expiry, and costs a read.
         `session`: a session from `db.session`, whose later reads will see this write.
@@ -313,7 +313,7 @@ class Table(Generic[V, Current]):
         An expired item is never revived.
 
         `key`: the partition key, as str or bytes.
-        `ttl`: a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
         `sort_key`: selects one of the items that share the key; empty by default.
         `w`: how many replicas must store the write; by default the table's W.
         `timeout_ms`: the time limit, including retries; by default the connection's.

@@ -23,7 +23,7 @@ from dynamo_client.sync.strong import StrongTable
 from dynamo_client.table import Key, as_key_pairs
 from dynamo_client.transactions import table
 from dynamo_client.transactions.changes import TransactionalChange
-from dynamo_client.transactions.table import Bounds, Condition
+from dynamo_client.transactions.table import Bounds
 from dynamo_client.unsupported import TRANSACTIONAL, explain_missing_calls
 
 
@@ -130,7 +130,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         *,
         sort_key: Key = b"",
         if_absent: bool = False,
-        condition: Condition[MaybeV] | None = None,
+        condition: Callable[[MaybeV], bool] | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Written[V, MaybeV]:
@@ -231,7 +231,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         key: Key,
         *,
         sort_key: Key = b"",
-        condition: Condition[MaybeV] | None = None,
+        condition: Callable[[MaybeV], bool] | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> Written[V, MaybeV]:

@@ -17,6 +17,7 @@ from dynamo.transactions.engine.selection import Query, Scan
 from dynamo.transactions.schema import Field, keep_fields
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.values import Record
+from dynamo.util.builtin_types import is_integer
 from dynamo_client.transactions.conversion import IDENTITY, Conversion
 
 PAGE_ITEMS = 256
@@ -44,7 +45,7 @@ class Cursors:
             keys = parse_keys(after.key, after.sort_key)
             value = None if self._selection.index is None else conversion.store(after.value)
             return Record(*keys, value).with_order(after.order)
-        if type(after) is not bytes:
+        if not isinstance(after, bytes):
             raise InvalidRequest(f"after must be a cursor or a Record, not {type(after).__name__}")
         problem = "invalid cursor; pass one returned by the same query or scan of this table"
         if after[:1] != _CURSOR_FORMAT or after[-4:] != self._sum(after[:-4]):
@@ -80,7 +81,7 @@ class Records(Generic[V]):
         after: Record | None = None,
         conversion: Conversion = IDENTITY,
     ) -> None:
-        if limit is not None and (type(limit) is not int or limit < 1):
+        if limit is not None and (not is_integer(limit) or limit < 1):
             raise InvalidRequest(f"limit must be a positive integer or None, got {limit!r}")
         self._read: ReadPage | None = read
         self._start, self._remaining = start, limit or 1 << 62

@@ -22,6 +22,7 @@ from dynamo.transactions.storage.bounds import find_range
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import EngineTables
 from dynamo.transactions.values import Record, Replace, Update, Updated, Written
+from dynamo.util.builtin_types import is_integer
 from dynamo.util.tuples import new_tuple
 from dynamo_client._requests.arguments import as_flag, as_key, as_list
 from dynamo_client._requests.batch.deletes import delete_in_parts
@@ -570,7 +571,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         key, value, expected, sort_key, ttl = Write(*fields)
         if expected is None and ttl is None:
             return key, value, False, sort_key
-        if_absent = type(expected) is int and expected == 0
+        if_absent = is_integer(expected) and expected == 0
         name = "context" if isinstance(expected, bytes) else "if_version"
         refuse_options(
             self.name, TRANSACTIONAL, {name: None if if_absent else expected, "ttl": ttl}

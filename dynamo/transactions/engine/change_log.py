@@ -35,6 +35,7 @@ from dynamo.transactions.storage.definition import RETENTION_MS
 from dynamo.transactions.storage.envelope import Entry, Envelope, decode_image, pack, unpack
 from dynamo.transactions.storage.port import Slot, SortRange, Store, Stored
 from dynamo.transactions.values import LogPage, LogRecord
+from dynamo.util.builtin_types import is_integer
 
 SHARDS = 4
 """Shards of a new log. Raising it spreads the log over more nodes, and consumers poll more."""
@@ -261,7 +262,7 @@ class LogReader:
     ) -> LogPage:
         is_disabled = await self._is_disabled(log, deadline_ms)  # before the head, which may grow
         tables, head = await self._find_head(log, shard, deadline_ms)
-        if after is not None and (type(after) is not int or not 0 <= after < head.end):
+        if after is not None and (not is_integer(after) or not 0 <= after < head.end):
             raise InvalidRequest(f"after must be from 0 to {head.end - 1}, not {after!r}")
         key, start = build_shard_key(log.table, log.id, shard), encode_sequence((after or 0) + 1)
         selection = SortRange(key, start, encode_sequence(head.first))
@@ -291,7 +292,7 @@ class LogReader:
     async def _find_head(
         self, log: LogInfo, shard: int, deadline_ms: float
     ) -> tuple[layout.LogTables, Head]:
-        if type(shard) is not int or not 0 <= shard < log.shards:
+        if not is_integer(shard) or not 0 <= shard < log.shards:
             raise InvalidRequest(f"shard must be from 0 to {log.shards - 1}, not {shard!r}")
         key = build_shard_key(log.table, log.id, shard)
         for tables in layout.locate_log(log.table, log.id), layout.name_own_log(log.table):

@@ -25,6 +25,7 @@ from dynamo.transactions.storage.index_rows import IndexFields
 from dynamo.transactions.storage.layout import shorten_key
 from dynamo.transactions.storage.port import Segment, SortRange
 from dynamo.transactions.values import Record
+from dynamo.util.builtin_types import is_integer
 
 SEGMENTS_MAX = 1_000_000
 
@@ -47,7 +48,7 @@ class Scan(Struct, frozen=True):
 
 
 def check_segment(segment: object, segments: object) -> None:
-    if not (type(segment) is int and type(segments) is int) or not (
+    if not (is_integer(segment) and is_integer(segments)) or not (
         0 <= segment < segments <= SEGMENTS_MAX
     ):
         raise InvalidRequest(
@@ -118,7 +119,7 @@ async def _find_index(
 
 def _encode_key(fields: tuple[Field, ...], key: Any) -> bytes:
     is_whole = isinstance(key, list | tuple) and len(key) == len(fields)
-    if len(fields) > 1 and type(key) is not bytes and not is_whole:
+    if len(fields) > 1 and not isinstance(key, bytes) and not is_whole:
         raise InvalidRequest(
             f"the key must be a list with a value for each of {_name(fields)}, not {key!r:.100}"
         )
@@ -129,7 +130,7 @@ def _encode_bound(fields: tuple[Field, ...], bound: Any, suffix: bytes = b"") ->
     """`suffix` is appended to the last value."""
     if not fields:
         raise InvalidRequest("the index has no sort field; query it without bounds")
-    if len(fields) == 1 or type(bound) is bytes:
+    if len(fields) == 1 or isinstance(bound, bytes):
         return _encode_part(bound, fields[0]) + suffix
     if not isinstance(bound, list | tuple) or not 0 < len(bound) <= len(fields):
         raise InvalidRequest(
@@ -140,7 +141,7 @@ def _encode_bound(fields: tuple[Field, ...], bound: Any, suffix: bytes = b"") ->
 
 
 def _encode_part(part: Any, field: Field) -> bytes:
-    return part if type(part) is bytes else encode_field(part, field._replace(bytes_max=None))
+    return part if isinstance(part, bytes) else encode_field(part, field._replace(bytes_max=None))
 
 
 def _name(fields: tuple[Field, ...]) -> str:

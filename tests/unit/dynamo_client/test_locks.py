@@ -125,7 +125,7 @@ async def test_the_holder_is_written_with_the_codec_of_the_table(seeds: str) -> 
 @pytest.mark.parametrize(
     "options",
     [
-        *({"ttl": ttl} for ttl in (None, "never", "keep", 30, timedelta(milliseconds=999))),
+        *({"ttl": ttl} for ttl in (None, "never", "keep", 0.5, timedelta(milliseconds=999))),
         *({"wait_ms": wait_ms} for wait_ms in (-1, None, "5s", True, float("nan"))),
     ],
     ids=str,

@@ -284,7 +284,9 @@ async def test_put_sets_a_ttl_and_touch_extends_it(db: Database, cluster: FakeCl
     assert sorted(message[-1] for message in puts) == [15 * 60_000, 30 * 60_000]
 
 
-@pytest.mark.parametrize("ttl", ["0s", "soon", "1w", 60, -1, b"30d", "999999999d"])
+@pytest.mark.parametrize(
+    "ttl", ["0s", "soon", "1w", 0, 0.5, True, 1e99, float("nan"), -1, b"30d", "999999999d"]
+)
 async def test_invalid_ttl_is_rejected(db: Database, ttl: object) -> None:
     with pytest.raises(InvalidRequest, match="ttl must be"):
         await db.table("cart").put("alice", 1, ttl=ttl)  # type: ignore[arg-type]

@@ -45,7 +45,7 @@ def test_differing_settings_are_reported_and_nothing_changes(seeds: str) -> None
         assert differences == {"conflict_rule": ("lww", "siblings"), "ttl": ("1h", "2h")}
         with pytest.raises(TableExists):
             db.create_table("logins", conflict_rule="lww")
-        for wrong in {"tll": "1h"}, {"ttl": 5}, {"regions": 3}, {"exist_ok": "yes"}:
+        for wrong in {"tll": "1h"}, {"ttl": 0.5}, {"regions": 3}, {"exist_ok": "yes"}:
             with pytest.raises(InvalidRequest) as refused:
                 db.create_table("logins", conflict_rule="lww", **{"exist_ok": True, **wrong})
             assert not isinstance(refused.value, TableExists)
