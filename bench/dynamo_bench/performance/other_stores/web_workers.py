@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack
+from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -18,7 +19,11 @@ from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
 from dynamo_bench.harness.security import client_environment
 from dynamo_bench.performance.other_stores import web_worker
-from dynamo_bench.performance.other_stores.adapter import StoreUnavailable, import_client
+from dynamo_bench.performance.other_stores.adapter import (
+    INSTALL_HINT,
+    StoreUnavailable,
+    import_client,
+)
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup
 from dynamo_bench.performance.other_stores.servers.redis import start_redis
 from dynamo_bench.performance.other_stores.web_worker import REDIS
@@ -41,15 +46,19 @@ class Sample(NamedTuple):
 def compare_web_workers(plan: WebPlan, directory: Path | None, as_json: bool) -> None:
     """Show each case's medians, and the median of its rounds' ratios to Redis's rate."""
     absent: dict[str, str] = {}
-    samples, cases = asyncio.run(_measure(plan, directory, absent)), {}
-    headers = "per second", "client CPU µs", "servers' CPU µs", f"ratio to {REDIS}"
-    table = Table("case", *output.numeric_columns(*headers), box=None)
+    samples, peers = asyncio.run(_measure(plan, directory, absent))
+    medians = {case: Sample(*map(median, zip(*samples[case], strict=True))) for case in samples}
+    headers = "per second", "client CPU µs", "servers' CPU µs", f"{REDIS} per second", "ratio"
+    table, cases = Table("case", *output.numeric_columns(*headers), box=None), {}
     for case, rounds in samples.items():
-        medians = Sample(*map(median, zip(*rounds, strict=True)))
-        pairs = zip(rounds, samples.get(f"{case.split()[0]} {REDIS}", ()), strict=False)
-        ratio = None if absent else median(ours.ops_per_s / at.ops_per_s for ours, at in pairs)
-        cases[case] = medians._asdict() | {"ratio": ratio}
-        table.add_row(case, *(f"{each:,.0f}" for each in medians), f"{ratio:.2f}" if ratio else "")
+        ratio, comparison = None, []
+        if (peer := peers.get(case, case)) in samples:
+            pairs = zip(rounds, samples[peer], strict=True)
+            ratio = median(ours.ops_per_s / theirs.ops_per_s for ours, theirs in pairs)
+            comparison = [f"{medians[peer].ops_per_s:,.0f}", f"{ratio:.2f}"]
+        cases[case] = medians[case]._asdict() | {"ratio": ratio}
+        if case in peers:
+            table.add_row(case, *(f"{each:,.0f}" for each in medians[case]), *comparison)
     document = plan._asdict() | {"cases": cases, "absent": absent}
     output.show_result(as_json, document, table, *map(Text, absent.values()))
 
@@ -72,7 +81,10 @@ async def start_stores(
 
 async def _measure(
     plan: WebPlan, directory: Path | None, absent: dict[str, str]
-) -> dict[str, list[Sample]]:
+) -> tuple[dict[str, list[Sample]], dict[str, str]]:
+    """Return the samples by case, and for each of our cases the name of Redis's."""
+    if find_spec("django") is None:
+        absent["Django"] = f"the cases for Django need it: {INSTALL_HINT}"
     async with AsyncExitStack() as stack:
         scratch, cluster, redis = await start_stores(stack, plan, directory, absent)
         spec = {"seeds": cluster.seeds, "redis": redis and redis.addresses[0]}
@@ -90,5 +102,6 @@ async def _measure(
             )
             return Sample(per_s, cpu_s * 1e6 / count, (read_cpu_s(pids) - before_s) * 1e6 / count)
 
-        cases: list[str] = (await workers.all(do="fill"))[0]["cases"]
-        return await run_rounds(plan.rounds, cases, measure, log=create_step_logger())
+        peers: dict[str, str] = (await workers.all(do="fill"))[0]["peers"]
+        cases = [case for pair in peers.items() for case in pair] if redis else list(peers)
+        return await run_rounds(plan.rounds, cases, measure, log=create_step_logger()), peers

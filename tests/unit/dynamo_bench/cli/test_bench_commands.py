@@ -96,7 +96,7 @@ async def test_sync_measures_web_workers(tmp_path: Path) -> None:
     status, document, errors = await bench("sync", *options, "--dir", str(tmp_path))
     assert status == 0, errors
     assert document["cases"].keys() >= {"get lww", "get lww, R=1", "get strong", "put lww"}
-    assert "get lww, cached" in document["cases"]
+    assert document["cases"].keys() >= {"get lww, cached", "a free lock", "Django incr of one key"}
     for case in document["cases"].values():
         assert min(case["ops_per_s"], case["client_cpu_us"]) > 0
         assert (case["ratio"] is None) == bool(document["absent"])
