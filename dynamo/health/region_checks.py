@@ -7,7 +7,6 @@ from dynamo.health.loss_summary import format_names, name_tables
 from dynamo.health.losses import LossModel, list_user_tables
 from dynamo.health.regions import RegionState, format_lag, list_lags, list_states
 from dynamo.model.system_tables import GATEWAY_JOBS, SHARED
-from dynamo.model.transactional_regions import list_unprotected
 
 
 def check_regions(cluster: ClusterReport) -> Iterator[Finding]:
@@ -29,22 +28,6 @@ def check_regions(cluster: ClusterReport) -> Iterator[Finding]:
                 "After an outage, the lag falls by itself.",
             )
     yield from _check_placements(cluster)
-    yield from _check_shared_tables(cluster)
-
-
-def _check_shared_tables(cluster: ClusterReport) -> Iterator[Finding]:
-    """Find the tables that were created during a ring change, ahead of the shared tables' move."""
-    shared = [table.regions for table in cluster.tables if table.name in SHARED]
-    stored = list_unprotected(cluster.tables)
-    if names := [name for name, table, _ in list_user_tables(cluster) if table.name in stored]:
-        regions = format_names(sorted({at for each in shared for at, _ in each}), last="or")
-        yield Finding(
-            "warning",
-            f"The shared tx- tables have yet to follow {name_tables(names)}: the loss of {regions} "
-            "could stop such a table, and lose its definition and recent transactions",
-            "Finish or cancel any ring change, and keep all members running. The nodes then move "
-            "the shared tables.",
-        )
 
 
 def _check_outages(cluster: ClusterReport, states: list[RegionState]) -> Iterator[Finding]:

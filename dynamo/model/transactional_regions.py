@@ -5,7 +5,7 @@ A table's *target* is recorded in its index table, and all its tables move there
 jobs table of the DynamoDB gateways follows them while there is any other table (decision 318).
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeAlias
 
 from dynamo.config import TableConfig
@@ -47,23 +47,6 @@ def is_for_jobs(name: str) -> bool:
 
 def holds_items(table: TableConfig) -> bool:
     return table.is_strong and table.name.startswith(ITEMS_PREFIX)
-
-
-def list_unprotected(tables: Collection[TableConfig]) -> list[str]:
-    """Return the names of the `tx.` tables that the shared tables have yet to follow."""
-    shared = [table.regions for table in tables if table.name in SHARED]
-    placed = {
-        table.name: table.regions
-        for table in tables
-        if table.regions and holds_items(table) and not is_for_jobs(table.name)
-    }
-    wanted = choose_shared_regions([*placed.values()], ())
-
-    def is_behind(current: Regions, table: Regions) -> bool:
-        can_improve = protects(wanted, table) or not dict(table).keys() <= dict(current).keys()
-        return can_improve and not protects(current, table)
-
-    return [name for name in placed if any(is_behind(each, placed[name]) for each in shared)]
 
 
 def list_dependencies(suffix: str) -> tuple[str, ...]:

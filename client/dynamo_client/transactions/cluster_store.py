@@ -1,7 +1,6 @@
 """The transaction engine's `Store` on a client connection."""
 
 import asyncio
-import logging
 import os
 from collections.abc import Awaitable, Sequence
 from datetime import timedelta
@@ -12,7 +11,6 @@ from dynamo.config import TableConfig
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
-from dynamo.model.transactional_regions import list_unprotected
 from dynamo.model.types import TableId
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
@@ -205,12 +203,6 @@ class ClusterStore(RetryingStore):
 
     async def _create_table(self, name: str, options: dict[str, object]) -> None:
         await self._db.create_table(name, timeout_ms=TABLE_CHANGE_TIMEOUT_MS, **options)
-        if name in list_unprotected(self._router.view.tables.values()):
-            logging.getLogger("dynamo_client").warning(
-                "%s may not survive the loss of a region until the ring change has ended and the "
-                "shared tx- tables have followed it; see `dynamo doctor`",
-                name,
-            )
 
     async def _alter_table(self, name: str, options: dict[str, object]) -> None:
         await admin.change_table(self._router, "alter", name, options, TABLE_CHANGE_TIMEOUT_MS)

@@ -4,8 +4,7 @@
     regions and the new ─▶ `tx.NAME` moves ─▶ the others leave the old regions
 
 Invariant: commit records, receipts, index rows and the log survive the loss of every region that
-the items survive. The schema alone records a move, so any node continues it. The one exception
-is a table that is created during a ring change: the shared tables follow it afterwards.
+the items survive. The schema alone records a move, so any node continues it.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -181,12 +180,11 @@ def _create(
             raise InvalidRequest(f"{name} is internal; create it with db.transactions.create_table")
         regions = _find_regions(schema, CATALOG)
         return schema.created(name, {**options, "regions": regions}, holders, limits)
-    if topology.is_changing_ring:  # They cannot move until it ends, which may take hours.
-        return created
     shared = format_regions(find_shared_regions(created, spare))
+    when = "after the ring change" if topology.is_changing_ring else "while all members are up"
     reason = (
-        f"the shared tx- tables must first move to {shared}, which they do while all members are "
-        "up; the nodes then finish creating the table"
+        f"the shared tx- tables must first move to {shared}, which they do {when}; "
+        "the nodes then finish creating the table"
     )
     raise Failure(Code.NOT_SERVING, reason).error()
 

@@ -1,6 +1,7 @@
 """Transactional tables across regions: moves, the shared tables, latency and residency."""
 
 import asyncio
+from collections import Counter
 from dataclasses import replace
 from functools import partial
 
@@ -8,9 +9,10 @@ import msgpack
 import pytest
 from simulated_regions import CART, MAJORITY, THREE_REGIONS, RegionSimulation
 from transaction_simulation.scenario import draw_regional_plan, run_seed
+from transaction_simulation.upkeep import run_upkeep
 
 from dynamo.dynamodb.jobs import SPEC
-from dynamo.health.region_checks import check_regions
+from dynamo.errors import Unavailable
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.model.system_tables import GATEWAY_JOBS, SHARED
 from dynamo.testing.cluster.network import Connection
@@ -24,7 +26,7 @@ from dynamo.transactions.storage.port import Segment
 from dynamo.transactions.storage.retrying import RetryingStore
 from dynamo.transactions.upkeep.sweep import sweep_items
 from dynamo_client import Action, Database, Index, InvalidRequest
-from dynamo_client.cli.cluster_report import fetch_cluster
+from dynamo_client.transactions import cluster_store
 from dynamo_node.transactions.kernel_replicas import KernelReplicas
 
 pytestmark = pytest.mark.slow
@@ -441,10 +443,7 @@ def test_a_slow_transaction_has_longer_before_it_is_aborted_across_the_wan() -> 
     RegionSimulation(shape=SHAPE).run(scenario)
 
 
-def test_a_table_is_created_during_a_join_and_the_shared_tables_follow_afterwards(caplog) -> None:
-    async def is_reported(db: Database) -> bool:
-        return any("tx- tables" in each.problem for each in check_regions(await fetch_cluster(db)))
-
+def test_a_table_is_created_during_a_join_unless_the_shared_tables_must_move_first() -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
         cluster, tables = simulation.cluster, eu.transactions
         us = await simulation.connect_in("us", timeout_ms=5000)
@@ -455,16 +454,19 @@ def test_a_table_is_created_during_a_join_and_the_shared_tables_follow_afterward
             assert (await eu.change_members("join", *joiner)).verdict == "won"
             await simulation.passing(1500)
             start = cluster.topology.copy_start
-            assert "may not survive" not in caplog.text
-            await tables.create_table("orders", regions=GLOBAL, change_log=True)
-            assert "tx.orders may not survive" in caplog.text
-            await put_together(us, ("orders", "a", 1), ("near", "a", 2))
+            await tables.create_table("carts", change_log=True)
+            await put_together(us, ("carts", "a", 1), ("near", "a", 2))
+            patch.setattr(cluster_store, "TABLE_CHANGE_TIMEOUT_MS", 3000.0)
+            with pytest.raises(Unavailable, match="after the ring change"):
+                await tables.create_table("orders", regions=GLOBAL, change_log=True)
+            assert "tx.orders" not in list_regions(simulation)
             assert cluster.topology.is_changing_ring
             assert cluster.topology.copy_start == start
-            assert await is_reported(eu)
-        await simulation.until(lambda: all(list_regions(simulation)[at] == GLOBAL for at in SHARED))
-        await simulation.until(lambda: not cluster.topology.schema.before)
-        assert not await is_reported(eu)
+        async with run_upkeep(simulation, Counter()):
+            await simulation.until(lambda: "tx.orders" in list_regions(simulation))
+            assert all(list_regions(simulation)[at] == GLOBAL for at in SHARED)
+            await simulation.passing(3000)
+        await put_together(us, ("orders", "a", 1), ("near", "a", 3))
         simulation.regions.destroy("eu")
         await simulation.passing(3000)
         assert (await us.transactions.table("orders").update("a", lambda old: old + 1)).new == 2
