@@ -6,6 +6,7 @@ rules, rate limits or the audit log.
 
 import asyncio
 import errno
+import ipaddress
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
@@ -13,7 +14,13 @@ from typing import Any, Self
 
 from dynamo.util.addresses import format_address
 
-__all__ = ["Acceptor", "accept_connections", "bind_sockets", "format_address"]
+__all__ = [
+    "Acceptor",
+    "accept_connections",
+    "bind_sockets",
+    "describe_loopback_name",
+    "format_address",
+]
 
 PORT_ATTEMPTS = 8
 """A port that the kernel picks for the first address may be in use on another."""
@@ -37,6 +44,24 @@ def bind_sockets(host: str, port: int, *, is_shared: bool = False) -> list[socke
             if error.errno != errno.EADDRINUSE:
                 raise
     return _bind_all(host, addresses, port, is_shared)
+
+
+def describe_loopback_name(host: str) -> str | None:
+    """Return a warning if `host` is a name that resolves only to loopback. It may block on DNS.
+
+    Debian and Ubuntu map a machine's own name to 127.0.1.1. Listening on every interface instead
+    could expose a server to a public network, so that choice is left to the operator.
+    """
+    if host in _WILDCARDS or host.rpartition(".")[2] == "localhost":
+        return None
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return None  # Binding reports it.
+    ips = sorted({str(address[0]) for *_, address in found})
+    if host in ips or not all(ipaddress.ip_address(ip).is_loopback for ip in ips):
+        return None
+    return f"{host} resolves to {', '.join(ips)} on this machine, so no other machine can connect"
 
 
 class Acceptor:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import structlog
 
-from dynamo.process.listening import format_address
+from dynamo.process.listening import describe_loopback_name, format_address
 from dynamo_client import AccessDenied, Database, DynamoError, InvalidCertificate, InvalidRequest
 from dynamo_ddb.auth.authenticator import Authenticator
 from dynamo_ddb.auth.callers import Caller
@@ -80,6 +80,9 @@ async def running_gateway(
         service.authenticator = Authenticator(database)
     is_authenticated = service.authenticator is not None
     _check_exposure(listener, is_authenticated=is_authenticated)
+    if problem := describe_loopback_name(listener.host):
+        reason = f"{problem}; set --host to this machine's IP address or to 0.0.0.0"
+        structlog.get_logger().warning("listening on loopback only", reason=reason)
     service.cors = CorsPolicy(listener.cors_origins, is_authenticated=is_authenticated)
     certificate = None
     if listener.https_cert is not None:

@@ -24,6 +24,7 @@ from dynamo.model.types import NodeId
 from dynamo.model.workers import index_of
 from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, LinkSet
+from dynamo_node.network.loopback import describe_loopback_listener
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.assembly import Origin, build_initial_ring, listen
 from dynamo_node.runtime.directory import CannotStart
@@ -70,6 +71,7 @@ class AutoStart:
         self._caller = ""
         """The address of the last running node that dialed this one."""
         self._logged = ("", 0.0)
+        self._listener_problem = describe_loopback_listener(self._me)
 
     async def find_origin(self, is_fresh: bool) -> Origin:
         """Wait until the node may found the cluster or has found it running.
@@ -213,7 +215,7 @@ class AutoStart:
         now_s = asyncio.get_running_loop().time()
         if reason != self._logged[0] or now_s >= self._logged[1] + REMIND_S:
             self._logged = (reason, now_s)
-            log.info(event, reason=reason)
+            log.info(event, reason="; ".join(filter(None, (self._listener_problem, reason))))
 
 
 def check_options(options: AutoOptions) -> None:

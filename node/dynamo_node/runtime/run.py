@@ -29,7 +29,7 @@ from dynamo.process.streams import protect_standard_streams
 from dynamo.process.workers.cores import WORKER_BYTES, count_workers
 from dynamo.util.build import BUILD
 from dynamo_node.local.ports import require_free
-from dynamo_node.network.loopback import is_loopback
+from dynamo_node.network.loopback import describe_loopback_listener, is_loopback
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.observability import logs
 from dynamo_node.observability.otlp import start_exporting
@@ -101,7 +101,10 @@ def run(options: RunOptions, serve: Serve) -> int:
             supervisor.ready({"name": node.name, "pid": os.getpid(), **details})
 
     tls = NodeTls.load(config.security, node.name)  # before the directory is claimed
-    warn_if_unprotected(config, node)
+    if problem := describe_loopback_listener(node):
+        log.warning("listening on loopback only", reason=problem)
+    else:
+        warn_if_unprotected(config, node)
     if node.tracing:
         start_exporting(config.name, node.name)
     if options.join is not None and not is_owned(Path(node.data)):
@@ -185,7 +188,9 @@ def resolve_config(options: RunOptions) -> ClusterConfig:
         node = config.node(options.name)
     except ConfigError as error:
         raise ConfigError(
-            "nodes", f"{error.sentence}; a new node needs --join and --address"
+            "nodes",
+            f"{error.sentence}; a new node needs --join and --address, "
+            "or an entry in the configuration file",
         ) from None
     if not index_of(node.name):  # a further worker's configuration is resolved already
         workers = options.workers or node.workers

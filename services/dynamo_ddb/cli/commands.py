@@ -5,7 +5,7 @@ import ctypes
 import gc
 import os
 from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -22,7 +22,8 @@ from dynamo.process.workers.pool import WORKERS_MAX
 from dynamo.terminal import escape_controls
 from dynamo_client import Database, Tls, connect
 from dynamo_ddb.backups.options import BackupOptions
-from dynamo_ddb.gateway import TIMEOUT_MS, Listener, running_gateway
+from dynamo_ddb.cli.startup import connect_when_available
+from dynamo_ddb.gateway import TIMEOUT_MS, Gateway, Listener, running_gateway
 from dynamo_ddb.migration.importer import import_items
 from dynamo_ddb.tables.replicas import ReplicaOptions
 from dynamo_ddb.workers.roles import FirstWorker, Worker
@@ -187,6 +188,15 @@ def serve(
             "core, if each has 512 MiB of memory.",
         ),
     ] = "1",
+    wait_s: Annotated[
+        int,
+        typer.Option(
+            metavar="SECONDS",
+            min=0,
+            max=86_400,
+            help="At the start, wait this long for a node to answer; 0 tries once.",
+        ),
+    ] = 300,
     ignore_environment: Annotated[bool, typer.Option(hidden=True)] = False,
     lifeline_fd: Annotated[int | None, typer.Option(hidden=True)] = None,
 ) -> None:
@@ -202,7 +212,7 @@ def serve(
     if data is not None:
         _refuse_cluster_options(context)
         backup_location = backup_location or str(data.expanduser().absolute() / LOCAL_BACKUPS)
-        local, regions, workers = True, "", "1"
+        local, regions, workers, wait_s = True, "", "1", 0
     buckets = tuple(allow_bucket or ())
     backups = BackupOptions(
         backup_location, backup_key_file, backup_plaintext, buckets, local, backup_from_regions
@@ -226,7 +236,7 @@ def serve(
     )
     run_worker = partial(_run_worker, connect_to, listener, replicas, backups)
     protect_standard_streams()
-    run_worker(FirstWorker(count, run_worker) if count > 1 else None, lifeline_fd)
+    run_worker(FirstWorker(count, run_worker) if count > 1 else None, lifeline_fd, wait_s)
 
 
 @app.command("import")
@@ -292,7 +302,7 @@ def _connect(
 
 
 def _refuse_cluster_options(context: typer.Context) -> None:
-    for name in "seeds", "tls_ca", "tls_cert", "tls_key", "regions", "workers":
+    for name in "seeds", "tls_ca", "tls_cert", "tls_key", "regions", "workers", "wait_s":
         source = context.get_parameter_source(name)
         if source is not None and source.name == "COMMANDLINE":
             option = f"--{name.replace('_', '-')}"
@@ -322,25 +332,32 @@ def _run_worker(
     backups: BackupOptions,
     worker: Worker | None,
     lifeline_fd: int | None,
+    wait_s: int = 0,
 ) -> None:
+    """Only the first worker waits for the cluster. It restarts a further worker that exits."""
     supervisor = None if lifeline_fd is None else ReadinessSocket(lifeline_fd)
     log_as_json()
     _return_large_buffers()
-    uvloop.run(_serve(connect_to(), listener, replicas, backups, worker, supervisor))
+    connection = connect_when_available(connect_to, wait_s)
+    uvloop.run(_serve(connection, listener, replicas, backups, worker, supervisor))
 
 
 async def _serve(
-    database: Database,
+    connection: AbstractAsyncContextManager[Database],
     listener: Listener,
     replicas: ReplicaOptions,
     backups: BackupOptions,
     worker: Worker | None,
     supervisor: ReadinessSocket | None,
 ) -> None:
-    async with database, AsyncExitStack() as stack:
-        stop = stop_signal()  # the first worker already serves while it starts the others
+    async def start() -> Gateway:
+        database = await stack.enter_async_context(connection)
         running = running_gateway(database, listener, replicas, backups, worker)
-        starting = asyncio.create_task(stack.enter_async_context(running))
+        return await stack.enter_async_context(running)
+
+    async with AsyncExitStack() as stack:
+        stop = stop_signal()  # the first worker already serves while it starts the others
+        starting = asyncio.create_task(start())
         stop.add_done_callback(lambda _: starting.cancel())
         await asyncio.wait([starting])
         if starting.cancelled():

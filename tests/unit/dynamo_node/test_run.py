@@ -4,6 +4,7 @@ import asyncio
 import json
 import logging
 import os
+import socket
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -191,3 +192,33 @@ async def test_join_reports_a_cluster_id_mismatch() -> None:
 def test_an_unknown_name_is_refused() -> None:
     with pytest.raises(ConfigError, match=r"unknown node n9; .* a new node needs --join"):
         resolve_config(RunOptions(builtin(), "n9"))
+
+
+@pytest.mark.parametrize(
+    ("address", "listen_address", "ips", "warns"),
+    [
+        ("db1", "", ["127.0.1.1"], True),
+        ("db1", "", ["127.0.1.1", "::1"], True),
+        ("192.0.2.1", "db1", ["127.0.1.1"], True),
+        ("db1", "", ["127.0.1.1", "192.0.2.1"], False),
+        ("db1", "0.0.0.0", ["127.0.1.1"], False),
+        ("localhost", "", ["127.0.0.1"], False),
+        ("127.0.1.1", "", ["127.0.1.1"], False),
+    ],
+)
+def test_a_host_name_that_resolves_to_loopback_is_reported(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
+    address: str,
+    listen_address: str,
+    ips: list[str],
+    warns: bool,
+) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(0, (ip, 0)) for ip in ips])
+    config = builtin(1)
+    node = replace(config.nodes[0], address=address, listen_address=listen_address)
+    options = RunOptions(replace(config, nodes=(node,)), "n1", data=tmp_path / "n1", cluster_id=ID)
+    assert run(options, Daemon().serve) == 0
+    log = capfd.readouterr().err
+    assert ("resolves to 127.0.1.1" in log, "listen_address" in log) == (warns, warns)
