@@ -15,6 +15,7 @@ class Reason(StrEnum):
     STAMP_TOO_OLD = "unless an earlier attempt was applied, use a new operation id with stamp"
     OWNER_SILENT = "the owner did not answer"
     NEGATIVE_TTL = "a time to live of -"
+    NO_INCREMENTS = "increments need protocol 14"
 
 
 def parse_reason(message: str) -> Reason | None:

@@ -60,8 +60,10 @@ from dynamo_client.errors import (
     Closed,
     ExpiryExtended,
     NoNodeAnswered,
+    NotAnInteger,
     NotFound,
     OutcomeUnknown,
+    OutOfBounds,
     Siblings,
 )
 from dynamo_client.item import Entry, Item
@@ -166,7 +168,9 @@ __all__ = [
     "LogRecord",
     "LossyValue",
     "NoNodeAnswered",
+    "NotAnInteger",
     "NotFound",
+    "OutOfBounds",
     "OutcomeUnknown",
     "Overloaded",
     "PermissionDenied",

@@ -9,8 +9,9 @@ from typing import Any
 from dynamo.errors import CannotDecode as CannotDecode
 from dynamo.errors import CannotEncode as CannotEncode
 from dynamo.errors import Closed as Closed
-from dynamo.errors import Code, DynamoError, Failure, Unavailable
+from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, Unavailable
 from dynamo.errors import OutcomeUnknown as OutcomeUnknown
+from dynamo.transactions.errors import PreconditionFailed
 
 FORKED = Failure(
     Code.NOT_SERVING,
@@ -50,6 +51,24 @@ class NotFound(DynamoError):
     """An item has no value."""
 
     kind = "not found"
+
+
+class NotAnInteger(InvalidRequest):
+    """An increment found a value that is not a signed 64-bit integer, and left it unchanged."""
+
+    kind = "not an integer"
+
+
+class OutOfBounds(PreconditionFailed):
+    """An increment's sum would be outside its bounds. `value` is the unchanged number."""
+
+    kind = "out of bounds"
+
+    def __init__(self, value: int, amount: int, minimum: int, maximum: int) -> None:
+        is_low = value + amount < minimum
+        bound = f"below the minimum of {minimum}" if is_low else f"above the maximum of {maximum}"
+        super().__init__(f"the item's number is {value}; adding {amount} would leave it {bound}")
+        self.value = value
 
 
 class LeaseLost(DynamoError):

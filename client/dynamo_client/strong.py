@@ -16,8 +16,8 @@ from typing import Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, Overloaded
 from dynamo.messages.query import QueryResponse
-from dynamo.messages.strong import STRONG_PUT, STRONG_TOUCH, StrongResponse
-from dynamo.messages.ttl import KEEP_MS, NOT_REPORTED, is_refused_by_old_node
+from dynamo.messages.strong import AS_FIELD, STRONG_PUT, STRONG_TOUCH, Increment, StrongResponse
+from dynamo.messages.ttl import KEEP_MS, NOT_REPORTED, is_refused_by_old_node, validate_ttl
 from dynamo.model.keep import Keep
 from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import KeyRange
@@ -26,6 +26,8 @@ from dynamo.operations.backoff import Backoff
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_12
 from dynamo.records.restamping import may_restamp, restamp
+from dynamo.strong.integers import is_int64
+from dynamo.strong.register import Verdict
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.builtin_types import is_integer
 from dynamo.util.tuples import new_tuple
@@ -44,6 +46,14 @@ from dynamo_client._requests.expiry import (
     build_unread_error,
     read_register_expiry,
     read_register_stamp,
+)
+from dynamo_client._requests.increment_fallback import IncrementStep
+from dynamo_client._requests.increments import (
+    BY_CODEC,
+    build_refusal,
+    choose_encoding,
+    parse_increment,
+    send_increment,
 )
 from dynamo_client._requests.operations import (
     ItemLocation,
@@ -84,6 +94,7 @@ latency on contended items; lowering them wastes more requests."""
 _KEEP_IF_SUPPORTED: Any = object()
 """The `ttl` of an update that keeps the expiry. Nodes before protocol 12 clear the expiry."""
 _KEEP_NEEDS_UPGRADE = "ttl=`keep` on a strong table needs release 0.4.0; upgrade every node"
+_WINDOW_NEEDS_UPGRADE = "an increment with a TTL needs release 0.4.0; upgrade every node"
 
 _CONTENDED = "every attempt conflicted with another update of the item; raise timeout_ms"
 
@@ -467,6 +478,56 @@ class StrongTable(Generic[V, MaybeV]):
                     raise Failure(Code.DEADLINE_EXCEEDED, _CONTENDED).error()
                 await asyncio.sleep(backoff.draw_s(JITTER, share_min=0))
                 stored = await read()  # the conflict's item is stale by now
+
+    async def increment(
+        self,
+        /,
+        key: Key,
+        amount: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        create: bool = True,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        ttl: Ttl = None,
+        **unsupported: Never,
+    ) -> int:
+        """Atomically add to an item's signed 64-bit integer, and return the sum.
+
+        It counts once, however often it is retried, and concurrent increments do not conflict. With
+        any codec but MSGPACK, JSON, RAW and `typed(int)`, or on older nodes, it is an `update`.
+
+        `key`: the partition key, as str or bytes.
+        `amount`: the number to add, which may be negative.
+        `minimum`, `maximum`: the lowest and the highest sum to allow.
+        `create`: False to raise NotFound for a missing item, which otherwise counts as 0.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `ttl`: the time to live, as for `put`, if this call creates the item. An existing item
+          always keeps its expiry.
+
+        Raises OutOfBounds or NotAnInteger, and then changes nothing.
+        """
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
+        increment = parse_increment(amount, minimum, maximum, create, choose_encoding(self.codec))
+        ttl, response = None if ttl == KEEP else ttl, None
+        if ttl_ms := parse_ttl_ms(ttl):
+            if not create:
+                raise InvalidRequest("ttl applies only to a new item; omit it, or allow creation")
+            if failure := validate_ttl(ttl_ms):
+                raise failure.error()
+        place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
+        if increment.encoding != BY_CODEC:
+            response = await send_increment(self._operations, place, increment, ttl_ms, deadline_ms)
+        if response is None:
+            verdict, number = await self._increment_by_update(place, increment, ttl, deadline_ms)
+        else:
+            verdict, number = response.verdict, response.version
+        if verdict != APPLIED:
+            raise build_refusal(verdict, number, increment, self.codec)
+        return number
 
     async def batch_get(
         self,
@@ -920,6 +981,43 @@ class StrongTable(Generic[V, MaybeV]):
             except Conflict as conflict:
                 item = conflict.item
         raise Conflict(item)
+
+    async def _increment_by_update(
+        self, place: ItemLocation, increment: Increment, ttl: Ttl, deadline_ms: float
+    ) -> tuple[int, int]:
+        """Return the verdict and the number that a proposer would."""
+        if parse_ttl_ms(ttl) > 0 and not self._may_keep_expiry(place):
+            raise InvalidRequest(_WINDOW_NEEDS_UPGRADE)
+        raw, step = self.with_codec(RAW), IncrementStep(increment, self.codec)
+        while True:
+            left_ms = max(self._operations.left_ms(deadline_ms), 1)
+            await raw.update(
+                place.key, step, sort_key=place.sort_key, timeout_ms=left_ms, ttl=_KEEP_IF_SUPPORTED
+            )
+            try:
+                if step.first_payload is not None:
+                    await raw._put(place, deadline_ms, step.first_payload, NO_VALUE, ttl)
+            except Conflict:
+                continue
+            return step.verdict, step.number
+
+    async def _increment_field(
+        self, key: Key, amount: int, offset: int, marker: bytes
+    ) -> tuple[int, bytes | None] | None:
+        """Add to the integer inside a value (see AS_FIELD); return the sum and the current payload.
+
+        Return None if the nodes cannot do that, and have changed nothing. Raises NotFound.
+        """
+        if not is_int64(amount):
+            return None
+        field = Increment(amount, creates=False, encoding=AS_FIELD, offset=offset, marker=marker)
+        place, deadline_ms = self._prepare(key, b"", None)
+        response = await send_increment(self._operations, place, field, 0, deadline_ms)
+        if response is not None and response.verdict == Verdict.MISSING:
+            raise build_refusal(response.verdict, 0, field, self.codec)
+        if response is None or response.verdict != APPLIED:
+            return None
+        return response.version, response.payload
 
     async def _resolve_latest_write(self) -> int:
         """Return the version that this object's latest write made, or 0 if it never will."""

@@ -41,6 +41,7 @@ _BY_FIELD = (
 _COMMON_CALLS = {
     **_for_each("counter set map", "call update, or use a `crdt` table with db.table"),
     **_for_each("lock prepare", "use a strong table with db.strong"),
+    "increment": _CONDITIONS,
     "query_index": _INDEXES,
     "with_codec": "open the table again, and pass the codec after its name",
 }
@@ -59,7 +60,7 @@ EVENTUAL = TableKind(
 )
 STRONG = TableKind(
     "a strong table",
-    _COMMON_CALLS,
+    {**_COMMON_CALLS, "counter": "call increment, or use a `crdt` table with db.table"},
     {
         **_LINEARIZABLE,
         **_for_each("segment segments index", _SEGMENTS),

@@ -14,7 +14,14 @@ from dynamo.messages.events import Source
 from dynamo.messages.kv import CLUSTER_REQUEST, GET, PUT, REPLICA_GET
 from dynamo.messages.query import QUERY, QUERY_KEYS
 from dynamo.messages.register_reads import REGISTER_GETS
-from dynamo.messages.strong import STRONG_COUNT, STRONG_GET, STRONG_PUT, STRONG_PUTS, STRONG_TOUCH
+from dynamo.messages.strong import (
+    STRONG_COUNT,
+    STRONG_GET,
+    STRONG_INCREMENT,
+    STRONG_PUT,
+    STRONG_PUTS,
+    STRONG_TOUCH,
+)
 from dynamo.messages.ttl import TOUCH
 
 RECENT_MS: Final = 250.0
@@ -24,7 +31,9 @@ NOTICE_INTERVAL_MS: Final = 100.0
 SMALL_READ_ITEMS: Final = 32
 """Clients send up to this many concurrent gets in one message."""
 
-_SINGLES: Final = frozenset((GET, REPLICA_GET, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_TOUCH))
+_SINGLES: Final = frozenset(
+    (GET, REPLICA_GET, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_TOUCH, STRONG_INCREMENT)
+)
 _PUTS: Final = frozenset((PUT, STRONG_PUT))
 
 

@@ -15,6 +15,7 @@ from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
     STRONG_COUNT,
     STRONG_GET,
+    STRONG_INCREMENT,
     STRONG_PUT,
     STRONG_PUTS,
     STRONG_TOUCH,
@@ -45,6 +46,7 @@ REQUESTS: Final = 7
 
 LAYOUTS: Final[dict[int, int]] = {
     **dict.fromkeys((GET, PUT, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_PUT, STRONG_TOUCH), ITEM),
+    STRONG_INCREMENT: ITEM,
     **dict.fromkeys((BATCH_GET, BATCH_PUT, STRONG_PUTS), BATCH),
     **dict.fromkeys((REPLICA_GET, REPLICA_PUT, ACCEPTOR_STATE_REQUEST, ACCEPT_REQUEST), STORED_KEY),
     **dict.fromkeys((QUERY, QUERY_KEYS), RANGE),

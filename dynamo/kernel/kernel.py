@@ -61,7 +61,13 @@ from dynamo.messages.kv import (
 from dynamo.messages.membership import AdminRequest
 from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.registry import SPECS, Message, parse
-from dynamo.messages.strong import StrongPut, StrongPuts, StrongResponse, StrongTouch
+from dynamo.messages.strong import (
+    StrongIncrement,
+    StrongPut,
+    StrongPuts,
+    StrongResponse,
+    StrongTouch,
+)
 from dynamo.metrics import Metrics
 from dynamo.model.keys import (
     is_register_key,
@@ -288,6 +294,7 @@ class Kernel:
         handlers[AdminRequest] = components.admit_command
         handlers[StrongPut] = components.protect_registers(handlers[StrongPut])
         handlers[StrongPuts] = partial(split_puts, handlers[StrongPut])
+        handlers[StrongIncrement] = components.protect_registers(handlers[StrongIncrement])
         handlers[StrongTouch] = components.protect_registers(handlers[StrongTouch])
         if self.state.ring.regions:
             handlers[StrongResponse] = components.route_strong_responses(handlers[StrongResponse])

@@ -24,7 +24,14 @@ from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import failed
 from dynamo.messages.membership import ADMIN_RESPONSE, AdminRequest, AdminResponse
 from dynamo.messages.query import QUERY_KEYS, QueryKeys, QueryResponse
-from dynamo.messages.strong import STRONG_GET, StrongGet, StrongPut, StrongResponse, StrongTouch
+from dynamo.messages.strong import (
+    STRONG_GET,
+    StrongGet,
+    StrongIncrement,
+    StrongPut,
+    StrongResponse,
+    StrongTouch,
+)
 from dynamo.model import system_tables
 from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import RangeScan, build_scan_range
@@ -41,7 +48,7 @@ READ_MS: Final = 2000.0
 PAGE_ITEMS: Final = 256
 _FIXED_SETTINGS: Final = ("ttl", "sloppy", "value_bytes_max", "siblings_max")
 
-Write: TypeAlias = StrongPut | StrongTouch
+Write: TypeAlias = StrongPut | StrongIncrement | StrongTouch
 _Request: TypeAlias = AdminRequest | Write
 _Reads = Generator[QueryKeys | StrongGet, Any, tuple[str, bytes | None]]
 """Yields reads of the catalog, and returns a transactional table's name and entry."""
@@ -114,7 +121,7 @@ class TableProtection(Component):
         table = self._state.tables.get(request.table)
         if table is None or not system_tables.is_transactional(table.name):
             return False
-        if isinstance(request, StrongTouch) or request.ttl_ms > 0:
+        if not isinstance(request, StrongPut) or request.ttl_ms > 0:
             return True
         if request.payload is not None and (table.name == COMMITS or holds_items(table)):
             return not _is_envelope(request.payload)
@@ -252,7 +259,7 @@ class TableProtection(Component):
         if isinstance(request, AdminRequest):
             epoch, text = self._state.epoch, failure.message
             return [Send(to, AdminResponse(ADMIN_RESPONSE, request.id, verdict, epoch, text))]
-        is_unknown = isinstance(request, StrongPut) and request.retried and verdict == "busy"
+        is_unknown = not isinstance(request, StrongTouch) and request.retried and verdict == "busy"
         return [Send(to, failed(request.id, failure._replace(unknown=is_unknown)))]
 
 

@@ -2,7 +2,7 @@
 
     StrongPut, StrongGet, StrongTouch ────▶ StrongResponse or Failed
     StrongPuts ───────────────────────────▶ the same for each write, or one Failed
-    StrongCount ──────────────────────────▶ StrongResponse or Failed
+    StrongCount, StrongIncrement ─────────▶ StrongResponse or Failed
     StrongPrepare ────────────────────────▶ no response
     PrepareRequest, AcceptorStateRequest ─▶ AcceptorStateResponse
     AcceptRequest ────────────────────────▶ Accepted
@@ -152,6 +152,69 @@ class StrongTouch(NamedTuple):
 
 
 STRONG_TOUCH = declare(StrongTouch, 99, from_clients=True, permission=WRITE_ITEM)
+
+
+INTEGER_LIMIT: Final = 1 << 63
+AS_MSGPACK: Final = 0
+AS_DECIMAL: Final = 1
+AS_FIELD: Final = 2
+"""How a value holds an integer: as msgpack, as ASCII digits, or as eight of its bytes."""
+
+
+class Increment(NamedTuple):
+    """Add `amount` to an item's integer, if the sum is from `minimum` to `maximum`."""
+
+    amount: int
+    minimum: int = -INTEGER_LIMIT
+    maximum: int = INTEGER_LIMIT - 1
+    creates: bool = True
+    """Whether a missing item counts as 0. AS_FIELD cannot create one."""
+    encoding: int = AS_MSGPACK
+    offset: int = 0
+    marker: bytes = b""
+    """For AS_FIELD, the value has these bytes at `offset`, and then the little-endian integer."""
+
+
+class StrongIncrement(NamedTuple):
+    """Apply an `Increment`. Protocol 14 must be active.
+
+    The response has the item's number in place of its version and, for AS_FIELD, its current value.
+    """
+
+    kind: int
+    id: int
+    deadline_ms: int
+    epoch: int
+    table: TableId
+    key: bytes
+    sort_key: bytes
+    amount: int
+    minimum: int
+    maximum: int
+    creates: bool
+    encoding: int
+    offset: int
+    marker: bytes
+    ttl_ms: int
+    """As in `StrongPut`, but only for a new item."""
+    operation: OperationId
+    retried: bool = False
+
+
+INCREMENT_FIELDS: Final = slice(7, 14)
+_MARKER_BYTES: Final = 64
+
+
+def _check_increment(raw: tuple[Any, ...]) -> bool:
+    _, _, _, creates, encoding, offset, marker = raw[INCREMENT_FIELDS]
+    if encoding == AS_FIELD:
+        return not creates and 0 <= offset < 1 << 32 and len(marker) <= _MARKER_BYTES
+    return encoding in (AS_MSGPACK, AS_DECIMAL) and not (offset or marker)
+
+
+STRONG_INCREMENT = declare(
+    StrongIncrement, 590, check=_check_increment, from_clients=True, permission=WRITE_ITEM
+)
 
 
 class StrongPrepare(NamedTuple):

@@ -51,6 +51,7 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
 from dynamo.strong.ballot_round import VoterSet, WriteRound
+from dynamo.strong.increments import decide_increment
 from dynamo.strong.outbox import PaxosOutbox
 from dynamo.strong.register import (
     NO_OPERATION,
@@ -71,6 +72,7 @@ from dynamo.strong.requests import (
     CoordinatorView,
     RequestTracker,
     StrongRequest,
+    check_value_size,
     read,
 )
 from dynamo.strong.reserve import NO_ROOM, adds_data, surely_adds_data
@@ -444,6 +446,8 @@ class Proposer:
                 register = mark_deleted(register, request.mark_ms)
             return register, read(request, register)
         change = request.change._replace(retried=True) if request.tried else request.change
+        if request.increment is not None:
+            return decide_increment(register, change, request.increment, self._window)
         return decide(register, change, self._window)
 
     def _refuse(self, item: _ItemQueue, before: Register, after: Register) -> Failure | None:
@@ -483,7 +487,11 @@ class Proposer:
                 item.waiting.append(request)
                 continue
             after, outcome = self._apply(register, request)
-            if (refusal := self._refuse(item, register, after)) is not None:
+            refusal = self._refuse(item, register, after)
+            if request.increment is not None and after.changes != register.changes:
+                table = table_of_key(item.key)
+                refusal = refusal or check_value_size(self._state, table, after.payload)
+            if refusal is not None:
                 effects += self._requests.fail(request, refusal, now_ms)
                 continue
             register = after

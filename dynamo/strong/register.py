@@ -28,6 +28,13 @@ from dynamo.records.idempotency import is_keyed, list_unkeyed, write_identity
 from dynamo.records.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
 from dynamo.records.restamping import restamp
 from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_register
+from dynamo.strong.receipts import (
+    RECEIPT_BYTES,
+    find_newest_stamp,
+    find_receipt,
+    has_keyed,
+    prune_receipts,
+)
 from dynamo.util.tuples import new_tuple
 
 ANY_VERSION: Final = -1
@@ -56,6 +63,10 @@ class Verdict(IntEnum):
     FORGOTTEN = 3
     """Older than the register's floor. Not applied now; an earlier attempt may have been."""
     READ = 4
+    OUT_OF_BOUNDS = 5
+    NOT_AN_INTEGER = 6
+    MISSING = 7
+    """The last three refuse an increment."""
 
 
 class RegisterChange(NamedTuple):
@@ -92,11 +103,19 @@ class Register(NamedTuple):
     """Payloads between the base and the newest version; None if unchanged since the base."""
     expires_ms: int = 0
     """Expiry time; 0 for none. In a deleted item, when it was marked for collection."""
+    receipts: bytes = b""
+    """The outcomes of increments (see `receipts`)."""
 
     @property
     def newest_stamp(self) -> int:
         """The highest stamp of any operation that reached this register."""
-        return max(self.floor, operation_stamp(self.outcomes[-1][0]) if self.outcomes else 0)
+        newest = max(self.floor, operation_stamp(self.outcomes[-1][0]) if self.outcomes else 0)
+        return max(newest, find_newest_stamp(self.receipts)) if self.receipts else newest
+
+    @property
+    def has_keys(self) -> bool:
+        """Whether it remembers an idempotency key."""
+        return has_keyed(self.receipts) or any(is_keyed(known) for known, _ in self.outcomes)
 
     @property
     def version(self) -> int:
@@ -143,15 +162,16 @@ def decide(
     operation, expected, payload, retried, expires_ms, keeps_expiry = change
     if operation == NO_OPERATION:
         return _apply_touch(register, change)
-    changes, current, floor, outcomes, base, steps, _ = register
-    identity = write_identity(operation)
-    if outcomes and identity in b"".join(
-        map(_get_operation, outcomes)
-    ):  # one search instead of a test for each
-        for known, version in outcomes:
-            if known.endswith(identity):
-                return register, _recorded_outcome(register, version)
+    changes, current, floor, outcomes, base, steps, _, receipts = register
+    if (recorded := find_version(register, operation)) is not None:
+        return register, _recorded_outcome(register, recorded)
     newest, stamp = register.newest_stamp, operation_stamp(operation)
+    if expected == NEVER and (receipt := find_receipt(receipts, operation)) is not None:
+        if receipt.answers(operation):  # a receipt has no version, and a lookup needs none
+            is_applied = receipt.verdict == Verdict.APPLIED
+            return register, _recorded_outcome(register, changes if is_applied else 0)
+        if operation < receipt.operation:
+            return register, ChangeOutcome(Verdict.FORGOTTEN, newest)
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
     if stamp <= floor or (expected == NEVER and floor and is_keyed(operation)):
         return register, ChangeOutcome(Verdict.FORGOTTEN, newest)
@@ -164,7 +184,11 @@ def decide(
         if keeps_expiry and current is not None:
             expires_ms = register.expires_ms
         steps = () if steps is None else (*steps, current)
-        after = new_tuple(Register, (version, payload, floor, outcomes, base, steps, expires_ms))
+        if receipts:
+            receipts, dropped = prune_receipts(receipts, stamp, window.retry_window_ms)
+            floor = max(floor, dropped)
+        fields = version, payload, floor, outcomes, base, steps, expires_ms, receipts
+        after = new_tuple(Register, fields)
         applied = new_tuple(ChangeOutcome, (Verdict.APPLIED, version, None, True, expires_ms))
         return _record_outcome(after, operation, version, window), applied
     # A past version can never match again. An absent item or a future version can.
@@ -175,13 +199,24 @@ def decide(
     return register, outcome
 
 
+def find_version(register: Register, operation: OperationId) -> int | None:
+    """Return the version that a put made, 0 if the id is fenced, or None if it has no outcome."""
+    outcomes, identity = register.outcomes, write_identity(operation)
+    # One search instead of a test for each.
+    if outcomes and identity in b"".join(map(_get_operation, outcomes)):
+        for known, version in outcomes:
+            if known.endswith(identity):
+                return version
+    return None
+
+
 def apply_expiry(register: Register, wall_ms: Callable[[], int]) -> Register:
     """Delete an expired value as a new version; otherwise return `register` itself."""
     if not register.expires_ms or register.payload is None or wall_ms() < register.expires_ms:
         return register
-    changes, current, floor, outcomes, base, steps, _ = register
+    changes, current, floor, outcomes, base, steps, _, receipts = register
     steps = () if steps is None else (*steps, current)
-    return Register(changes + 1, None, floor, outcomes, base, steps)
+    return Register(changes + 1, None, floor, outcomes, base, steps, 0, receipts)
 
 
 def hide_value(register: Register) -> Register:
@@ -239,9 +274,9 @@ def _record_outcome(
     outcomes = [*register.outcomes, (operation, version)]
     if len(outcomes) > 1 and operation < outcomes[-2][0]:
         outcomes.sort()
-    changes, payload, floor, _, base, steps, expires_ms = register
+    changes, payload, floor, _, base, steps, expires_ms, receipts = register
     if len(outcomes) <= REMEMBERED_MIN:
-        fields = changes, payload, floor, tuple(outcomes), base, steps, expires_ms
+        fields = changes, payload, floor, tuple(outcomes), base, steps, expires_ms, receipts
         return new_tuple(Register, fields)
     newest_ms = operation_stamp(outcomes[-1][0]) >> _LOGICAL_BITS
     plain = list_unkeyed([*map(_get_operation, outcomes)])
@@ -255,7 +290,8 @@ def _record_outcome(
             del outcomes[: len(dropped)]
         else:
             outcomes = [outcome for outcome in outcomes if outcome[0] not in dropped]
-    return new_tuple(Register, (changes, payload, floor, tuple(outcomes), base, steps, expires_ms))
+    fields = changes, payload, floor, tuple(outcomes), base, steps, expires_ms, receipts
+    return new_tuple(Register, fields)
 
 
 def _outdated(
@@ -272,8 +308,15 @@ def _outdated(
 
 
 def encode_register(register: Register) -> bytes:
-    """Encode a register. `expires_ms` is omitted if it is 0."""
-    fields: tuple[object, ...] = register
+    """Encode a register. `expires_ms` is omitted if it is 0.
+
+    The receipts are stored as a first outcome with a long id. Released clients decode registers for
+    backups, and would reject another field.
+    """
+    changes, payload, floor, outcomes, base, steps, expires_ms, receipts = register
+    if receipts:
+        outcomes = ((OperationId(receipts), 0), *outcomes)
+    fields: tuple[object, ...] = changes, payload, floor, outcomes, base, steps, expires_ms
     return pack(fields if register.expires_ms else fields[:-1])
 
 
@@ -290,8 +333,11 @@ def decode_register(data: bytes, decided: BallotFields | None = None) -> Registe
         raise CorruptData("malformed register") from None
     base, steps = (stored.base, stored.steps) if decided is None else (decided, None)
     changes, payload, expires_ms = stored.changes, stored.payload, stored.expires_ms
+    outcomes, receipts = stored.outcomes, b""
+    if outcomes and len(outcomes[0][0]) % RECEIPT_BYTES == 0:
+        outcomes, receipts = outcomes[1:], outcomes[0][0]
     return new_tuple(
-        Register, (changes, payload, stored.floor, stored.outcomes, base, steps, expires_ms)
+        Register, (changes, payload, stored.floor, outcomes, base, steps, expires_ms, receipts)
     )
 
 

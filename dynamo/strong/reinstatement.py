@@ -7,16 +7,24 @@ only `replaces_tombstone` can undo a delete.
 """
 
 from dynamo.messages.events import Reinstate
+from dynamo.strong.receipts import Receipt, add_receipt, find_receipt, list_receipts
 from dynamo.strong.register import ChangeOutcome, Register, Verdict, decode_register
 
 
 def is_unwritten(register: Register) -> bool:
     """Return whether the item is absent, and its register remembers no applied change."""
-    return register.payload is None and not any(version for _, version in register.outcomes)
+    if register.payload is not None or _list_increments(register):
+        return False
+    return not any(version for _, version in register.outcomes)
 
 
 def descends_from(register: Register, old: Register) -> bool:
     """Return whether a register remembers the last change of `old`, and so has not lost it."""
+    if increments := _list_increments(old):
+        last = max(increments)
+        # A later receipt of the slot proves nothing: its caller may have outlived the register.
+        if find_receipt(register.receipts, last.operation) == last:
+            return True
     applied = [outcome for outcome in old.outcomes if outcome[1]]
     return bool(applied) and applied[-1] in register.outcomes
 
@@ -48,5 +56,18 @@ def reinstate(register: Register, change: Reinstate) -> tuple[Register, ChangeOu
         base=register.base,
         steps=() if has_value else None,
         expires_ms=old.expires_ms if has_value else register.expires_ms,
+        receipts=_merge_receipts(old.receipts, register.receipts),
     )
     return after, ChangeOutcome(Verdict.APPLIED, after.version, after.payload)
+
+
+def _list_increments(register: Register) -> list[Receipt]:
+    return [each for each in list_receipts(register.receipts) if each.verdict == Verdict.APPLIED]
+
+
+def _merge_receipts(receipts: bytes, others: bytes) -> bytes:
+    for receipt in list_receipts(others):
+        known = find_receipt(receipts, receipt.operation)
+        if known is None or known.operation <= receipt.operation:
+            receipts = add_receipt(receipts, receipt)
+    return receipts

@@ -10,11 +10,14 @@ from dynamo.messages.events import Effect, Reinstate, Send, Source
 from dynamo.messages.kv import failed
 from dynamo.messages.registry import Message
 from dynamo.messages.strong import (
+    INCREMENT_FIELDS,
     ITEM_ID_SHIFT,
     STRONG_PUT,
     STRONG_RESPONSE,
+    Increment,
     StrongCount,
     StrongGet,
+    StrongIncrement,
     StrongPut,
     StrongPuts,
     StrongResponse,
@@ -28,12 +31,14 @@ from dynamo.model.keys import table_of_key
 from dynamo.model.load import READ, WRITE, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_10
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_14
 from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identity
 from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
+from dynamo.strong.increments import NEEDS_UPGRADE, validate_increment
 from dynamo.strong.register import (
+    ANY_VERSION,
     NO_OPERATION,
     ChangeOutcome,
     Register,
@@ -52,7 +57,7 @@ EXPIRY_UNCHECKED = Failure(
 )
 
 
-ItemMessage: TypeAlias = StrongPut | StrongGet | StrongCount | StrongTouch
+ItemMessage: TypeAlias = StrongPut | StrongGet | StrongCount | StrongTouch | StrongIncrement
 StrongMessage: TypeAlias = ItemMessage | StrongVersions
 
 
@@ -107,6 +112,7 @@ class StrongRequest:
         "change",
         "counts_deletes",
         "id",
+        "increment",
         "is_open",
         "is_timed",
         "key",
@@ -133,6 +139,8 @@ class StrongRequest:
         self.mark_ms = 0
         """If set, the wall-clock time with which to mark the item if it is deleted."""
         self.counts_deletes = False
+        self.increment: Increment | None = None
+        """If set, it computes the payload of `change`."""
         self.reinstatement: Reinstate | None = None
         self.message: ItemMessage | None = None
         """Set if the request may be forwarded, along with its deadline."""
@@ -167,7 +175,11 @@ class RequestTracker:
         if failure is not None:
             state.count_refusal(failure)
             metrics, kind = state.metrics, type(message)
-            histograms = {StrongPut: metrics.put_failed, StrongTouch: metrics.touch_failed}
+            histograms = {
+                StrongPut: metrics.put_failed,
+                StrongIncrement: metrics.put_failed,
+                StrongTouch: metrics.touch_failed,
+            }
             histograms.get(kind, metrics.get_failed).observe(0.0)
             return [Send(source, failed(message.id, failure))]
         _, key = state.place(message.table, message.key, message.sort_key)
@@ -175,6 +187,8 @@ class RequestTracker:
         change = self._to_change(message, now.wall_ms)
         request = StrongRequest(source, message.id, key, change, now.monotonic_ms)
         request.is_timed = type(message) is not StrongVersions
+        if isinstance(message, StrongIncrement):
+            request.increment = _parse_increment(message)
         return request
 
     def complete(
@@ -245,12 +259,16 @@ class RequestTracker:
             return new_tuple(
                 RegisterChange, (operation, expected, payload, message.retried, expires_ms, keeps)
             )
+        if isinstance(message, StrongIncrement):
+            expires_ms = self._expiry_ms(message, wall_ms)
+            fields = message.operation, ANY_VERSION, b"", message.retried, expires_ms, True
+            return new_tuple(RegisterChange, fields)
         if isinstance(message, StrongTouch):
             expires_ms = self._expiry_ms(message, wall_ms)
             return RegisterChange(NO_OPERATION, message.expected, None, expires_ms=expires_ms)
         return None
 
-    def _expiry_ms(self, message: StrongPut | StrongTouch, wall_ms: int) -> int:
+    def _expiry_ms(self, message: StrongPut | StrongTouch | StrongIncrement, wall_ms: int) -> int:
         """Return the expiry time from the request's or the table's TTL; 0 for none."""
         requested_ms = 0 if message.ttl_ms == KEEP_MS else message.ttl_ms
         ttl_ms = self._state.choose_ttl_ms(self._state.tables[message.table], requested_ms)
@@ -287,21 +305,36 @@ class RequestTracker:
         failure = state.refusal(message.table, message.key, message.sort_key, 0, strong=True)
         if failure is None and isinstance(message, StrongTouch):
             return validate_touch_ttl(message.ttl_ms, state.tables[message.table].ttl_ms)
-        if failure is not None or not isinstance(message, StrongPut):
+        if failure is not None or not isinstance(message, (StrongPut, StrongIncrement)):
             return failure
         if len(message.operation) != OPERATION_BYTES:
             return Failure(
                 Code.INVALID_REQUEST, f"an operation id must have {OPERATION_BYTES} bytes"
             )
+        if isinstance(message, StrongIncrement):
+            if state.protocol < PROTOCOL_14:  # an older proposer would discard the receipts
+                return NEEDS_UPGRADE
+            return validate_increment(_parse_increment(message)) or validate_ttl(message.ttl_ms)
         if is_keyed(message.operation) and state.protocol < PROTOCOL_10:
             return KEYS_NEED_UPGRADE
-        size = len(message.payload or b"")
-        limit = state.tables[message.table].value_bytes_max or state.limits.value_bytes_max
-        if size > limit:
-            return Failure(
-                Code.VALUE_TOO_LARGE, f"the value has {size} bytes; the limit is {limit}"
-            )
+        if failure := check_value_size(state, message.table, message.payload):
+            return failure
         return None if message.ttl_ms == KEEP_MS else validate_ttl(message.ttl_ms)
+
+
+def check_value_size(
+    state: CoordinatorView, table: TableId, payload: bytes | None
+) -> Failure | None:
+    """Return a failure if a value exceeds its table's limit."""
+    size = len(payload or b"")
+    limit = state.tables[table].value_bytes_max or state.limits.value_bytes_max
+    if size > limit:
+        return Failure(Code.VALUE_TOO_LARGE, f"the value has {size} bytes; the limit is {limit}")
+    return None
+
+
+def _parse_increment(message: tuple[Any, ...]) -> Increment:
+    return new_tuple(Increment, message[INCREMENT_FIELDS])
 
 
 def split_puts(put: Handler, source: Source, batch: StrongPuts, now: Instant) -> list[Decision]:

@@ -1,6 +1,6 @@
 """Coordinates client requests to strong tables (decision 030). Any member can coordinate.
 
-StrongPut, StrongTouch ─▶ a write round (`proposers`)
+StrongPut, StrongIncrement, StrongTouch ─▶ a write round (`proposers`)
 StrongGet ─▶ a read round; a write round if the owners disagree or the value has expired
 StrongPrepare ─▶ the first phase of a write round, ahead of its request
 StrongVersions ─▶ the item's version history (`versions`)
@@ -29,6 +29,7 @@ from dynamo.messages.strong import (
     PromiseBatch,
     StrongCount,
     StrongGet,
+    StrongIncrement,
     StrongPrepare,
     StrongPut,
     StrongReceived,
@@ -152,6 +153,7 @@ class StrongCoordinator(Component):
             on_get = partial(self._on_routed, on_get)
         return {
             StrongPut: on_change,
+            StrongIncrement: on_change,
             StrongTouch: on_change,
             StrongGet: on_get,
             StrongCount: on_get,
@@ -310,7 +312,7 @@ class StrongCoordinator(Component):
         return []
 
     def _on_change(
-        self, source: Source, message: StrongPut | StrongTouch, now: Instant
+        self, source: Source, message: StrongPut | StrongIncrement | StrongTouch, now: Instant
     ) -> list[Effect]:
         request = self._admit(source, message, now)
         if isinstance(request, list):

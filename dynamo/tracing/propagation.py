@@ -43,6 +43,7 @@ TRACED_KINDS: Final = frozenset(
         strong.STRONG_PUT,
         strong.STRONG_GET,
         strong.STRONG_COUNT,
+        strong.STRONG_INCREMENT,
         strong.STRONG_TOUCH,
         ttl.TOUCH,
         strong.PREPARE_REQUEST,

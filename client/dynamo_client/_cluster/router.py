@@ -11,6 +11,7 @@ from dynamo.model.placements import count_in, intersect
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import node_of
+from dynamo.operations.slots import Slots
 from dynamo.ring.hashing import PARTITIONS_MAX
 from dynamo.ring.ring import Region
 from dynamo.strong.home import rank_by_home
@@ -61,6 +62,9 @@ class Router:
         """Counts the changes of the epoch and of the region in use, either of which reroutes."""
         self.on_regions: Callable[[], None] = lambda: None
         """Called for each view that has regions."""
+        self.slots = Slots()
+        self.increments_resume_ms = 0.0
+        """Until then, the cluster's active protocol counts as too old for increments."""
         self.relays = Relays(links, calls)
         self.slow_nodes = SlowNodeMonitor(calls, links, lambda: self.view.ring.epoch)
         self._owners: dict[int, tuple[Peer, ...]] = {}

@@ -164,6 +164,7 @@ class LazyStrongTable(_LazyTableBase[StrongTable[V, MaybeV], StrongChange[V]], G
     get = forward(StrongTable[V, MaybeV].get)
     put = forward(StrongTable[V, MaybeV].put)
     expires_at = forward(StrongTable[V, MaybeV].expires_at)
+    increment = forward(StrongTable[V, MaybeV].increment)
     touch = forward(StrongTable[V, MaybeV].touch)
     delete = forward(StrongTable[V, MaybeV].delete)
     update = forward(StrongTable[V, MaybeV].update)

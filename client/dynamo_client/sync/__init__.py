@@ -75,8 +75,10 @@ from dynamo_client.errors import (
     Closed,
     ExpiryExtended,
     NoNodeAnswered,
+    NotAnInteger,
     NotFound,
     OutcomeUnknown,
+    OutOfBounds,
     Siblings,
 )
 from dynamo_client.item import Entry, Item
@@ -180,7 +182,9 @@ __all__ = [
     "LogRecord",
     "LossyValue",
     "NoNodeAnswered",
+    "NotAnInteger",
     "NotFound",
+    "OutOfBounds",
     "OutcomeUnknown",
     "Overloaded",
     "PermissionDenied",

@@ -283,6 +283,51 @@ class StrongTable(Generic[V, MaybeV]):
             )
         )
 
+    def increment(
+        self,
+        /,
+        key: Key,
+        amount: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        create: bool = True,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        ttl: Ttl = None,
+        **unsupported: Never,
+    ) -> int:
+        """Atomically add to an item's signed 64-bit integer, and return the sum.
+
+        It counts once, however often it is retried, and concurrent increments do not conflict. With
+        any codec but MSGPACK, JSON, RAW and `typed(int)`, or on older nodes, it is an `update`.
+
+        `key`: the partition key, as str or bytes.
+        `amount`: the number to add, which may be negative.
+        `minimum`, `maximum`: the lowest and the highest sum to allow.
+        `create`: False to raise NotFound for a missing item, which otherwise counts as 0.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `ttl`: the time to live, as for `put`, if this call creates the item. An existing item
+          always keeps its expiry.
+
+        Raises OutOfBounds or NotAnInteger, and then changes nothing.
+        """
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.increment(
+                key,
+                amount,
+                minimum=minimum,
+                maximum=maximum,
+                create=create,
+                sort_key=sort_key,
+                timeout_ms=timeout_ms,
+                ttl=ttl,
+                **unsupported,
+            )
+        )
+
     def batch_get(
         self,
         /,

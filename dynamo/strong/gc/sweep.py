@@ -15,7 +15,6 @@ from dynamo.messages.events import Effect
 from dynamo.messages.strong import Tombstone
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import ItemKey, NodeId, TableId
-from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import RETRIED_MS
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.ballot_round import VoterSet
@@ -70,7 +69,7 @@ class RegisterSweep(DueJob):
         """A retry of an idempotency key has a new stamp, above any floor, so its item must stay."""
         if self._stage == MARKED_REGISTER and self._age_ms < RETRIED_MS:
             register = read_register(data)
-            if any(is_keyed(operation) for operation, _ in register.outcomes):
+            if register.has_keys:
                 retried_until_ms = (register.newest_stamp >> LOGICAL_BITS) + RETRIED_MS
                 return max(time_ms, retried_until_ms - self._age_ms)
         return time_ms

@@ -5,7 +5,6 @@ from collections.abc import Iterable
 from dynamo.limits import Timing
 from dynamo.model.keys import REGISTERS, partition_of_key, register_key, table_of_key
 from dynamo.model.types import ItemKey
-from dynamo.records.idempotency import is_keyed
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR, Acceptor
 from dynamo.strong.register import decode_register
 from dynamo.testing.cluster.cluster import Cluster
@@ -39,7 +38,4 @@ def has_deleted_registers(cluster: Cluster) -> bool:
         if machine.process is not None
         for _, data in machine.process.store.engine.scan(*REGISTERS, 1 << 20)
     ]
-    return any(
-        register.payload is None and not any(is_keyed(each) for each, _ in register.outcomes)
-        for register in registers
-    )
+    return any(register.payload is None and not register.has_keys for register in registers)

@@ -18,7 +18,14 @@ from dynamo.messages.kv import (
 from dynamo.messages.membership import AdminRequest, AdminResponse, ConfirmEpoch, EpochConfirmed
 from dynamo.messages.query import Query, QueryKeys, QueryResponse
 from dynamo.messages.stream import Watch, WatchResponse
-from dynamo.messages.strong import StrongCount, StrongGet, StrongPut, StrongResponse, StrongTouch
+from dynamo.messages.strong import (
+    StrongCount,
+    StrongGet,
+    StrongIncrement,
+    StrongPut,
+    StrongResponse,
+    StrongTouch,
+)
 from dynamo.messages.ttl import Touch, TouchResponse
 from dynamo.messages.versions import StrongVersions, VersionsResponse
 from dynamo.security.guard import Guard
@@ -36,6 +43,7 @@ Request: TypeAlias = (
     | Watch
     | StrongPut
     | StrongGet
+    | StrongIncrement
     | StrongTouch
     | BatchPut
     | BatchGet

@@ -31,7 +31,7 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
 from dynamo.messages.query import QueryResponse
-from dynamo.messages.strong import StrongGet, StrongPut
+from dynamo.messages.strong import StrongGet, StrongIncrement, StrongPut
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch, TouchResponse
 from dynamo.model.keys import item_key
 from dynamo.model.system_tables import CATALOG, describe_direct_write, holds_rows
@@ -226,19 +226,26 @@ class ApiService:
             raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason))
         if self._bulk.running:
             pacer = self.prepare_pacer()
-            if isinstance(message, Get | Put | StrongGet | StrongPut) and not IS_BATCH_ITEM.get():
+            is_single = isinstance(message, Get | Put | StrongGet | StrongPut | StrongIncrement)
+            if is_single and not IS_BATCH_ITEM.get():
                 pacer.note_other_request()
         try:
             async with asyncio.timeout((timeout_ms + NODE_GRACE_MS) / 1000):
                 response = await self.node.call(message, timeout_ms)
         except TimeoutError:
             reason = f"the node did not respond in {timeout_ms} ms; retry with a longer deadline"
-            is_write = isinstance(message, Put | StrongPut | BatchPut | AdminRequest)
+            is_write = isinstance(
+                message, Put | StrongPut | StrongIncrement | BatchPut | AdminRequest
+            )
             raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason, unknown=is_write)) from None
         return self.unwrap(response, response_type)
 
     async def send_write(
-        self, message: Put | StrongPut, write_id: WriteId, response_type: type[T], timeout_ms: int
+        self,
+        message: Put | StrongPut | StrongIncrement,
+        write_id: WriteId,
+        response_type: type[T],
+        timeout_ms: int,
     ) -> tuple[T, WriteId]:
         """Send a write, restamping it while it is too old for its item; return the final id too."""
         left_ms = start_countdown(timeout_ms)

@@ -61,6 +61,20 @@ STREAMS: tuple[Bound, ...] = (
         f"{_KEYS_TEST}::test_a_checkpoint_keeps_the_newest_records_of_registers",
     ),
     Bound(
+        "receipts of an item's increments",
+        ("dynamo.strong.receipts:RECEIPTS_MAX",),
+        "the oldest is dropped, and the register refuses ids that are as old",
+        "",
+        "unit/dynamo/strong/test_increment_receipts.py::test_receipts_are_bounded",
+    ),
+    Bound(
+        "a caller's idle slots for increments",
+        ("dynamo.operations.slots:IDLE_SLOTS_MAX",),
+        "further slots are not used again",
+        "",
+        "unit/dynamo/strong/test_increment_receipts.py::test_idle_slots_are_bounded",
+    ),
+    Bound(
         "intermediate versions per Paxos round",
         ("dynamo.strong.register:STEPS_MAX", "dynamo.strong.register:STEPS_BYTES_MAX"),
         "further changes of the item wait for the next round",

@@ -1,0 +1,93 @@
+"""The pure function that applies an increment to a register (decision 030).
+
+Invariant: as in `register`, an operation has one outcome, which includes its number. The cause of a
+refusal can pass, so a refusal is recorded too if another attempt may exist.
+"""
+
+from typing import Final
+
+from dynamo.errors import Code, Failure
+from dynamo.messages.strong import AS_FIELD, Increment
+from dynamo.model.hlc import LOGICAL_BITS
+from dynamo.reasons import Reason
+from dynamo.records.idempotency import is_keyed
+from dynamo.records.record import RetryWindow, operation_stamp
+from dynamo.records.restamping import restamp
+from dynamo.strong.integers import is_int64, read_integer, write_integer
+from dynamo.strong.receipts import Receipt, add_receipt, find_receipt, prune_receipts
+from dynamo.strong.register import ChangeOutcome, Register, RegisterChange, Verdict, find_version
+from dynamo.util.tuples import new_tuple
+
+NEEDS_UPGRADE: Final = Failure(
+    Code.INVALID_REQUEST,
+    f"{Reason.NO_INCREMENTS}; upgrade every node and run `dynamo upgrade finalize`",
+)
+ID_IS_SPENT: Final = Failure(
+    Code.INVALID_REQUEST,
+    "the operation id belongs to a put, or was reported as not applied; use a new id",
+)
+"""What the verdict CONFLICT means for an increment."""
+
+
+def validate_increment(increment: Increment) -> Failure | None:
+    """Return why the numbers of an increment are invalid, or None."""
+    amount, minimum, maximum = increment.amount, increment.minimum, increment.maximum
+    if is_int64(amount) and is_int64(minimum) and is_int64(maximum) and minimum <= maximum:
+        return None
+    problem = f"the minimum, {minimum}, must not be above the maximum, {maximum}"
+    return Failure(Code.INVALID_REQUEST, f"{problem}; they and the amount must fit 64 bits")
+
+
+def compute_sum(exists: bool, current: int | None, increment: Increment) -> tuple[Verdict, int]:
+    """Return the verdict, and the item's number afterwards. `current` is None for a non-integer."""
+    if not exists:
+        if not increment.creates:
+            return Verdict.MISSING, 0
+        current = 0
+    if current is None:
+        return Verdict.NOT_AN_INTEGER, 0
+    number = current + increment.amount
+    if increment.minimum <= number <= increment.maximum:
+        return Verdict.APPLIED, number
+    return Verdict.OUT_OF_BOUNDS, current
+
+
+def decide_increment(
+    register: Register, change: RegisterChange, increment: Increment, window: RetryWindow
+) -> tuple[Register, ChangeOutcome]:
+    """Return the register after the increment, and the outcome, whose `version` is the number."""
+    changes, payload, floor, outcomes, base, steps, expires_ms, receipts = register
+    operation, stamp = change.operation, operation_stamp(change.operation)
+    latest = find_receipt(receipts, operation)
+    if latest is not None and latest.answers(operation):
+        return register, _report(register, increment, Verdict(latest.verdict), latest.number, True)
+    if find_version(register, operation) is not None:
+        return register, ChangeOutcome(Verdict.CONFLICT, 0)
+    if stamp <= floor or (latest is not None and operation < latest.operation):
+        return register, ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
+    current = None if payload is None else read_integer(payload, increment)
+    verdict, number = compute_sum(payload is not None, current, increment)
+    if verdict is Verdict.APPLIED:
+        changes, steps = changes + 1, () if steps is None else (*steps, payload)
+        expires_ms = change.expires_ms if payload is None else expires_ms
+        payload = write_integer(payload or b"", number, increment)
+    elif not change.retried:
+        return register, _report(register, increment, verdict, number, False)
+    if is_keyed(operation):  # after clocks were set back, the key would be forgotten first
+        newest = register.newest_stamp
+        if (newest - stamp) >> LOGICAL_BITS > window.retry_window_ms:
+            operation = restamp(operation, newest + 1)
+    receipts = add_receipt(receipts, new_tuple(Receipt, (operation, verdict, number)))
+    receipts, dropped = prune_receipts(receipts, stamp, window.retry_window_ms)
+    fields = changes, payload, max(floor, dropped), outcomes, base, steps, expires_ms, receipts
+    after = new_tuple(Register, fields)
+    return after, _report(after, increment, verdict, number, True)
+
+
+def _report(
+    register: Register, increment: Increment, verdict: Verdict, number: int, final: bool
+) -> ChangeOutcome:
+    has_value = increment.encoding == AS_FIELD and verdict is Verdict.APPLIED
+    payload = register.payload if has_value else None
+    expires_ms = 0 if register.payload is None else register.expires_ms
+    return new_tuple(ChangeOutcome, (verdict, number, payload, final, expires_ms))
