@@ -22,6 +22,8 @@ class Scope(Enum):
     """Cluster metadata that every authenticated user may read."""
     ITEM = "item"
     """`table` and `key`."""
+    QUEUE = "queue"
+    """As ITEM, but a grant on a transactional table counts too, and no rate limit applies."""
     BATCH = "batch"
     """`table`, and the field after it: rows that start with a key."""
     STORED_KEY = "stored key"
@@ -64,6 +66,7 @@ PUBLIC: Final = Permission(Scope.PUBLIC, Access.NONE)
 ANY_USER: Final = Permission(Scope.USER, Access.NONE)
 READ_ITEM: Final = Permission(Scope.ITEM, Access.READ)
 WRITE_ITEM: Final = Permission(Scope.ITEM, Access.WRITE)
+QUEUE_FOR_ITEM: Final = Permission(Scope.QUEUE, Access.WRITE)
 READ_BATCH: Final = Permission(Scope.BATCH, Access.READ)
 WRITE_BATCH: Final = Permission(Scope.BATCH, Access.WRITE)
 READ_STORED_KEY: Final = Permission(Scope.STORED_KEY, Access.READ)

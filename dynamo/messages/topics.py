@@ -21,6 +21,7 @@ from dynamo.messages import (
     strong,
     transactions,
     ttl,
+    turns,
     versions,
 )
 
@@ -45,5 +46,6 @@ __all__ = [
     "strong",
     "transactions",
     "ttl",
+    "turns",
     "versions",
 ]

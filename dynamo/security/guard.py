@@ -139,6 +139,8 @@ class Guard:
         if self._mode != "disabled":
             if isinstance(principal, Failure):
                 failure: Failure | None = principal
+            elif permission.scope is Scope.QUEUE:
+                failure = self._authorize_queue(principal, permission.access, message)
             else:
                 failure = authorize(principal, permission, message, targets, self._config)
             if failure is not None:
@@ -262,6 +264,17 @@ class Guard:
             return {}
         tables = [each for each in self._config.tables if each.name not in self._table_buckets]
         return find_shortcuts(principal, tables)
+
+    def _authorize_queue(
+        self, principal: Principal, access: Access, message: Any
+    ) -> Failure | None:
+        table = self._config.table_by_id(message.table)
+        if table is None:
+            return Failure(Code.UNKNOWN_TABLE, f"no table has the id {message.table}")
+        prefixes = transactional.find_stored_prefixes(principal, table.name, self._names, access)
+        if escape_key(message.key).startswith(prefixes):
+            return None
+        return deny(principal, access, f"this key of table {table.name}")
 
     def _readable(self, session: AuthSession, table: str) -> tuple[bytes, ...]:
         principal = self._identify(session)

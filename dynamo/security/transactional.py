@@ -47,9 +47,9 @@ def find_prefixes(
 
 
 def find_stored_prefixes(
-    principal: Principal, stored: str, plain: Container[str]
+    principal: Principal, stored: str, plain: Container[str], access: Access = Access.READ
 ) -> tuple[bytes, ...]:
-    """Return the escaped prefixes of a stored table's keys that the principal may read.
+    """Return the escaped prefixes of a stored table's keys that the principal may access.
 
     A grant on a transactional table covers the keys in the table that stores its items.
     """
@@ -58,7 +58,7 @@ def find_stored_prefixes(
         name = grant.table.removeprefix(QUALIFIER)
         if name_items(name) == stored:
             names.update(list_names(name, plain))
-    return principal.find_prefixes(names, Access.READ)
+    return principal.find_prefixes(names, access)
 
 
 def authorize_needs(

@@ -9,6 +9,13 @@ _UPKEEP_TEST = "unit/dynamo_client/transactional/test_node_upkeep.py"
 
 TRANSACTIONS: tuple[Bound, ...] = (
     Bound(
+        "a node's queues of clients that contend for an item",
+        ("dynamo.strong.turns:TICKETS_MAX", "dynamo.strong.turns:CLIENT_TICKETS_MAX"),
+        "the client retries with backoff instead",
+        "",
+        "unit/dynamo/strong/test_turn_queues.py::test_full_queues_refuse",
+    ),
+    Bound(
         "a client's writes that wait for one item",
         (f"{_REGISTERS}:WAITING_MAX", f"{_REGISTERS}:FOLDED_MAX"),
         "Overloaded (not applied)",

@@ -41,6 +41,8 @@ ALLOWED: dict[str, set[str]] = {
     "StrongPuts": WRITERS,
     "StrongTouch": WRITERS,
     "StrongPrepare": WRITERS,
+    "TurnRequest": WRITERS,
+    "TurnUpdate": USERS,
     "OutcomeRequest": WRITERS,
     "Get": READERS,
     "BatchGet": READERS,

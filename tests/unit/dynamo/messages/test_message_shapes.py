@@ -18,6 +18,7 @@ from dynamo.messages import (
     shipping,
     topics,  # noqa: F401 (declares every message)
     transactions,
+    turns,
 )
 from dynamo.messages import batch as b
 from dynamo.messages import gossip as d
@@ -127,6 +128,9 @@ SAMPLES: list[Any] = [
     p.StrongPut(p.STRONG_PUT, 1, 0, 0, 9, b"k", b"", -1, None, b"o" * 20, True, 0),  # type: ignore[arg-type]
     p.StrongPut(p.STRONG_PUT, 1, 0, 0, 9, b"k", b"", 0, b"v", b"o" * 20, False, 9000),  # type: ignore[arg-type]
     p.StrongReceived(p.STRONG_RECEIVED, 2),
+    turns.TurnRequest(turns.TURN_REQUEST, 2, 9, b"k", b"", 100),  # type: ignore[arg-type]
+    turns.TurnResponse(turns.TURN_RESPONSE, 2, turns.QUEUED),
+    turns.TurnUpdate(turns.TURN_UPDATE, 2, 0),
     p.StrongPrepare(p.STRONG_PREPARE, 9, b"k", b""),  # type: ignore[arg-type]
     p.StrongCount(p.STRONG_COUNT, 2, 0, 0, 9, b"k", b""),  # type: ignore[arg-type]
     p.StrongGet(p.STRONG_GET, 2, 0, 0, 9, b"k", b""),  # type: ignore[arg-type]
