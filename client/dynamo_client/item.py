@@ -89,7 +89,8 @@ class Entry(Item[V]):
     def __init__(
         self, key: bytes, sort_key: bytes, values: list[V], context: Context, expiry_ms: int = 0
     ) -> None:
-        super().__init__(values, context, expiry_ms)
+        # Calling the base class would double the cost of each entry.
+        self.values, self._context, self._expiry_ms = values, context, expiry_ms
         self.key, self.sort_key = key, sort_key
 
     def __bool__(self) -> bool:

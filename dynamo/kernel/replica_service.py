@@ -175,17 +175,21 @@ class ReplicaService(Component):
         return self._replica.put_many(source, message, now.monotonic_ms)
 
     def _get_many(self, source: Source, message: ReplicaGets, now: Instant) -> list[Effect]:
-        narrow = self._narrow
-        unchecked = [key for key in message.keys if table_of_key(key) in narrow] if narrow else []
-        owns_all = all(self._state.owns(key) for key in unchecked)
-        if owns_all and type(source) is int:
-            tables = self._state.tables
-            by_table = {key[2:6]: key for key in message.keys}
-            owns_all = all(table_of_key(key) in tables for key in by_table.values())
+        return [Send(source, self.read_many(source, message))]
+
+    def read_many(self, source: Source, message: ReplicaGets) -> ReplicaRecords:
+        """Return what `read` would for each key, as far as it fits a message."""
+        owns_all = True
+        for prefix, first in {key[2:6]: key for key in message.keys}.items():
+            table = table_of_key(first)
+            if type(source) is int and table not in self._state.tables:
+                owns_all = False
+            elif owns_all and table in self._narrow:
+                owns_all = all(self._state.owns(key) for key in message.keys if key[2:6] == prefix)
         found = self._replica.get_many(message) if owns_all else None
         if found is None:
-            return [Send(source, self._read_each(source, message))]
-        return [Send(source, ReplicaRecords(REPLICA_RECORDS, message.id, tuple(found), ()))]
+            return self._read_each(source, message)
+        return ReplicaRecords(REPLICA_RECORDS, message.id, tuple(found), ())
 
     def _read_each(self, source: Source, message: ReplicaGets) -> ReplicaRecords:
         """Read item by item, because some are corrupt, being rebuilt, or held only as hints."""

@@ -219,6 +219,6 @@ REPLICA_RANGE = declare(ReplicaRange, 73, check=_check_records)
 
 def digest_of(items: Sequence[tuple[ItemKey, bytes]], more: bool) -> bytes:
     """Return a digest that is equal for identical replica responses."""
-    parts = [part for key, record in items for part in (key, record[:DIGEST_BYTES])]
+    parts = [key + record[:DIGEST_BYTES] for key, record in items]
     digest: bytes = mmh3.mmh3_x64_128_digest(b"".join((*parts, bytes([more]))))
     return digest

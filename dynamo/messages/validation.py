@@ -10,7 +10,6 @@ OWNER_CHARS_MAX = 63
 COUNTER_LIMIT: Final = 1 << 62
 """No proposer reaches this counter, so a ballot that does is malformed."""
 
-_PAGE_ITEM: Final = (bytes, tuple, bytes)
 _STRONG_WRITE: Final = (bytes, bytes, int, bytes, bytes, int)
 _STRONG_DELETE: Final = (bytes, bytes, int, type(None), bytes, int)
 _PREPARE: Final = (int, int, bytes, tuple)
@@ -68,7 +67,13 @@ def are_keyed_rows(rows: tuple[Any, ...], types: tuple[type, ...]) -> bool:
 
 def are_records(rows: tuple[Any, ...]) -> bool:
     """Return whether the rows are (item key, record) pairs."""
-    return are_keyed_rows(rows, (bytes, bytes))
+    for row in rows:
+        if type(row) is not tuple or len(row) != 2:
+            return False
+        key, record = row
+        if not (type(key) is type(record) is bytes and len(key) >= ITEM_KEY_BYTES_MIN):
+            return False
+    return True
 
 
 def are_batch_writes(rows: tuple[Any, ...]) -> bool:
@@ -104,10 +109,16 @@ def check_get_response(raw: tuple[Any, ...]) -> bool:
 def check_query_response(raw: tuple[Any, ...]) -> bool:
     items: tuple[Any, ...] = raw[2]
     for item in items:
-        if type(item) is not tuple or not has_types(item, _PAGE_ITEM, _PAGE_ITEM):
+        if type(item) is not tuple or len(item) != 3:
             return False
-        if len(item[0]) < ITEM_KEY_BYTES_MIN or not are_all(item[1], bytes):
+        key, payloads, context = item
+        if not (type(key) is type(context) is bytes and type(payloads) is tuple):
             return False
+        if len(key) < ITEM_KEY_BYTES_MIN:
+            return False
+        for payload in payloads:
+            if type(payload) is not bytes:
+                return False
     return not raw[5] or are_all(tuple(raw[5].values()), int)
 
 

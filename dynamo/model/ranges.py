@@ -26,7 +26,8 @@ class KeyRange(NamedTuple):
 
     def behind(self, key: ItemKey) -> "KeyRange":
         """Return the remainder after `key`."""
-        return self._replace(until=key) if self.reverse else self._replace(after=key)
+        after, until, reverse = self
+        return KeyRange(after, key, reverse) if reverse else KeyRange(key, until, reverse)
 
     @property
     def edge(self) -> ItemKey:

@@ -29,6 +29,9 @@ async def read_next(
     read: ReadSpan, scan: RangeScan, limit: int, *, is_wide: bool
 ) -> tuple[Sequence[PageItem], Expiries, RangeScan | None]:
     """Return one page, or with `is_wide` those of `read_partitions`, and what remains."""
+    if not is_wide:
+        page = await read(scan.span, limit)
+        return page.items, collect_expiries(page), scan.behind(page.upto)
     expiries: Expiries = {}
 
     async def read_page(span: KeyRange, most: int) -> QueryResponse:
@@ -36,11 +39,8 @@ async def read_next(
         expiries.update(collect_expiries(page))
         return page
 
-    if is_wide:
-        items, rest = await read_partitions(read_page, scan, limit)
-        return items, expiries, rest
-    page = await read_page(scan.span, limit)
-    return page.items, expiries, scan.behind(page.upto)
+    items, rest = await read_partitions(read_page, scan, limit)
+    return items, expiries, rest
 
 
 async def read_partitions(

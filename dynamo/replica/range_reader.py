@@ -49,6 +49,8 @@ RANGE_BYTES_MAX = 1 << 20
 """Bytes per page. The first record is sent whatever its size."""
 ROWS_AT_ONCE = 16
 """Records per store scan; small because records may be large."""
+SMALL_RECORD_BYTES = 4096
+"""A table is scanned twice as many records at a time while they average less than this."""
 SCANS_MAX = 64
 """Store scans for a page without tombstones. Lowering it shortens event loop pauses."""
 
@@ -80,6 +82,7 @@ class RangeReader(Component):
         self._store, self._ready, self._owns, self._damaged = store, ready, owns, damaged
         self._strong, self._abstains = strong, abstains
         self._votes, self._epoch, self._find_runs = votes, epoch, find_runs
+        self._has_small_records: dict[TableId, bool] = {}
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {
@@ -116,9 +119,10 @@ class RangeReader(Component):
         self, source: Source, message: ReplicaQuery | RegisterQuery, now: Instant
     ) -> list[Effect]:
         id, after, until, known = message.id, message.after, message.until, message.known
-        is_strong = table_of_key(after) in self._strong
-        cause = self._abstains(partition_of_key(after)) if is_strong else ""
-        if not cause and (partition_of_key(after) not in self._ready or not self._owns(after)):
+        table, partition = table_of_key(after), partition_of_key(after)
+        is_strong = table in self._strong
+        cause = self._abstains(partition) if is_strong else ""
+        if not cause and (partition not in self._ready or not self._owns(after)):
             cause = NOT_READY
         if isinstance(message, RegisterQuery) and message.epoch != self._epoch:
             cause = BEHIND
@@ -128,21 +132,20 @@ class RangeReader(Component):
         if is_strong:
             key_range = KeyRange(register_key(after), register_key(until), message.reverse)
         votes = self._votes if is_strong and isinstance(message, RegisterQuery) else None
-        if (runs := self._find_runs(table_of_key(after))) is None:
-            items, more = self._read(key_range, message.limit, votes, now.wall_ms)
+        if (runs := self._find_runs(table)) is None:
+            items, more = self._read(table, key_range, message.limit, votes, now.wall_ms)
         else:
             items, more = self._read_live(key_range, message.limit, runs, now.wall_ms)
         if self._is_damaged(key_range, items[-1][0] if more else key_range.end):
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, CORRUPT))]
         if is_strong:
             items = [(item_of_register(key), vote if votes else NO_VOTE) for key, vote in items]
-        page = ReplicaRange(REPLICA_RANGE, id, tuple(items), more)
-        if known and known == digest_of(page.items, more):
+        if known and known == digest_of(items, more):
             return [Send(source, ReplicaSame(REPLICA_SAME, id))]
-        return [Send(source, page)]
+        return [Send(source, ReplicaRange(REPLICA_RANGE, id, tuple(items), more))]
 
     def _read(
-        self, key_range: KeyRange, limit: int, votes: VoteCodec | None, wall_ms: int
+        self, table: TableId, key_range: KeyRange, limit: int, votes: VoteCodec | None, wall_ms: int
     ) -> tuple[Items, bool]:
         """Return records until `limit` of them are live, and whether more may follow.
 
@@ -152,21 +155,28 @@ class RangeReader(Component):
         items: Items = []
         size = live = 0
         while len(items) < RANGE_ITEMS_MAX:
-            batch_size = min(
-                max(limit - live, len(items)), ROWS_AT_ONCE, RANGE_ITEMS_MAX - len(items)
-            )
+            most = 2 * ROWS_AT_ONCE if self._has_small_records.get(table) else ROWS_AT_ONCE
+            batch_size = min(max(limit - live, len(items)), most, RANGE_ITEMS_MAX - len(items))
             rows = self._store.scan(
                 key_range.after, key_range.until, batch_size, reverse=key_range.reverse
             )
-            for key, record in rows:
-                size += len(key) + len(record)
-                if items and size > RANGE_BYTES_MAX:
-                    return items, True
-                entry = votes.encode(key, record) if votes else record
-                items.append((key, entry))
-                live += limit >= RANGE_ITEMS_MAX or _counts_toward_limit(key, entry, votes, wall_ms)
-                if live == limit:
-                    return items, True
+            scanned = sum([len(key) + len(record) for key, record in rows])
+            self._has_small_records[table] = scanned < len(rows) * SMALL_RECORD_BYTES
+            if votes is None and limit >= RANGE_ITEMS_MAX and size + scanned <= RANGE_BYTES_MAX:
+                items += rows  # no row can end the page early
+                size += scanned
+            else:
+                for key, record in rows:
+                    size += len(key) + len(record)
+                    if items and size > RANGE_BYTES_MAX:
+                        return items, True
+                    entry = votes.encode(key, record) if votes else record
+                    items.append((key, entry))
+                    live += limit >= RANGE_ITEMS_MAX or _counts_toward_limit(
+                        key, entry, votes, wall_ms
+                    )
+                    if live == limit:
+                        return items, True
             if len(rows) < batch_size:
                 return items, False
             key_range = key_range.behind(rows[-1][0])

@@ -428,19 +428,20 @@ class Replica:
     def get_many(self, message: ReplicaGets) -> list[bytes | None] | None:
         """Return as many digests and records as fit a message; None if `get` would refuse one."""
         _, _, digest_count, keys = message
-        found: list[bytes | None] = []
-        store, size = self._store, 0
-        for index, key in enumerate(keys):
-            if partition_of_key(key) not in self._ready:
+        store, ready = self._store, self._ready
+        for key in keys:
+            if partition_of_key(key) not in ready:
                 return None
-            try:
-                data = store.head(key, DIGEST_BYTES) if index < digest_count else store.get(key)
-            except CorruptData:
-                return None
-            found.append(data)
-            size += 0 if data is None else len(data)
-            if size > BYTES_AT_ONCE_TARGET:
-                break
+        try:
+            found = [store.head(key, DIGEST_BYTES) for key in keys[:digest_count]]
+            size = DIGEST_BYTES * len(found)
+            for key in keys[digest_count:]:
+                data = store.get(key)
+                found.append(data)
+                if data is not None and (size := size + len(data)) > BYTES_AT_ONCE_TARGET:
+                    break
+        except CorruptData:
+            return None
         self._metrics.replica_get_ok.observe(0.0, len(found))
         return found
 

@@ -37,7 +37,8 @@ _H1: Final = (1 << 64) - 1
 
 def token_of(table: TableId, partition_key: bytes) -> Token:
     """Return a partition key's position on the ring."""
-    return Token(_hash(partition_key, table) & _H1)
+    # Interpreted, a call of a NewType costs as much as the hash.
+    return _hash(partition_key, table) & _H1  # type: ignore[return-value]
 
 
 def partition_of(token: Token, partitions: int) -> PartitionId:
@@ -47,7 +48,13 @@ def partition_of(token: Token, partitions: int) -> PartitionId:
     partition_of(t, 2 * Q) // 2 == partition_of(t, Q).
     """
     # A power of two 2 ** b has a bit length of b + 1: this shifts by 64 - b.
-    return PartitionId(token >> (TOKEN_BITS + 1 - partitions.bit_length()))
+    return token >> (TOKEN_BITS + 1 - partitions.bit_length())  # type: ignore[return-value]
+
+
+def list_partitions(table: TableId, keys: list[bytes], partitions: int) -> list[PartitionId]:
+    """Return the `partition_of` each partition key's token."""
+    shift = TOKEN_BITS + 1 - partitions.bit_length()
+    return [(_hash(key, table) & _H1) >> shift for key in keys]  # type: ignore[misc]
 
 
 def partitions_are_legal(partitions: int) -> bool:

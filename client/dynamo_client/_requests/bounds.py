@@ -22,7 +22,7 @@ def merge_bounds(start: Any, stop: Any, bounds: Mapping[str, Any]) -> dict[str, 
         known = ", ".join(Bounds.__annotations__)
         raise InvalidRequest(f"unknown option {min(unknown)}; the bounds are {known}")
     merged = {name: bound for name, bound in bounds.items() if bound is not None}
-    if isinstance(start, str | bytes) and not start:
+    if isinstance(start, (str, bytes)) and not start:
         start = None
     for synonym, name, bound in (("start", "ge", start), ("stop", "lt", stop)):
         if bound is not None:

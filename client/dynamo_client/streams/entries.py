@@ -7,10 +7,11 @@ from typing import Any, Generic, Self
 from dynamo.codecs.codec import V
 from dynamo.errors import InvalidRequest
 from dynamo.messages.query import Expiries, QueryResponse
-from dynamo.model.keys import parse_item_key
+from dynamo.model.keys import parse_keys_of_item
 from dynamo.model.ranges import KeyRange, RangeScan, encode_cursor
 from dynamo.model.types import ItemKey
 from dynamo.operations.wide_scans import read_next
+from dynamo.records.expiry_times import NEVER
 from dynamo.util.builtin_types import is_integer
 from dynamo_client._requests.ttl import parse_reported_ms
 from dynamo_client.item import Entry
@@ -25,6 +26,8 @@ ReadPage = Callable[[KeyRange, int], Coroutine[Any, Any, QueryResponse]]
 
 class Entries(Generic[V]):
     """An asynchronous iterator for one consumer. It can be resumed after an error."""
+
+    _entry_type: type[Entry[V]] = Entry
 
     def __init__(
         self, read: ReadPage, decode: Decode, scan: RangeScan, limit: object, is_wide: bool = False
@@ -42,6 +45,8 @@ class Entries(Generic[V]):
         self._buffer: deque[tuple[ItemKey, tuple[bytes, ...], bytes]] = deque()
         self._expiries: Expiries = {}
         self._last_key = scan.span.edge
+        self._key = self._prefix = b""
+        """The latest partition key, and what precedes the sort key in its items' keys."""
 
     @property
     def cursor(self) -> bytes | None:
@@ -57,14 +62,17 @@ class Entries(Generic[V]):
         return self
 
     async def __anext__(self) -> Entry[V]:
-        if not await self.more():
+        if not (self.ready or await self.more()):
             raise StopAsyncIteration
         return self.take()
 
     @property
     def ready(self) -> bool:
         """Whether an item is buffered for `take`."""
-        return bool(self._buffer) and self._remaining > 0
+        return self._remaining > 0 if self._buffer else False
+
+    def _has_ended(self) -> bool:
+        return not self._remaining or (self._unread is None and not self._buffer)
 
     async def more(self) -> bool:
         """Buffer the next item; return False at the end. Raises DynamoError."""
@@ -77,12 +85,17 @@ class Entries(Generic[V]):
 
     def take(self) -> Entry[V]:
         """Return the next buffered item. Raises CannotDecode, which skips that item."""
-        self._last_key, payloads, context = self._buffer.popleft()
+        stored_key, payloads, context = self._buffer.popleft()
+        self._last_key = stored_key
         if self._is_limited:
             self._remaining -= 1
-        *_, key, sort_key = parse_item_key(self._last_key)
-        expiry_ms = parse_reported_ms(self._expiries.get(self._last_key, 0))
-        return Entry(key, sort_key, self._decode(payloads), context, expiry_ms)
+        sort_key = stored_key.removeprefix(self._prefix)
+        if sort_key == stored_key:
+            self._key, sort_key = parse_keys_of_item(stored_key)
+            self._prefix = stored_key.removesuffix(sort_key)
+        expiries = self._expiries
+        expiry_ms = parse_reported_ms(expiries[stored_key]) if stored_key in expiries else NEVER
+        return self._entry_type(self._key, sort_key, self._decode(payloads), context, expiry_ms)
 
 
 class MergedEntries(Entries[V]):

@@ -19,12 +19,13 @@ class StrongEntry(Entry[V]):
 class StrongEntries(Entries[V]):
     """`Entries` whose items have a version."""
 
+    _entry_type = StrongEntry
+
     async def __anext__(self) -> StrongEntry[V]:
-        if not await self.more():
+        if not (self.ready or await self.more()):
             raise StopAsyncIteration
         return self.take()
 
     def take(self) -> StrongEntry[V]:
         """Return the next buffered item. Raises CannotDecode, which skips that item."""
-        entry = super().take()
-        return StrongEntry(entry.key, entry.sort_key, entry.values, entry.context, entry._expiry_ms)
+        return super().take()  # type: ignore[return-value]

@@ -25,9 +25,10 @@ class _EntryIterator(Generic[T]):
         return self
 
     def __next__(self) -> T:
-        if not (self._source.ready or self._caller.call(self._source.more)):
+        source = self._source
+        if not source.ready and (source._has_ended() or not self._caller.call(source.more)):
             raise StopIteration
-        return cast(T, self._source.take())
+        return source.take()  # type: ignore[return-value]  # `cast` is a call for each item
 
 
 class _ChangeIterator(Generic[T]):

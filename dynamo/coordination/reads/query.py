@@ -271,7 +271,9 @@ class QueryCoordinator(Component):
         query = self._open.get(message.id)
         if query is None:
             return []
-        if not query.key_range.holds([key for key, _ in message.items]):
+        if source != self._state.me and not query.key_range.holds(
+            [key for key, _ in message.items]
+        ):
             return [
                 Disconnect(source, "ReplicaRange has keys outside the requested range or order")
             ]

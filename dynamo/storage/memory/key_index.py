@@ -6,6 +6,8 @@ All registers share one bucket, which a read after a few writes must not sort ag
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
+from functools import partial
+from itertools import chain
 from typing import Final
 
 _PREFIX_BYTES: Final = 2
@@ -56,11 +58,15 @@ class KeyIndex:
         """Yield the keys with after < key < until, in order. Do not modify the index meanwhile."""
         first = bisect_left(self._prefixes, after[:_PREFIX_BYTES])
         prefixes = self._prefixes[first : bisect_left(self._prefixes, until)]
-        for prefix in reversed(prefixes) if reverse else prefixes:
-            bucket = self._sorted(prefix)
-            indexes = range(bisect_right(bucket, after), bisect_left(bucket, until))
-            for index in reversed(indexes) if reverse else indexes:
-                yield bucket[index]
+        read = partial(self._read_bucket, after, until, reverse)
+        return chain.from_iterable(map(read, reversed(prefixes) if reverse else prefixes))
+
+    def _read_bucket(
+        self, after: bytes, until: bytes, reverse: bool, prefix: bytes
+    ) -> Iterator[bytes]:
+        bucket = self._sorted(prefix)
+        indexes = range(bisect_right(bucket, after), bisect_left(bucket, until))
+        return map(bucket.__getitem__, reversed(indexes) if reverse else indexes)
 
     def all(self) -> Iterator[bytes]:
         """Yield every key in order."""

@@ -10,7 +10,8 @@ from dynamo.errors import DynamoError, ValueTooLarge
 from dynamo.messages.batch import BATCH_BYTES_MAX, ReplicaRecords
 from dynamo.model.keys import item_key
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import ItemKey, PartitionId
+from dynamo.model.types import ItemKey
+from dynamo.ring.hashing import list_partitions
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._requests.operations import ItemLocation, TableHandle
 from dynamo_client.item import Item
@@ -21,31 +22,27 @@ ReadResult: TypeAlias = Item | DynamoError
 class BatchLocations:
     """The keys and partitions of a batch's items."""
 
-    def __init__(self, table: TableConfig, strict: bool) -> None:
-        self.table, self.strict = table, strict
-        self.keys: list[bytes] = []
-        self.sort_keys: list[bytes] = []
-        self.partitions: list[PartitionId] = []
+    def __init__(
+        self, table: TableConfig, strict: bool, pairs: list[tuple[bytes, bytes]], partitions: int
+    ) -> None:
+        """`pairs` has each item's (key, sort key); `partitions` is the ring's count."""
+        self.table, self.strict, self.pairs = table, strict, pairs
+        self.partitions = list_partitions(table.id, [key for key, _ in pairs], partitions)
 
     def at(self, index: int) -> ItemLocation:
-        key, sort_key = self.keys[index], self.sort_keys[index]
+        key, sort_key = self.pairs[index]
         return ItemLocation(self.table, key, sort_key, self.partitions[index], self.strict)
-
-    def pairs(self) -> list[tuple[bytes, bytes]]:
-        """Return each item's (key, sort key)."""
-        return [*zip(self.keys, self.sort_keys, strict=True)]
 
     def item_keys(self) -> list[ItemKey]:
         """Return each item's storage key."""
-        id, keys, sort_keys = self.table.id, self.keys, self.sort_keys
+        id = self.table.id
         return [
-            item_key(partition, id, keys[at], sort_keys[at])
-            for at, partition in enumerate(self.partitions)
+            item_key(partition, id, key, sort_key)
+            for partition, (key, sort_key) in zip(self.partitions, self.pairs, strict=True)
         ]
 
     def are_distinct(self) -> bool:
-        count = len(self.keys)
-        return len(set(self.keys)) == count or len(set(self.pairs())) == count
+        return len(set(self.pairs)) == len(self.pairs)
 
 
 class BatchRead:
@@ -76,11 +73,13 @@ class BatchRead:
         """
         records, agreed = self.records, set[int]()
         for items, digest_count, (_, _, found, refused) in responses:
-            positions = [at for at in range(digest_count, len(found)) if at not in refused]
-            for at in positions:
-                records[items[at]] = found[at]
-            agreed.update([items[at] for at in positions])
+            for at in range(digest_count, len(found)):
+                if at not in refused:
+                    records[items[at]] = found[at]
+                    agreed.add(items[at])
         for items, digest_count, (_, _, found, refused) in responses:
+            if not digest_count:
+                continue
             expected = [records[index] for index in items[:digest_count]]
             for at in find_unconfirmed(expected, found[:digest_count], refused, are_digests=True):
                 agreed.discard(items[at])

@@ -39,7 +39,6 @@ from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.capacity import Capacity
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS, keep_open, mark_retry
-from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types
 from dynamo_client._cluster.peer import Peer, put_current_first, select_current
 from dynamo_client._cluster.router import Router, pick_available
@@ -234,8 +233,7 @@ class BatchOperations(Operations):
         batch.failures += len(responses) < len(answers)
         wall_ms = self._clock.wall_ms(self._calls.now_ms())
         # Exactly a quorum was asked, so an item needs the response of each of its replicas.
-        for index in sorted(batch.take_agreed(responses) - retries):
-            self._resolve_item(batch, index, wall_ms)
+        self._resolve_items(batch, sorted(batch.take_agreed(responses) - retries), wall_ms)
         return sorted(retries)
 
     def _plan_replica_reads(self, batch: BatchRead, pending: list[int]) -> list[SubBatch]:
@@ -289,26 +287,29 @@ class BatchOperations(Operations):
             )
         return sub_batches
 
-    def _resolve_item(self, batch: BatchRead, index: int, wall_ms: int) -> None:
-        """Decode an item on which R replicas agree."""
-        key, data = batch.keys[index], batch.records[index]
-        sole_value = None if data is None or batch.has_documents else decode_sole_value(data)
-        try:
-            if data is not None and sole_value is not None:
-                payload, stamp, end = sole_value
-                batch.stamps.append(stamp)
-                payload = None if end <= wall_ms else payload
-                found = build_single_item(batch.codec, key, data, payload, end)
+    def _resolve_items(self, batch: BatchRead, indexes: list[int], wall_ms: int) -> None:
+        """Decode the items on which R replicas agree."""
+        keys, records, codec = batch.keys, batch.records, batch.codec
+        for index in indexes:
+            key, data = keys[index], records[index]
+            sole_value = None if data is None or batch.has_documents else decode_sole_value(data)
+            try:
+                if data is not None and sole_value is not None:
+                    payload, stamp, end = sole_value
+                    batch.stamps.append(stamp)
+                    found = build_single_item(
+                        codec, key, data, None if end <= wall_ms else payload, end
+                    )
+                else:
+                    found = self._resolve_record(batch.places.at(index), codec, key, data)
+            except DynamoError as error:
+                batch.take(index, error, 0)
             else:
-                found = self._resolve_record(batch.places.at(index), batch.codec, key, data)
-        except DynamoError as error:
-            batch.take(index, error, 0)
-        else:
-            batch.take(index, found, 0 if data is None else len(data))
+                batch.take(index, found, 0 if data is None else len(data))
 
     async def _read_via_coordinators(self, batch: BatchRead, quorum: int, repair: bool) -> None:
         body = (quorum, batch.handle.strict, repair)
-        items = batch.places.pairs()
+        items = batch.places.pairs
         gets = _BatchRequest(
             BATCH_GET, batch.places, items, [0] * len(items), body, batch.deadline_ms
         )
@@ -362,7 +363,7 @@ class BatchOperations(Operations):
         items: list[BatchWriteFields] = []
         sizes: list[int] = []
         for at, (_, value, context, _, ttl) in enumerate(writes):
-            key, sort_key = places.keys[at], places.sort_keys[at]
+            key, sort_key = places.pairs[at]
             payload = None if value is REMOVED else encode_value(codec, value)
             size = 0 if payload is None else len(payload)
             if size > size_max:
@@ -415,7 +416,8 @@ class BatchOperations(Operations):
                 has_types(response, _PUT_RESPONSE_TYPES, _PUT_RESPONSE_TYPES)
                 or has_types(response, _OLD_PUT_RESPONSE_TYPES, _OLD_PUT_RESPONSE_TYPES)
             ) and response[0] == PUT_RESPONSE:
-                clock.wrote((id, places.keys[at], places.sort_keys[at]), response[3], now_ms)
+                key, sort_key = places.pairs[at]
+                clock.wrote((id, key, sort_key), response[3], now_ms)
                 results[at] = response[2]
                 if clock.has_items_ahead():
                     _, _, covered, _, operation, _, _ = puts.items[at]
@@ -473,15 +475,10 @@ class BatchOperations(Operations):
         self, handle: TableHandle, keys: Sequence[tuple[object, object]]
     ) -> BatchLocations:
         """Like `place` for many items, with the table and limits looked up once."""
-        strict, view = handle.strict, self._router.view
+        view = self._router.view
         table = view.table_by_id(handle.table)
-        id, partitions = table.id, view.ring.partitions
-        places = BatchLocations(table, strict)
-        for key, sort_key in self.check_keys(id, keys):
-            places.keys.append(key)
-            places.sort_keys.append(sort_key)
-            places.partitions.append(partition_of(token_of(id, key), partitions))
-        return places
+        pairs = self.check_keys(table.id, keys)
+        return BatchLocations(table, handle.strict, pairs, view.ring.partitions)
 
     async def _coordinate(self, request: _BatchRequest, pending: list[int]) -> list[Any]:
         """Send the pending items; return raw responses or failures, by index in the batch."""
@@ -541,16 +538,14 @@ class BatchOperations(Operations):
         router, n = self._router, table.serving
         is_moving = not router.view.rings.has_plain_quorums(table)
         groups: dict[object, list[int]] = {}
-        group_of: dict[object, list[int]] = {}
+        find_owners = router.owner_set if in_any_order else router.owners
         for index in pending:
             partition = places.partitions[index]
-            owners = router.owners(partition, n)
-            exact: object = partition if is_moving else owners
-            group = group_of.get(exact)
-            if group is None:
-                name = frozenset(owners) if in_any_order and not is_moving else exact
-                group = group_of[exact] = groups.setdefault(name, [])
-            group.append(index)
+            name: object = partition if is_moving else find_owners(partition, n)
+            if name in groups:
+                groups[name].append(index)
+            else:
+                groups[name] = [index]
         return [
             items[first : first + ITEMS_AT_ONCE_MAX]
             for items in groups.values()

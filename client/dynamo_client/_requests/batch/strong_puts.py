@@ -36,8 +36,9 @@ from dynamo_client._requests.coordinated import FirstAttempt
 from dynamo_client._requests.operations import ItemLocation
 
 WRITES_MIN: Final = 3
-"""Fewer writes are cheaper one by one."""
+"""Fewer writes are cheaper one by one, unless their tasks would cost a thread switch."""
 
+_CONFLICT: Final = int(Verdict.CONFLICT)
 NOT_SENT: Final = Failure(Code.NOT_SERVING, "the node cannot take the batch")
 _NO_ANSWER: Final = Failure(Code.DEADLINE_EXCEEDED, "no answer in time", unknown=True)
 
@@ -55,6 +56,18 @@ class RegisterWrite(NamedTuple):
     expected: int
     payload: bytes | None
     ttl_ms: int
+
+
+class _Progress:
+    """Its future is True once every batch is wholly applied, or False once one ends otherwise."""
+
+    def __init__(self, future: Future, batches: int) -> None:
+        self.future, self._left = future, batches
+
+    def record_end(self, is_applied: bool) -> None:
+        self._left -= 1
+        if not (self.future.done() or (is_applied and self._left)):
+            self.future.set_result(is_applied)
 
 
 class StrongPutBatch:
@@ -82,7 +95,8 @@ class StrongPutBatch:
         self._responses: list[Any] = []
         """Each write's StrongResponse or Failure, or None."""
         self._rows: list[tuple[bytes, bytes, int, bytes | None, OperationId, int]] = []
-        self._open = 0
+        self._open = self._applied = 0
+        self.progress: _Progress | None = None
         self._sent_ms = self._progress_ms = self._patience_ms = 0.0
 
     def add(self, index: int, write: RegisterWrite, operation: OperationId) -> int:
@@ -101,7 +115,7 @@ class StrongPutBatch:
         left: dict[int, Any] = {}
         for at, index in enumerate(self._indexes):
             response = self._responses[at]
-            if type(response) is StrongResponse and response.verdict != Verdict.CONFLICT:
+            if type(response) is StrongResponse and response.verdict != _CONFLICT:
                 results[index] = response.version
             else:
                 left[index] = self.find_outcome(at, ending)
@@ -149,6 +163,8 @@ class StrongPutBatch:
             return
         self._responses[at], self._progress_ms = response, now_ms
         self._open -= 1
+        if message[0] == STRONG_RESPONSE and response.verdict != _CONFLICT:
+            self._applied += 1
         peer.release_slot()
         if self._waiters is not None and not self._waiters[at].done():
             self._waiters[at].set_result(self.find_outcome(at, None))
@@ -178,6 +194,8 @@ class StrongPutBatch:
     def release(self) -> None:
         for _ in range(self._open):
             self._peer.release_slot()
+        if self.progress is not None:
+            self.progress.record_end(self._applied == len(self._rows))
 
     def _may_fail_over(self, now_ms: float) -> bool:
         self._router.slow_nodes.watch(self._peer)
@@ -231,11 +249,27 @@ async def _put_from(
         await asyncio.wait(futures)
     end = min(start + CONCURRENCY, len(writes))
     batches, alone = _plan_batches(router, writes, start, end, deadline_ms)
-    work = [_send(router, batch, finish, results) for batch in batches]
-    work.append(_finish_singly(dict.fromkeys(alone), finish, results))
-    if end < len(writes):  # last, because beginning a batch may replace its future
-        work.append(_put_from(router, writes, end, batches, deadline_ms, finish, results))
-    await asyncio.gather(*work)
+    calls = router.calls
+    try:
+        progress = _Progress(calls.future(), len(batches))
+        for batch in batches:
+            batch.progress = progress
+            calls.begin(batch, calls.now_ms())
+        # Tasks would move a blocking call to the loop's thread, so only further work gets them.
+        is_all_sent = bool(batches) and not alone and end == len(writes) and calls.failure is None
+        if is_all_sent and await progress.future:
+            for batch in batches:
+                batch.take_versions(True, results)
+            return
+        work = [_finish_batch(batch, finish, results) for batch in batches]
+        work.append(_finish_singly(dict.fromkeys(alone), finish, results))
+        if end < len(writes):
+            work.append(_put_from(router, writes, end, batches, deadline_ms, finish, results))
+        await asyncio.gather(*work)
+    except asyncio.CancelledError:
+        for batch in batches:
+            calls.drop(batch)
+        raise
 
 
 async def _finish_in_turn(
@@ -248,8 +282,8 @@ async def _finish_in_turn(
         slots.release()
 
 
-async def _send(router: Router, batch: StrongPutBatch, finish: Finish, results: list[Any]) -> None:
-    ending = await router.calls.run(batch, router.calls.now_ms())
+async def _finish_batch(batch: StrongPutBatch, finish: Finish, results: list[Any]) -> None:
+    ending = await batch.future
     await _finish_singly(batch.take_versions(ending, results), finish, results)
 
 
@@ -267,7 +301,8 @@ def _plan_batches(
 
     A span belongs to one write, so a client that traces makes no batches.
     """
-    if end - start < WRITES_MIN or router.calls.tracer is not None:
+    is_few = end - start < WRITES_MIN and not router.calls.is_caller_blocked
+    if is_few or router.calls.tracer is not None:
         return [], [*range(start, end)]
     now_ms, clock = router.calls.now_ms(), router.clock
     batches: list[StrongPutBatch] = []
