@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from dynamo.crdt.entries import (
+    COUNTER,
     Change,
     Entry,
     Kind,
@@ -42,7 +43,7 @@ class ChangeEffect(NamedTuple):
 
 def is_counter_change(change: Change) -> bool:
     """Return whether the change increments a counter."""
-    return isinstance(change, Entry) and change.kind is Kind.COUNTER
+    return isinstance(change, Entry) and change.kind is COUNTER
 
 
 def adds_entry(payload: bytes) -> bool:
@@ -79,10 +80,10 @@ def _plan_addition(entry: Entry, stored: Sequence[bytes]) -> ChangeEffect:
     where = address(path, kind)
     change = encode_change(entry)
     _check_kind(entry, where, stored)
+    if kind is COUNTER:
+        return ChangeEffect((), change)
     matching = [i for i, payload in enumerate(stored) if payload.startswith(where, 1)]
     match kind:
-        case Kind.COUNTER:
-            return ChangeEffect((), change)
         case Kind.SET:
             return ChangeEffect(tuple(i for i in matching if stored[i] == change), change)
         case Kind.REGISTER | Kind.FLAG:
@@ -106,11 +107,19 @@ def _check_kind(entry: Entry, where: bytes, stored: Sequence[bytes]) -> None:
 
     Concurrent writers can still create both types; each is then readable by its kind.
     """
+    field = address(entry.path[:1])
+    near = [
+        each
+        for each in stored
+        if not each.startswith(where, 1)
+        and each
+        and (each.startswith(field, 1) or each[1:2] < _NAMES)
+    ]
+    if not near:
+        return
+    here = address(entry.path)
     parents = [address(entry.path[:depth]) for depth in range(len(entry.path))]
-    here, field = address(entry.path), address(entry.path[:1])
-    for payload in [each for each in stored if each.startswith(field, 1) or each[1:2] < _NAMES]:
-        if has_address(payload, where):
-            continue
+    for payload in near:
         if has_address(payload, here) or any(_is_exactly_at(payload, path) for path in parents):
             other = decode_entry(payload)
             place = f"in the field {'.'.join(other.path)}" if other.path else "in this item"

@@ -11,11 +11,13 @@ msgpack is prefix-free, so all entries at or below an address share a byte prefi
 header and are found without decoding.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
-from typing import NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
 import msgpack
+from msgspec import DecodeError, Meta
+from msgspec.msgpack import Decoder
 
 from dynamo.errors import InvalidRequest, reraise_interrupt
 
@@ -31,6 +33,8 @@ CHANGES_MAX = 64
 Path: TypeAlias = tuple[str, ...]
 """Names of fields, from the item down; empty for the item itself."""
 Content: TypeAlias = int | float | bytes | bool
+Row: TypeAlias = tuple[Any, ...]
+"""An entry as it is encoded: the names of its path, its kind's number and its content."""
 
 
 class Kind(IntEnum):
@@ -46,6 +50,10 @@ class Kind(IntEnum):
     """True while it has an entry: enabling wins over concurrent disabling."""
     MAX = 5
     MIN = 6
+
+
+COUNTER: Final = Kind.COUNTER
+"""For hot paths, where the lookup of an enum's member costs as much as a function call."""
 
 
 class Entry(NamedTuple):
@@ -76,13 +84,31 @@ Change: TypeAlias = Entry | Removal
 
 def address(path: Path, kind: Kind | None = None) -> bytes:
     """Return the byte prefix of a kind at a path or, without a kind, of all at and below it."""
-    encode_change = b"".join([_pack(name) for name in path])
-    return encode_change if kind is None else encode_change + _pack(int(kind))
+    names = b"".join(map(_pack, path))
+    return names if kind is None else names + _PACKED_KINDS[kind]
 
 
 def has_address(payload: bytes, where: bytes) -> bool:
     """Return whether an entry has the prefix returned by `address`."""
     return payload.startswith(where, 1)
+
+
+def find_related(payloads: Sequence[bytes | None], paths: Sequence[Path]) -> list[int]:
+    """Return the positions of the entries that a change at any of `paths` may depend on.
+
+    Those are at or below a path, or less deep than one. Values without a payload are included.
+    """
+    prefixes = tuple(map(address, paths))
+    header, end = _ROOT_HEADER + max(map(len, paths)), 1 + min(map(len, prefixes))
+    # Most entries differ in this one byte, which is five times cheaper to test than a prefix.
+    last = {prefix[end - 2] for prefix in prefixes}
+    return [
+        at
+        for at, each in enumerate(payloads)
+        if not each
+        or each[0] < header
+        or (len(each) >= end and each[end - 1] in last and each.startswith(prefixes, 1))
+    ]
 
 
 def encode_change(change: Change) -> bytes:
@@ -156,7 +182,18 @@ def decode_entry(payload: bytes | None) -> Entry:
 
 def is_counter(payload: bytes | None) -> bool:
     """Return whether a stored entry belongs to a counter."""
-    return payload is not None and decode_entry(payload).kind is Kind.COUNTER
+    return payload is not None and decode_rows((payload,))[0][-2] == COUNTER
+
+
+def decode_rows(payloads: Sequence[bytes]) -> list[Row]:
+    """Decode stored entries in one call. Raises InvalidRequest.
+
+    Their coordinators have validated them, so this does not repeat the checks of `decode_entry`.
+    """
+    try:
+        return _unpack_rows(b"\xdd" + len(payloads).to_bytes(4, "big") + b"".join(payloads))
+    except (DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidRequest(f"a stored value is not a document entry: {error}") from None
 
 
 def _check_entry(path: Path, kind: Kind, content: Content) -> None:
@@ -168,7 +205,7 @@ def _check_entry(path: Path, kind: Kind, content: Content) -> None:
         raise ValueError(f"{content} does not fit in 64 bits")
     if content != content:
         raise ValueError("NaN cannot be ordered")
-    if kind is Kind.FLAG and content is not True:
+    if content is False:
         raise ValueError("a flag entry must be True; disable the flag with a removal")
 
 
@@ -191,3 +228,9 @@ _CONTENTS: dict[Kind, tuple[type, ...]] = {
     Kind.MIN: (int, float),
 }
 _pack = msgpack.Packer(autoreset=True).pack
+_unpack_rows: Callable[[bytes], list[Row]] = Decoder(
+    list[Annotated[Row, Meta(min_length=2)]]
+).decode
+_PACKED_KINDS = {kind: bytes((kind,)) for kind in Kind}
+_ROOT_HEADER = 0x92
+"""The first byte of an entry with an empty path. Each name adds one."""

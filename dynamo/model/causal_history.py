@@ -87,6 +87,8 @@ class History(NamedTuple):
 
     def with_lone_dot(self, actor: Actor, counter: int) -> "History":
         """Return the history with exactly one more dot; skipped dots become a gap."""
+        if not self.vector and counter > 1:
+            return new_tuple(History, ({actor: counter}, {actor: ((1, counter - 1),)}))
         single = _from_missing({actor: ((1, counter - 1), (counter + 1, COUNTER_INFINITY))})
         return self.union(single)
 

@@ -89,7 +89,7 @@ def compute_mark(record: Record) -> bytes:
     Anti-entropy thus does not copy an expired item to an owner that has stripped it.
     """
     (vector, gaps), _, _, values, retried, expiries = record
-    dots = [value[:2] for value in values]
+    dots = [(value[0], value[1]) for value in values]
     dots.sort()
     known = sorted(vector.items()), sorted(gaps.items()) if gaps else None, dots
     if expiries:
@@ -127,7 +127,7 @@ def decode_record(data: bytes) -> Record:
     if data[MARK_AT : MARK_AT + MARK_BYTES] != mark:
         raise CorruptData("the record's version mark is at the wrong offset")
     history, live = new_tuple(History, (vector, gaps or NO_GAPS)), []
-    is_valid = not gaps or (gaps.keys() <= vector.keys() and _has_valid_gaps(history))
+    is_valid = not gaps or has_valid_gaps(history)
     for value in values:
         is_valid = is_valid and value[1] <= vector.get(value[0], 0)
         live.append(new_tuple(Value, value))
@@ -267,14 +267,14 @@ def covers_values(context: bytes) -> bool:
 def _validate_history(history: History) -> None:
     """Raise InvalidContext for a history that would break interval arithmetic."""
     vector, gaps = history
-    has_shape = isinstance(vector, dict) and isinstance(gaps, dict) and gaps.keys() <= vector.keys()
+    has_shape = isinstance(vector, dict) and isinstance(gaps, dict)
     if (
         not has_shape
         or not all(
             isinstance(actor, str) and isinstance(counter, int) and 0 < counter < COUNTER_INFINITY
             for actor, counter in vector.items()
         )
-        or not _has_valid_gaps(history)
+        or not has_valid_gaps(history)
     ):
         raise InvalidContext(_MALFORMED_CONTEXT)
 
@@ -286,9 +286,9 @@ def _are_ids(operations: object) -> bool:
     )
 
 
-def _has_valid_gaps(history: History) -> bool:
+def has_valid_gaps(history: History) -> bool:
     """Return whether each actor's gaps are sorted, non-adjacent and below its highest dot."""
-    return all(
+    return history.gaps.keys() <= history.vector.keys() and all(
         _in_order(intervals, history.vector[actor]) for actor, intervals in history.gaps.items()
     )
 

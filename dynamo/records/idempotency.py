@@ -6,6 +6,7 @@ Invariant: two ids on one item name the same write if and only if `write_identit
 both. A key carries no time, so each attempt has the stamp of the node that received it.
 """
 
+from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final
 
@@ -55,3 +56,9 @@ def is_increment(operation: bytes) -> bool:
 def write_identity(operation: bytes) -> bytes:
     """Return the part of an id that all attempts of its write share."""
     return operation[_STAMP_BYTES + 1 :] if operation.endswith(_MARKER) else operation
+
+
+def are_distinct_writes(operations: Sequence[OperationId]) -> bool:
+    """Return whether no two of these ids name the same write."""
+    has_keys = _MARKER in b"".join(operations)  # one search instead of a test for each
+    return len(set(map(write_identity, operations) if has_keys else operations)) == len(operations)

@@ -22,8 +22,9 @@ PATCHED_BYTES_MIN = 1 << 10
 """Smaller records are sent in full."""
 ANCHOR_BYTES = 32
 """The length of a search probe; longer than the id in every entry, so matches are unique."""
-SEARCH_DEPTH = 3
-"""The recursion depth of the search: 3 finds up to seven runs."""
+PROBES = 64
+"""The searches per patch. What they have not matched is sent in full."""
+_BLOCK_BYTES = 256
 
 Piece: TypeAlias = bytes | tuple[int, int]
 
@@ -35,7 +36,7 @@ def make_patch(before: bytes, record: bytes) -> bytes:
     """Return a patch from `before` to `record`, or b"" if it would save less than half."""
     if len(record) < PATCHED_BYTES_MIN:
         return b""
-    patch = encode_patch(_diff(before, 0, record, SEARCH_DEPTH))
+    patch = encode_patch(_diff(before, record))
     return patch if len(patch) * 2 < len(record) else b""
 
 
@@ -65,43 +66,35 @@ def apply_patch(before: bytes, patch: bytes) -> bytes:
     return record
 
 
-def _diff(before: bytes, offset: int, record: bytes, depth: int) -> list[Piece]:
-    """Find a long common run and recurse on both sides. `offset` locates `before` in its record."""
-    source, target, length = _find_common_run(before, record) if depth else (0, 0, 0)
-    if not length:
-        return [record] if record else []
-    return [
-        *_diff(before[:source], offset, record[:target], depth - 1),
-        (offset + source, length),
-        *_diff(
-            before[source + length :],
-            offset + source + length,
-            record[target + length :],
-            depth - 1,
-        ),
-    ]
+def _diff(before: bytes, record: bytes) -> list[Piece]:
+    """Match runs from left to right. The step doubles after each miss, to pass new data quickly."""
+    pieces: list[Piece] = []
+    done = 0
+    at, step = 2 * ANCHOR_BYTES, ANCHOR_BYTES  # the digest, the mark and the vector always differ
+    for _ in range(PROBES):
+        if at + ANCHOR_BYTES > len(record):
+            break
+        anchor = record[at : at + ANCHOR_BYTES]
+        source = before.find(anchor)
+        if source < 0:
+            at, step = at + step, min(2 * step, max(ANCHOR_BYTES, len(record) // 16))
+            continue
+        length = _measure_run(before, source, record, at)
+        pieces += record[done:at], (source, length)
+        done = at = at + length
+        step = ANCHOR_BYTES
+    return [*pieces, record[done:]]
 
 
-def _find_common_run(one: bytes, other: bytes) -> tuple[int, int, int]:
-    """Return (offset in one, offset in other, length) of a long common run; length 0 if none."""
-    best = (0, 0, 0)
-    for eighth in (0, 2, 4, 6, 8):
-        source = max(0, (len(one) - ANCHOR_BYTES) * eighth // 8)
-        target = other.find(one[source : source + ANCHOR_BYTES])
-        if target >= 0 and len(one) >= ANCHOR_BYTES:
-            before = _common_suffix_length(one[:source], other[:target])
-            after = _common_suffix_length(one[source:][::-1], other[target:][::-1])
-            if before + after > best[2]:
-                best = (source - before, target - before, before + after)
-    return best
-
-
-def _common_suffix_length(one: bytes, other: bytes) -> int:
-    low, high = 0, min(len(one), len(other))
-    while low < high:
-        middle = (low + high + 1) // 2
-        if one[len(one) - middle :] == other[len(other) - middle :]:
+def _measure_run(before: bytes, source: int, record: bytes, target: int) -> int:
+    """Return how many bytes are equal from these offsets on."""
+    low, high = 0, min(len(before) - source, len(record) - target)
+    while high - low > _BLOCK_BYTES:
+        middle = (low + high) // 2
+        if before[source + low : source + middle] == record[target + low : target + middle]:
             low = middle
         else:
-            high = middle - 1
-    return low
+            high = middle
+    one = int.from_bytes(before[source + low : source + high], "big")
+    other = int.from_bytes(record[target + low : target + high], "big")
+    return high - ((one ^ other).bit_length() + 7) // 8

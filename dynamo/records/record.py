@@ -222,9 +222,10 @@ def apply_write(
     (seen_history, _, seen_operations), retired = seen, dict(operations)
     for operation in seen_operations:
         retired[operation] = OVERWRITTEN
-    for old in values:
-        if seen_history is known or seen_history.covers(old.actor, old.counter):
-            retired[old.operation] = OVERWRITTEN
+    if seen_history is not EMPTY:
+        for old in values:
+            if seen_history is known or seen_history.covers(old.actor, old.counter):
+                retired[old.operation] = OVERWRITTEN
     kept = [old for old in values if old.operation not in retired]
     if value.payload is not None or rule == "lww":
         kept.append(value)
@@ -235,7 +236,7 @@ def apply_write(
         kept = _keep_latest(kept, retired)
     elif marked:
         kept = _drop_replaced_attempts(kept, retired, rule)
-    if seen is not EMPTY_CONTEXT and seen_history is not known:
+    if seen_history is not EMPTY and seen_history is not known:
         known = known.union(seen_history)
     history = known.with_dot(value.actor, value.counter, forgotten_up_to)
     if retried:

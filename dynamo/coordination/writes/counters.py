@@ -14,7 +14,7 @@ it (decision 253).
 """
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 import mmh3
@@ -24,8 +24,9 @@ from dynamo.model.causal_history import COUNTER_INFINITY, Dot
 from dynamo.model.keys import partition_of_key
 from dynamo.model.placements import Placement, list_counts
 from dynamo.model.types import ItemKey, OperationId, PartitionId
-from dynamo.records.idempotency import is_keyed, write_identity
+from dynamo.records.idempotency import are_distinct_writes, is_keyed, write_identity
 from dynamo.records.record import OPERATION_BYTES, Record, Value
+from dynamo.util.tuples import new_tuple
 
 PENDING_MAX = 128
 """Unconfirmed increments that one coordinator keeps apart per counter. Raising it: duplicates are
@@ -35,6 +36,7 @@ TRACKED_MAX = 8192
 each; lowering it: after an outage more items are compacted one write later."""
 
 _NO_STAMP = bytes(8)
+_FIRST_STAMP = (1).to_bytes(8, "big")
 
 
 def share_id(dot: Dot) -> OperationId:
@@ -45,7 +47,16 @@ def share_id(dot: Dot) -> OperationId:
 
 def is_share(operation: OperationId) -> bool:
     """Return whether `share_id` made this id."""
-    return operation.startswith(_NO_STAMP)
+    return operation < _FIRST_STAMP
+
+
+def forget_shares(record: Record) -> Record:
+    """Return the record without the ids of replaced shares, which no request can repeat."""
+    history, floor, operations, values, retried, expiries = record
+    requests = dict(operations)
+    for share in [each for each in operations if each < _FIRST_STAMP]:
+        del requests[share]
+    return new_tuple(Record, (history, floor, requests, values, retried, expiries))
 
 
 def select_foldable(
@@ -57,13 +68,26 @@ def select_foldable(
     it lost in a crash; those up to the dot counter `confirmed` are confirmed, and those up to
     `shipped` have reached every region.
     """
-    lowest: dict[bytes, Value] = {}
-    for value in entries:
-        lowest.setdefault(write_identity(value.operation), value)
-    own = [v for v in lowest.values() if v.actor == since.actor and v.counter > since.counter]
+    own = select_own(entries, since)
     pending = [v.counter for v in own if v.counter > confirmed and not is_share(v.operation)]
     kept = set(pending[-PENDING_MAX:])
     return [v for v in own if v.counter not in kept and not awaits_regions(v, shipped)]
+
+
+def select_own(entries: Sequence[Value], since: Dot) -> list[Value]:
+    """Return the actor's entries after `since` that are the lowest copy of their write."""
+    actor, counter = since
+    return [v for v in _drop_repeats(entries) if v.actor == actor and v.counter > counter]
+
+
+def _drop_repeats(entries: Sequence[Value]) -> Iterable[Value]:
+    """Return the first copy of each write."""
+    if are_distinct_writes([value.operation for value in entries]):
+        return entries
+    lowest: dict[bytes, Value] = {}
+    for value in entries:
+        lowest.setdefault(write_identity(value.operation), value)
+    return lowest.values()
 
 
 def awaits_regions(own: Value, shipped: int) -> bool:

@@ -18,21 +18,23 @@ import mmh3
 from dynamo.coordination.writes.counters import (
     PENDING_MAX,
     awaits_regions,
+    forget_shares,
     is_share,
     select_foldable,
+    select_own,
     share_id,
 )
 from dynamo.crdt.changes import ChangeEffect, is_counter_change, plan_effect
 from dynamo.crdt.entries import (
+    COUNTER,
     INTEGER_MAX,
     Change,
     Entry,
     Kind,
     Removal,
     address,
-    decode_entry,
+    decode_rows,
     encode_change,
-    has_address,
 )
 from dynamo.model.causal_history import COUNTER_INFINITY, EMPTY, Dot, History
 from dynamo.model.hlc import LOGICAL_BITS, stamp_ms
@@ -48,6 +50,7 @@ from dynamo.records.expiry_times import NEVER
 from dynamo.records.idempotency import flag_increment, is_keyed, keyed_operation, write_identity
 from dynamo.records.markers import build_marker_id, is_anchor, is_marker, keep_markers_expiring
 from dynamo.records.record import (
+    EMPTY_CONTEXT,
     OPERATION_BYTES,
     CausalContext,
     Record,
@@ -58,6 +61,7 @@ from dynamo.records.record import (
     operation_stamp,
     restrict_record,
 )
+from dynamo.util.tuples import new_tuple
 
 ENTRIES_MAX = 1000
 """Entries per document. Raising it: larger documents, which every change rewrites. A context needs
@@ -187,12 +191,9 @@ def apply_changes(
             fold = _plan_fold(record, entry, write, expiry, forgotten_up_to, confirmed, shipped)
             if fold is not None:
                 dot = new_dot(write.counter)
-                write = write._replace(counter=dot.counter, operation=share_id(dot))
+                write = Value(*dot, write.stamp, share_id(dot), None)
                 record = _apply_step(record, fold, write, expiry, window, forgotten_up_to, False)
-                requests = {
-                    op: state for op, state in record.operations.items() if not is_share(op)
-                }
-                record = record._replace(operations=requests)
+                record = forget_shares(record)
     record = keep_markers_expiring(record, before, expiry.marked_until_ms)
     if expiry.marked_until_ms and _needs_marker(before, record, expiry):
         return _add_marker(record, extended, new_dot(write.counter), expiry, forgotten_up_to)
@@ -201,13 +202,10 @@ def apply_changes(
 
 def count_entries(record: Record) -> int:
     """Return the size that `ENTRIES_MAX` limits: the entries, as if all were compacted."""
-    distinct: set[object] = set()
-    for value in record.values:
-        if is_marker(value):
-            continue
-        path, kind, content = decode_entry(value.payload)
-        distinct.add((value.actor, path, kind, content if kind is Kind.SET else None))
-    return len(distinct)
+    entries = [value for value in record.values if not is_marker(value)]
+    rows = decode_rows([value.payload or b"" for value in entries])
+    pairs = zip(entries, rows, strict=True)
+    return len({(value.actor, row if row[-2] == Kind.SET else row[:-1]) for value, row in pairs})
 
 
 def document_writer_context(
@@ -283,7 +281,7 @@ def _add_marker(
 
 def _plan_addition(record: Record, entry: Entry, expiry: DocumentExpiry) -> ChangeEffect:
     """Plan an entry's effect, ignoring expired entries."""
-    expired = expired_operations(record, expiry.after_ms)
+    expired = expired_operations(record, expiry.after_ms) if record.expiries else ()
     payloads = [
         b"" if value.operation in expired else value.payload or b"" for value in record.values
     ]
@@ -304,21 +302,17 @@ def _plan_fold(
     Raises InvalidRequest if `increment` takes this node's total beyond 64 bits, and
     `TooManyUnshipped`.
     """
-    where, expired = (
-        address(increment.path, Kind.COUNTER),
-        expired_operations(record, expiry.after_ms),
-    )
-    entries = [
-        value
-        for value in record.values
-        if has_address(value.payload or b"", where) and value.operation not in expired
-    ]
+    where = address(increment.path, COUNTER)
+    entries = [v for v in record.values if v.payload and v.payload.startswith(where, 1)]
+    if record.expiries:
+        expired = expired_operations(record, expiry.after_ms)
+        entries = [value for value in entries if value.operation not in expired]
     since = Dot(write.actor, _knows_since(record.history, write.actor, forgotten_up_to))
-    own = {
-        v: int(decode_entry(v.payload).content)
-        for v in select_foldable(entries, since, COUNTER_INFINITY)
-    }
-    encode_change(increment._replace(content=sum(own.values())))  # validates the range
+    own = select_own(entries, since)
+    rows = decode_rows([value.payload or b"" for value in own])
+    amounts = {value.counter: row[-1] for value, row in zip(own, rows, strict=True)}
+    if abs(total := sum(amounts.values())) > INTEGER_MAX:
+        encode_change(increment._replace(content=total))  # raises InvalidRequest
     if awaits_regions(write, shipped):
         # Half of a context's bytes are left for what the other regions add meanwhile.
         room = PENDING_MAX if len(record.values) <= 3 * ENTRIES_MAX // 2 else 1
@@ -326,12 +320,12 @@ def _plan_fold(
             raise TooManyUnshipped
     if len(record.values) > ENTRIES_MAX:
         confirmed = write.counter - 1  # a full document has no room for pending increments
-    folded = set(select_foldable(entries, since, confirmed, shipped))
-    total = sum(own[value] for value in folded)
+    folded = select_foldable(entries, since, confirmed, shipped)
+    total = sum([amounts[value.counter] for value in folded])
     if len(folded) < 2 or abs(total) > INTEGER_MAX:
         return None
-    indexes = tuple(index for index, value in enumerate(record.values) if value in folded)
-    return ChangeEffect(indexes, encode_change(increment._replace(content=total)))
+    indexes = tuple(map(record.values.index, folded))
+    return ChangeEffect(indexes, encode_change(Entry(increment.path, COUNTER, total)))
 
 
 def _may_replace(write: Value, old: Value) -> bool:
@@ -353,12 +347,17 @@ def _apply_step(
 ) -> Record:
     """Return the record after one step, under the dot of `write`."""
     expires_ms = expiry.until_ms if expiry.until_ms < NEVER else 0
-    replaced = [record.values[i] for i in step.replaced]
-    stamp = Stamp(max([write.stamp, *(value.stamp + 1 for value in replaced)]))
-    write = write._replace(stamp=stamp, payload=step.payload)
-    removed = CausalContext(
-        EMPTY, stamp, tuple([old.operation for old in replaced if _may_replace(write, old)])
+    actor, counter, stamp, operation, _ = write
+    write, removed = (
+        new_tuple(Value, (actor, counter, stamp, operation, step.payload)),
+        EMPTY_CONTEXT,
     )
+    if step.replaced:
+        replaced = [record.values[i] for i in step.replaced]
+        stamp = Stamp(max(stamp, max([value.stamp for value in replaced]) + 1))
+        write = new_tuple(Value, (actor, counter, stamp, operation, step.payload))
+        ids = tuple([old.operation for old in replaced if _may_replace(write, old)])
+        removed = CausalContext(EMPTY, stamp, ids)
     return apply_write(
         record,
         removed,

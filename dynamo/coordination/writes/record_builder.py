@@ -19,10 +19,11 @@ from dynamo.coordination.writes.documents import (
     document_writer_context,
     may_count_twice,
 )
+from dynamo.coordination.writes.excerpts import Excerpt, take_excerpt
 from dynamo.coordination.writes.lease import check_lease
 from dynamo.coordination.writes.record_cache import CachedRecord
-from dynamo.crdt.changes import adds_entry, increments_counter
-from dynamo.crdt.entries import Removal, decode_changes
+from dynamo.crdt.changes import adds_entry, is_counter_change
+from dynamo.crdt.entries import Change, Removal, decode_changes
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
 from dynamo.messages.kv import OutcomeRequest, Put
 from dynamo.messages.ttl import FOREVER_MS, KEEP_MS, NOT_REPORTED, validate_put_ttl
@@ -259,6 +260,8 @@ def build_record(
     """
     table, non_owner = state.tables[request.table], read_hints is not None
     operation = request.operation
+    changes = _decode_valid_changes(request.payload) if table.conflict_rule == "crdt" else ()
+    excerpt: Excerpt | None = None
     try:
         data = state.store.get(key) if read_hints is None else read_hints(key)
         fast = None if non_owner else _try_overwrite(state, table, request, partition, key, data)
@@ -266,7 +269,12 @@ def build_record(
             return fast
         if data is None and not non_owner and _may_be_lost(state, table, request, key):
             state.identity.forget(partition)  # the new dot must not cover the lost ones
-        record, seen = _load_record(state, key, data, request.context)
+        if changes and data is not None and not request.retried:
+            excerpt = take_excerpt(data, changes, operation, state.identity.actor)
+        if excerpt is None:
+            record, seen = _load_record(state, key, data, request.context)
+        else:
+            record, seen = excerpt.record, decode_context(key, request.context)
     except InvalidContext as error:
         return Failure(Code.INVALID_CONTEXT, str(error))
     except CorruptData as error:
@@ -290,7 +298,18 @@ def build_record(
             problem = "the write would lose to a value with a future timestamp"
             return refuse_old_write(problem, newest_stamp(record))
         after = _apply_put(
-            state, table, request, partition, key, record, base, seen, wall_ms, non_owner=non_owner
+            state,
+            table,
+            request,
+            partition,
+            key,
+            record,
+            base,
+            seen,
+            wall_ms,
+            changes,
+            excerpt,
+            non_owner=non_owner,
         )
         is_document = table.conflict_rule == "crdt"
         if is_document and data is not None and isinstance(after, BuiltRecord):
@@ -302,10 +321,10 @@ def build_record(
         problem = "the operation was reported as not applied; use a new operation id"
         return Failure(Code.WRITE_TOO_OLD, problem)
     if request.retried and operation not in record.retried:
-        for each in _operation_ids(table, request):
+        for each in derive_operation_ids(operation, changes):
             record = mark_retried(record, each, state.window)
         data = encode_record(record)
-    return _finish_record(state, table, request, key, record, seen, data, base)
+    return _finish_record(state, table, request, key, record, seen, data, base, changes)
 
 
 def _changes_lifetime(table: TableConfig, request: Put, record: Record) -> bool:
@@ -402,10 +421,15 @@ def _apply_put(
     base: bytes,
     seen: CausalContext,
     wall_ms: int,
+    changes: tuple[Change, ...],
+    excerpt: Excerpt | None,
     *,
     non_owner: bool,
 ) -> BuiltRecord | Failure:
-    """Apply a new operation and check the result against the limits."""
+    """Apply a new operation and check the result against the limits.
+
+    With an `excerpt`, `record` is only that part of the document.
+    """
     identity = state.identity
     _, _, _, _, _, _, _, _, payload, operation, _, _, retried, ttl_ms = request
     actor, counter = identity.next_dot(partition, record.history.vector.get(identity.actor, 0))
@@ -438,7 +462,7 @@ def _apply_put(
             )
             expiry = expiry._replace(marked_until_ms=finite.until_ms)
         new_dot = partial(identity.next_dot, partition)
-        if increments := increments_counter(payload):
+        if increments := any(map(is_counter_change, changes)):
             confirmed = state.confirmations.confirmed_up_to(key, record, Dot(actor, counter))
             remote = table.placement - table.serving
             shipped = max(confirmed, state.confirmations.shipped_up_to(key, remote))
@@ -446,6 +470,7 @@ def _apply_put(
             record,
             seen,
             payload,
+            changes,
             value,
             new_dot,
             expiry,
@@ -473,14 +498,16 @@ def _apply_put(
     failure = _check_value_count(state, table, after, record)
     if failure is not None:
         return failure
-    data = encode_record(after)
-    if len(data) > state.limits.record_bytes_max and _adds_value(table, request, after):
+    data = encode_record(after) if excerpt is None else excerpt.encode_whole(after)
+    if len(data) > state.limits.record_bytes_max and _adds_value(request, changes, after):
         return Failure(
             Code.VALUE_TOO_LARGE,
             f"the item with all its siblings would have {len(data)} bytes, "
             f"at most {state.limits.record_bytes_max}; merge the siblings or write less",
         )
-    result = _finish_record(state, table, request, key, after, seen, data, base)
+    result = _finish_record(
+        state, table, request, key, after, seen, data, base, changes, is_whole=excerpt is None
+    )
     if increments:
         result.counted = after.history.vector[actor]
         state.confirmations.track(key, confirmed, result.counted)
@@ -491,6 +518,7 @@ def _apply_document_put(
     record: Record,
     seen: CausalContext,
     payload: bytes,
+    changes: tuple[Change, ...],
     value: Value,
     new_dot: Callable[[int], Dot],
     expiry: DocumentExpiry,
@@ -503,7 +531,7 @@ def _apply_document_put(
 ) -> Record | Failure:
     """Apply the CRDT changes in `payload`, turning exceptions into failures."""
     try:
-        changes = decode_changes(payload)
+        changes = changes or decode_changes(payload)  # raises for an invalid payload
         if may_count_twice(changes, retried and not is_keyed(value.operation)):
             return Failure(Code.WRITE_TOO_OLD, _INCREMENT_IN_DOUBT, unknown=True)
         return apply_changes(
@@ -539,16 +567,20 @@ def _finish_record(
     seen: CausalContext,
     data: bytes,
     base: bytes,
+    changes: tuple[Change, ...],
+    *,
+    is_whole: bool = True,
 ) -> BuiltRecord:
-    """Compute the writer's context and cache the decoded record."""
+    """Compute the writer's context and cache the decoded record, unless it is an excerpt."""
     if table.conflict_rule == "crdt":
         after = document_writer_context(
-            record, state.identity.actor, _operation_ids(table, request)
+            record, state.identity.actor, derive_operation_ids(request.operation, changes)
         )
     else:
         after = writer_context(record, seen, request.operation)
     context = encode_context(key, after)
-    state.recent.remember(key, CachedRecord(data, record, after, context))
+    if is_whole:
+        state.recent.remember(key, CachedRecord(data, record, after, context))
     gaps = record.history.gaps
     gaps_max = max(map(len, gaps.values())) if gaps else 0
     built = BuiltRecord(data, context, Stamp(after.stamp), gaps_max, base)
@@ -560,19 +592,18 @@ def _finish_record(
     return built
 
 
-def _operation_ids(table: TableConfig, request: Put) -> tuple[OperationId, ...]:
-    """Return the ids under which the write is stored, tolerating a malformed repeat."""
-    if table.conflict_rule == "crdt" and request.payload is not None:
-        try:
-            return derive_operation_ids(request.operation, decode_changes(request.payload))
-        except InvalidRequest:
-            pass
-    return (request.operation,)
+def _decode_valid_changes(payload: bytes | None) -> tuple[Change, ...]:
+    """Return no changes for a delete, or for a malformed payload, which a repeat may have."""
+    try:
+        return () if payload is None else decode_changes(payload)
+    except InvalidRequest:
+        return ()
 
 
-def _adds_value(table: TableConfig, request: Put, after: Record) -> bool:
+def _adds_value(request: Put, changes: tuple[Change, ...], after: Record) -> bool:
+    operations = derive_operation_ids(request.operation, changes)
     return request.payload is not None and any(
-        operation_state(after, operation) == 0 for operation in _operation_ids(table, request)
+        operation_state(after, operation) == 0 for operation in operations
     )
 
 
