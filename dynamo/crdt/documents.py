@@ -6,7 +6,8 @@ Invariant: the result depends only on the set of entries, so replicas with equal
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
-from dynamo.crdt.entries import Entry, Kind, Path, address, decode_entry, has_address
+from dynamo.crdt.entries import Kind, Path, Row, address, decode_rows
+from dynamo.errors import InvalidRequest
 
 
 class LiveEntry(Protocol):
@@ -27,7 +28,8 @@ class LiveEntry(Protocol):
 
 Decode = Callable[[bytes], Any]
 """Decodes a set element or register value."""
-_DecodedEntry = tuple[LiveEntry, Entry]
+_DecodedEntry = tuple[LiveEntry, Row]
+_COUNTER, _SET, _REGISTER, _FLAG, _MAX, _MIN = map(int, Kind)
 
 
 def select_entries(
@@ -35,21 +37,22 @@ def select_entries(
 ) -> list[LiveEntry]:
     """Return the entries of a kind at a path or, without a kind, all at and below it."""
     where = address(path, kind)
-    return [each for each in live if each.payload is not None and has_address(each.payload, where)]
+    if not where:
+        return [each for each in live if each.payload]
+    return [each for each in live if (each.payload or b"").startswith(where, 1)]
 
 
 def read(live: Iterable[LiveEntry], path: Path, kind: Kind, decode: Decode) -> Any:
     """Return the value of one CRDT. An empty register, minimum or maximum is None."""
-    entries = [(each, decode_entry(each.payload)) for each in select_entries(live, path, kind)]
+    entries = list(_decode_all(select_entries(live, path, kind)))
     return _combine(entries, kind, decode)
 
 
 def list_crdts(live: Iterable[LiveEntry], decode: Decode) -> list[tuple[Path, Kind, Any]]:
     """Return (path, kind, value) for every CRDT in the document, sorted."""
     by_address: dict[tuple[Path, Kind], list[_DecodedEntry]] = {}
-    for each in live:
-        entry = decode_entry(each.payload)
-        by_address.setdefault((entry.path, entry.kind), []).append((each, entry))
+    for each, row in _decode_all(list(live)):
+        by_address.setdefault((row[:-2], Kind(row[-2])), []).append((each, row))
     return [(*where, _combine(by_address[where], where[1], decode)) for where in sorted(by_address)]
 
 
@@ -61,38 +64,54 @@ def read_as_python(
     `element` decodes set elements. If concurrent writers gave one name several types, the lowest
     kind is returned, and a map last.
     """
-    entries = [(each, decode_entry(each.payload)) for each in select_entries(live, path)]
+    entries = _decode_all(select_entries(live, path))
     return _to_python(entries, len(path), decode, element or decode)
 
 
-def _to_python(entries: list[_DecodedEntry], depth: int, decode: Decode, element: Decode) -> Any:
+def _decode_all(entries: list[LiveEntry]) -> Iterable[_DecodedEntry]:
+    return zip(entries, decode_rows([each.payload or b"" for each in entries]), strict=True)
+
+
+def _to_python(
+    entries: Iterable[_DecodedEntry], depth: int, decode: Decode, element: Decode
+) -> Any:
     """Convert entries whose paths share the first `depth` names."""
-    kinds = [entry.kind for _, entry in entries if len(entry.path) == depth]
-    if kinds:
-        kind = min(kinds)
-        here = [pair for pair in entries if len(pair[1].path) == depth and pair[1].kind is kind]
-        return _combine(here, kind, element if kind is Kind.SET else decode)
+    here: dict[int, list[_DecodedEntry]] = {}
     fields: dict[str, list[_DecodedEntry]] = {}
-    for pair in entries:
-        fields.setdefault(pair[1].path[depth], []).append(pair)
-    values = {name: _to_python(fields[name], depth + 1, decode, element) for name in sorted(fields)}
-    return values or None
+    values: dict[str, Any] = {}
+    field_length = depth + 3
+    for each, row in entries:
+        name = row[depth]
+        if len(row) < field_length:
+            here.setdefault(name, []).append((each, row))
+        elif row[depth + 1] == _COUNTER:  # the lowest kind, so the field's other entries are hidden
+            values[name] = values.get(name, 0) + row[depth + 2]
+        else:
+            fields.setdefault(name, []).append((each, row))
+    if here:
+        kind = min(here)
+        return _combine(here[kind], kind, element if kind == _SET else decode)
+    for name, below in fields.items():
+        if name not in values:
+            values[name] = _to_python(below, depth + 1, decode, element)
+    return {name: values[name] for name in sorted(values)} or None
 
 
-def _combine(entries: list[_DecodedEntry], kind: Kind, decode: Decode) -> Any:
+def _combine(entries: list[_DecodedEntry], kind: int, decode: Decode) -> Any:
     """Combine the entries of one CRDT into its value."""
-    contents: list[Any] = [entry.content for _, entry in entries]
-    match kind:
-        case Kind.COUNTER:
-            return sum(contents)
-        case Kind.SET:
-            return {decode(content) for content in contents}
-        case Kind.FLAG:
-            return bool(contents)
-        case Kind.MAX:
-            return max(contents, default=None)
-        case Kind.MIN:
-            return min(contents, default=None)
-        case Kind.REGISTER:
-            latest = max(entries, key=lambda pair: (pair[0].stamp, pair[0].operation), default=None)
-            return None if latest is None else decode(latest[1].content)  # type: ignore[arg-type]
+    if kind == _REGISTER:
+        if len(entries) > 1:
+            entries = [max(entries, key=lambda pair: (pair[0].stamp, pair[0].operation))]
+        return decode(entries[0][1][-1]) if entries else None
+    contents = [row[-1] for _, row in entries]
+    if kind == _COUNTER:
+        return sum(contents)
+    if kind == _SET:
+        return set(map(decode, contents))
+    if kind == _FLAG:
+        return bool(contents)
+    if kind == _MAX:
+        return max(contents, default=None)
+    if kind == _MIN:
+        return min(contents, default=None)
+    raise InvalidRequest(f"a document entry has the unknown kind {kind!r}; upgrade this program")

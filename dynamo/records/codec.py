@@ -34,8 +34,8 @@ from dynamo.records.record import (
     Record,
     Value,
 )
-from dynamo.records.shapes import decode_expiring, decode_plain, decode_retried
-from dynamo.util.tuples import has_types, new_tuple
+from dynamo.records.shapes import decode_expiring, decode_plain, decode_retried, decode_value
+from dynamo.util.tuples import new_tuple
 
 RECORD_FORMAT: Final = 2
 RETRIED_FORMAT: Final = 3
@@ -136,10 +136,6 @@ def decode_record(data: bytes) -> Record:
     return new_tuple(Record, (history, floor, operations, tuple(live), retried, expiries))
 
 
-_VALUE: Final = (str, int, int, bytes, bytes)
-_TOMBSTONE: Final = (str, int, int, bytes, type(None))
-
-
 def live_payloads(record: Record, rule: ConflictRule, now_ms: int = 0) -> tuple[bytes, ...]:
     """Return the payloads that are unexpired at the wall-clock time `now_ms`.
 
@@ -199,13 +195,10 @@ def has_stripped_value(data: bytes | None) -> bool:
 def decode_document_value(payload: bytes) -> Value:
     """Decode a CRDT entry returned by `live_payloads`. Raises CorruptData."""
     try:
-        value = Value._make(_unpack(payload, use_list=False))
+        return new_tuple(Value, decode_value(payload))
     except Exception as error:
         reraise_interrupt(error)
         raise CorruptData(f"cannot decode a document entry: {error}") from None
-    if not has_types(value, _VALUE, _TOMBSTONE):
-        raise CorruptData("cannot decode a document entry: wrong field types")
-    return value
 
 
 def has_valid_digest(data: bytes) -> bool:

@@ -29,3 +29,4 @@ decode_retried: Final[_Decode] = Decoder(
 decode_expiring: Final[_Decode] = Decoder(
     tuple[int, bytes, _Vector, _Gaps, int, _Operations, _Retried, _Expiries, _Values]
 ).decode
+decode_value: Final[_Decode] = Decoder(tuple[str, int, int, bytes, bytes | None]).decode

@@ -28,7 +28,7 @@ class ProbeListener(NamedTuple):
     epoch: int
 
     def report(self, done: "asyncio.Future[object]") -> None:
-        self.then(_is_fit(done.result(), self.epoch))
+        self.then(shows_fitness(done.result(), self.epoch))
 
 
 class SlowNodeMonitor:
@@ -137,7 +137,8 @@ class SlowNodeMonitor:
         self._timer = self._loop.call_soon(self._advance)
 
 
-def _is_fit(response: object, epoch: int) -> bool:
+def shows_fitness(response: object, epoch: int) -> bool:
+    """Return whether a probe has passed, for a client that knows this epoch."""
     if isinstance(response, ClusterResponse):
         return Ring.from_value(response.ring).epoch >= epoch
     return isinstance(response, FitnessReport) and response.is_fit and response.epoch >= epoch

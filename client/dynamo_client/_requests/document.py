@@ -1,13 +1,13 @@
 """Reads and writes of one CRDT item, sent immediately or buffered for an atomic block."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Protocol, TypedDict
 
+from dynamo.crdt.changes import is_counter_change
 from dynamo.crdt.entries import (
     Change,
     Entry,
-    Kind,
     Removal,
     encode_change,
     encode_changes,
@@ -18,7 +18,7 @@ from dynamo.records.codec import decode_document_value
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import TableHandle, TimeLimit
 from dynamo_client._requests.ttl import Ttl
-from dynamo_client.codecs import Codec
+from dynamo_client.codecs import RAW, Codec
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
 
@@ -73,11 +73,12 @@ class Document:
         options: Options,
     ) -> None:
         """`handle.codec` encodes set elements and register values."""
-        if unknown := options.keys() - Options.__annotations__.keys():
+        if options and (unknown := options.keys() - Options.__annotations__.keys()):
             known = ", ".join(Options.__annotations__)
             raise InvalidRequest(f"unknown option {min(unknown)}; the options are {known}")
         self._operations, self._key, self.codec = operations, key, handle.codec
-        self._handle = handle._replace(codec=CHANGES, ttl=options.get("ttl"))
+        self._handle = TableHandle(handle.table, CHANGES, handle.strict)
+        self._ttl = options.get("ttl")
         self._sort_key = options.get("sort_key", b"")
         self._r, self._w = options.get("r"), options.get("w")
         self._timeout_ms = options.get("timeout_ms", timeout_ms)
@@ -86,7 +87,7 @@ class Document:
         return await self._read(TimeLimit(self._timeout_ms))
 
     async def add(self, entry: Entry) -> None:
-        await self.change([entry], None)
+        await self._write([entry], None, TimeLimit(self._timeout_ms))
 
     async def change(self, changes: Sequence[Change], observed: Item | None) -> None:
         if changes:
@@ -111,23 +112,21 @@ class Document:
                     raise
             await asyncio.sleep(PAUSE_MS / 1000)
 
-    async def _read(self, time_limit: TimeLimit) -> Item:
-        return await self._operations.get(
-            self._handle, self._key, self._sort_key, self._r, time_limit
-        )
+    def _read(self, time_limit: TimeLimit) -> Awaitable[Item]:
+        return self._operations.get(self._handle, self._key, self._sort_key, self._r, time_limit)
 
-    async def _write(
+    def _write(
         self, changes: Sequence[Change], observed: Item | None, time_limit: TimeLimit
-    ) -> None:
-        encode_changes(changes)  # validate first, so that errors are not wrapped in CannotEncode
+    ) -> Awaitable[bytes]:
+        payload = encode_changes(changes)
         # Another coordinator could count a resent increment twice.
-        counts = any(isinstance(each, Entry) and each.kind is Kind.COUNTER for each in changes)
-        handle, context = (
-            self._handle._replace(once=counts),
-            None if observed is None else observed.context,
+        counts = any(map(is_counter_change, changes))
+        handle = TableHandle(
+            self._handle.table, RAW, self._handle.strict, once=counts, ttl=self._ttl
         )
-        await self._operations.put(
-            handle, self._key, self._sort_key, changes, context, self._w, time_limit
+        context = None if observed is None else observed.context
+        return self._operations.put(
+            handle, self._key, self._sort_key, payload, context, self._w, time_limit
         )
 
 

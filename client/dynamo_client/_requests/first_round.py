@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from dynamo.coordination.reads.quorum_read import compute_digest
 from dynamo.errors import ProtocolViolation
+from dynamo.messages.fitness import FITNESS_PROBE
 from dynamo.messages.kv import DIGEST_ONLY, FAILED, REPLICA_DIGEST, REPLICA_GET, REPLICA_RECORD
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTES, VALUES
 from dynamo.messages.registry import parse
@@ -20,11 +21,12 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import PROTOCOL_12
-from dynamo.util.outliers import SLOW_MS_MIN
+from dynamo.util.outliers import SLOW_MS_MIN, compute_slow_ms
 from dynamo.wire import Link, Message
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
+from dynamo_client._cluster.slow_nodes import shows_fitness
 from dynamo_client._requests.coordinated import CoordinatedCall, record_success
 from dynamo_client._requests.quorum_read import SILENT_MS, ReplicaRead, rank_owners
 from dynamo_client._requests.register_read import RegisterRead, compare_ballots
@@ -32,6 +34,10 @@ from dynamo_client._requests.register_read import RegisterRead, compare_ballots
 READS_PER_RANKING: Final = 16
 """So many consecutive reads may share one choice of owners, and one sample of their latencies.
 Raising it saves CPU time; lowering it leaves an owner that is slightly slower sooner."""
+
+PROBE_WAIT_MS: Final = 10.0
+"""How long a round waits for a probe. Raising it leaves a sick node later; lowering it repeats more
+probes on a busy cluster."""
 
 NOT_SENT: Final = object()
 """The result of a request that its state machine must begin."""
@@ -108,8 +114,12 @@ class FirstRound:
         table: TableConfig,
         deadline_ms: float,
         w: int,
+        once: bool = False,
     ) -> Any:
-        """Return a repeatable write's response, a running `CoordinatedCall` or NOT_SENT."""
+        """Return a write's response, a running `CoordinatedCall` or NOT_SENT.
+
+        `once`: the write cannot be repeated, so its coordinator must be fit (decision 330).
+        """
         router, calls, now_ms = self._router, self._calls, self._calls.now_ms()
         left_ms = deadline_ms - now_ms
         if router.regions.nodes is not None or left_ms < MARGIN_MS + 1:
@@ -117,24 +127,59 @@ class FirstRound:
         peer = pick_available(router.owners(partition, table.serving), (), now_ms, to_write=True)
         if peer is None or peer.link is None:
             return NOT_SENT
+        if once and now_ms >= peer.fit_until_ms:
+            has_time = left_ms > 2 * PROBE_WAIT_MS + MARGIN_MS
+            if table.n == 1 or not (has_time and self._probe(peer, peer.link, now_ms)):
+                return NOT_SENT
+            now_ms = calls.now_ms()
+            left_ms = deadline_ms - now_ms
+            if left_ms < MARGIN_MS + 1:
+                return NOT_SENT
         self._id, self._sent_ms, self._reads_left = calls.reserve_id(), now_ms, 0
         self._peers, self._links = [peer], [peer.link]
         peer.record_write_attempt(now_ms)
         head = kind, self._id, int(left_ms - MARGIN_MS), router.view.ring.epoch
-        until_ms = now_ms + min(calls.limit_failover_ms(left_ms), left_ms)
+        wait_ms = (
+            compute_slow_ms(calls.median_ms, 0.0) if once else calls.limit_failover_ms(left_ms)
+        )
+        until_ms = now_ms + min(wait_ms, left_ms)
         response = _parse(self._exchange((*head, *body, False, *trailer), (), until_ms))
         if response is not None and response[0] != FAILED:
             peer.waiting_since_ms = 0.0
             peer.record_write_success()
+            if once:
+                peer.record_fitness(now_ms + self._slowest_ms)
             record_success(calls, peer, self._slowest_ms)
             return response
         call = CoordinatedCall(
-            router, kind, body, partition, table, deadline_ms, w, is_write=True, trailer=trailer
+            router,
+            kind,
+            body,
+            partition,
+            table,
+            deadline_ms,
+            w,
+            is_write=True,
+            once=once,
+            trailer=trailer,
         )
         self._adopt(call)
         call.continue_sent(peer, now_ms)
         self._deliver()
         return call
+
+    def _probe(self, peer: Peer, link: Link, now_ms: float) -> bool:
+        """Return whether the node passes a probe at once. If not, the state machine repeats it."""
+        if link.version < PROTOCOL_12:
+            return False
+        self._id, self._sent_ms, self._reads_left = self._calls.reserve_id(), now_ms, 0
+        self._peers, self._links = [peer], [link]
+        report = _parse(self._exchange((FITNESS_PROBE, self._id), (), now_ms + PROBE_WAIT_MS))
+        if not shows_fitness(report, self._router.view.ring.epoch):
+            self._deliver()
+            return False
+        peer.record_fitness(now_ms + self._slowest_ms)
+        return peer.link is link
 
     def _begin_read(
         self, partition: PartitionId, table: TableConfig, r: int, deadline_ms: float
