@@ -55,6 +55,7 @@ from dynamo_client._requests import admin
 from dynamo_client._requests.arguments import as_flag, as_timeout_ms
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.codec_checks import check_codec, name_format
+from dynamo_client._requests.contention.turn_call import TurnCall
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
 from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
@@ -241,7 +242,12 @@ class Database:
             store = ClusterStore(self, router, self._operations, self._lookup)
             transport = NodeTransport(router, has_tls=self._tls is not None)
             self._transactions = Transactions(
-                store, self.security, self._timeout_ms, transport, open_cache=self._open_cache
+                store,
+                self.security,
+                self._timeout_ms,
+                transport,
+                open_cache=self._open_cache,
+                contention=self._operations.contention,
             )
             self._stack.push_async_callback(self._transactions._close)
         return self._transactions
@@ -830,7 +836,7 @@ class Database:
         if self._tracing:
             from dynamo_client._cluster.tracing import CallTracer
 
-            calls.tracer = CallTracer(untraced=DirectCall)
+            calls.tracer = CallTracer(untraced=(DirectCall, TurnCall))
             links.prepare_link = calls.tracer.attach
         self._guard = ForkGuard(calls, links)
         await self._stack.enter_async_context(links)

@@ -2,7 +2,8 @@
 
     put(if_absent, ttl) ─▶ touch(if_version, ttl) … ─▶ delete(if_version)
 
-Programs that make these calls themselves share locks with this class.
+Programs that make these calls themselves share locks with this class. Waiters queue at a node,
+which decides only the order of their attempts (`_requests.contention`).
 
 Invariant: while `is_held` is true, the item has not expired. A node sets the expiry after the
 request was sent, so the holder counts the TTL from the sending, on its monotonic clock, less an
@@ -35,7 +36,9 @@ from dynamo.util.durations import TTL_MS_MIN
 from dynamo_client._cluster.clock import FUTURE_MS
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._cluster.system_clocks import read_suspended_s, read_wall_offset_ms
+from dynamo_client._requests.contention.contender import Contender
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
+from dynamo_client._runtime.delayed_start import DELAY_MS, DelayedStarts, open_delayed_starts
 from dynamo_client._runtime.exit_guard import guard_exit, watch_block
 from dynamo_client.caching.own_writes import invalidate_all
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
@@ -50,11 +53,15 @@ CLOCK_DRIFT = 0.01
 PAUSE_MS_MIN, PAUSE_MS_MAX = 10.0, 250.0
 """Bounds of the jittered backoff of a waiter, and of a failed renewal. Raising them slows the
 handover of a lock; lowering them costs more reads."""
+POLL_MS_MIN, POLL_SHARE = 2.0, 0.125
+"""The first waiter in the queue pauses for so long, plus this share of the time that it has polled.
+They trade handover against reads in the same way."""
 WAKE_CHECK_MS = 1000.0
 """How often a holder checks whether its machine was paused. Raising it lets a block run longer
 without its lock after a pause."""
 
 _NOT_ACQUIRED = "it was not acquired; use it in a `with` statement"
+_CLOSED = "its connection was closed"
 _STEPPED = "the system clock jumped past its lease, so this machine may have been paused"
 _REPLACED = "its item expired, or was replaced or deleted; store no data under a lock's key"
 
@@ -92,6 +99,9 @@ class LockTable(Protocol):
     async def delete(self, key: Key, *, if_version: int, sort_key: Key) -> None:
         """Delete an item."""
 
+    def _contend(self, key: Key, sort_key: Key) -> Contender:
+        """Begin a call that may have to queue for an item."""
+
     async def _resolve_latest_write(self) -> int:
         """Return the version that this object's latest write made, or 0."""
 
@@ -115,6 +125,8 @@ class Lock:
         self._key, self._sort_key, self._ttl, self._wait_ms = key, sort_key, ttl, wait_ms
         self._payload = _encode_holder(table.codec, holder)
         self._lease_ms = ttl_ms * (1 - CLOCK_DRIFT) - FUTURE_MS
+        self._slack_ms = self._lease_ms * (1 - 1 / RENEWALS_PER_LEASE)
+        """What is left of the lease when a renewal is due."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._token = 0
         self._is_put_unknown = False
@@ -125,6 +137,9 @@ class Lock:
         """The result of `_read_unseen_ms` at that time."""
         self._loss: str | None = _NOT_ACQUIRED
         """Why the lock is not held. Once the block has begun, it is never cleared."""
+        self._was_acquired = False
+        self._contender: Contender | None = None
+        self._starts: DelayedStarts | None = None
         self._renewer: asyncio.Task[None] | None = None
         self._has_block_ended: Callable[[], bool] = bool
         self._cleanup: asyncio.Task[LeaseLost | None] | None = None
@@ -134,7 +149,7 @@ class Lock:
     @property
     def token(self) -> int:
         """The fencing token: the item's version, which is higher for each new holder."""
-        if self._renewer is None:
+        if not self._was_acquired:
             raise InvalidRequest(f"the lock {self._key!r} has no token: {_NOT_ACQUIRED}")
         return self._token
 
@@ -179,29 +194,65 @@ class Lock:
         lost = await self._release()
         report_loss(lost, None if is_own and kind is asyncio.CancelledError else error)
 
-    async def _acquire(self, has_block_ended: Callable[[], bool]) -> None:
+    async def _acquire(
+        self, has_block_ended: Callable[[], bool], is_blocking: bool = False
+    ) -> None:
         if self._loop is not None:
             raise InvalidRequest("this lock was used already; call `lock` for each `with`")
         self._has_block_ended = has_block_ended
         self._loop = loop = asyncio.get_running_loop()
-        deadline_ms, backoff = self._now_ms() + self._wait_ms, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
-        is_contended = False
+        self._contender = self._table._contend(self._key, self._sort_key)
         try:
-            while True:
-                try:
-                    await self._attempt(is_contended)
-                    break
-                except (LockHeld, Unavailable) as error:
-                    is_contended = is_contended or isinstance(error, LockHeld)
-                    if (left_ms := deadline_ms - self._now_ms()) <= 0:
-                        raise
-                await asyncio.sleep(min(backoff.draw_s(JITTER), left_ms / 1000))
+            await self._wait_and_take(self._contender)
         except (DynamoError, asyncio.CancelledError):
             await self._undo()
             raise
         invalidate_all()  # the previous holder may have written to any table
-        self._loss = None
-        self._renewer = loop.create_task(self._keep_renewing(), name="dynamo-lock")
+        self._loss, self._was_acquired = None, True
+        if is_blocking and self._left_ms() - self._slack_ms > DELAY_MS:
+            self._starts = open_delayed_starts(loop)
+            self._starts.add(self._start_renewer)
+        else:
+            self._start_renewer(True)
+
+    def _start_renewer(self, is_open: bool) -> None:
+        if not is_open:
+            self._lose(_CLOSED)
+        elif self._loss is None:
+            self._renewer = asyncio.create_task(self._keep_renewing(), name="dynamo-lock")
+
+    async def _wait_and_take(self, contender: Contender) -> None:
+        """Only the first waiter in the queue polls. Without a queue, all do."""
+        deadline_ms, backoff = self._now_ms() + self._wait_ms, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        if contender.should_queue:
+            await contender.wait_for_turn(self._wait_ms)
+        is_contended, polling_since_ms = False, self._now_ms()
+        while True:
+            try:
+                return await self._attempt(is_contended)
+            except (LockHeld, Unavailable) as error:
+                if (left_ms := deadline_ms - self._now_ms()) <= 0:
+                    raise
+                is_held = isinstance(error, LockHeld)
+            if is_held:
+                is_contended = True
+                contender.note_conflict()
+            if is_held and contender.has_turn:
+                pause_ms = POLL_MS_MIN + POLL_SHARE * (self._now_ms() - polling_since_ms)
+                pause_ms = min(pause_ms, PAUSE_MS_MAX)
+                contender.extend_turn(pause_ms)
+            elif is_held and await contender.wait_for_turn(left_ms):
+                # A turn usually ends because its client has released the lock.
+                is_contended, polling_since_ms = not contender.has_waited, self._now_ms()
+                continue
+            else:
+                pause_ms = 1000 * backoff.draw_s(JITTER)
+            await asyncio.sleep(min(pause_ms, deadline_ms - self._now_ms()) / 1000)
+
+    def _pass_turn(self) -> None:
+        contender, self._contender = self._contender, None
+        if contender is not None:
+            contender.finish()
 
     async def _attempt(self, is_contended: bool) -> None:
         """Take the lock, and renew it if that took long. Raises LockHeld or Unavailable."""
@@ -245,6 +296,7 @@ class Lock:
         self._lose("it was released")
         if self._renewer is not None:
             self._renewer.cancel()
+        self._pass_turn()
         with suppress(DynamoError):  # the item then expires
             await self._resolve_put()
             await self._delete()
@@ -288,12 +340,12 @@ class Lock:
         except DynamoError as error:
             self._lose(f"renewing it failed: {error}")
         finally:
-            self._lose("its connection was closed")
+            self._lose(_CLOSED)
             if self._block is not None:
                 self._has_cancelled = self._block.cancel()
 
     async def _wait_for_renewal(self) -> None:
-        slack_ms = self._lease_ms * (1 - 1 / RENEWALS_PER_LEASE)
+        slack_ms = self._slack_ms
         while (due_ms := self._left_ms() - self._measure_step_ms() - slack_ms) > WAKE_CHECK_MS:
             await asyncio.sleep(WAKE_CHECK_MS / 1000)
             if self._has_block_ended():
@@ -331,7 +383,7 @@ class Lock:
         return await self._end_lease()
 
     async def _end_lease(self) -> LeaseLost | None:
-        if self._renewer is None:
+        if not self._was_acquired:
             return None
         lost = None if self._may_renew() else self._build_loss()
         is_certain = self._left_ms() > self._measure_step_ms()  # otherwise the delete decides
@@ -349,8 +401,12 @@ class Lock:
         except DynamoError:
             if lost is None:
                 raise
-        finally:  # a blocked caller must not wake a task
-            self._renewer.get_loop().call_soon(self._renewer.cancel)
+        finally:
+            self._pass_turn()
+            if self._renewer is not None:  # a blocked caller must not wake a task
+                self._renewer.get_loop().call_soon(self._renewer.cancel)
+            elif self._starts is not None:
+                self._starts.discard(self._start_renewer)
         return lost
 
     async def _delete(self) -> None:

@@ -23,6 +23,7 @@ from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.backoff import Backoff
+from dynamo.operations.key_locks import KeyLock
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_12
 from dynamo.records.restamping import may_restamp, restamp
@@ -33,7 +34,7 @@ from dynamo.util.builtin_types import is_integer
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.calls import SHED
 from dynamo_client._cluster.connections import JITTER
-from dynamo_client._requests.arguments import as_timeout_ms
+from dynamo_client._requests.arguments import as_key, as_timeout_ms
 from dynamo_client._requests.batch.deletes import delete_in_parts
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
 from dynamo_client._requests.batch.operations import BatchOperations
@@ -41,6 +42,7 @@ from dynamo_client._requests.batch.strong_puts import FirstOutcome, RegisterWrit
 from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
 from dynamo_client._requests.codec_checks import begin_update
+from dynamo_client._requests.contention.contender import Contender
 from dynamo_client._requests.coordinated import FirstAttempt
 from dynamo_client._requests.expiry import (
     build_unread_error,
@@ -88,8 +90,7 @@ APPLIED, CONFLICT = 1, 2
 AHEAD_MS_MAX = 1024
 """How far a write's timestamp is advanced, doubling from 1 ms, after WRITE_TOO_OLD."""
 PAUSE_MS_MIN, PAUSE_MS_MAX = 2.0, 64.0
-"""Bounds of the jittered exponential backoff after a conflict in `update`. Raising them adds
-latency on contended items; lowering them wastes more requests."""
+"""Bounds of the jittered exponential backoff between the reads of `expires_at`."""
 
 _KEEP_IF_SUPPORTED: Any = object()
 """The `ttl` of an update that keeps the expiry. Nodes before protocol 12 clear the expiry."""
@@ -447,37 +448,11 @@ class StrongTable(Generic[V, MaybeV]):
         left_ms = self._operations.left_ms(deadline_ms)
         async with self._operations.key_locks.take(item_id, left_ms) as lock:
             lock.require_time(self._operations.left_ms(deadline_ms))
-            last_write, backoff = lock.last_write, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
-            lock.last_write = None
-            read = partial(self._operations.get_register, place, deadline_ms)
-            stored = await read() if last_write is None else last_write
-            while True:
-                codec = begin_update(self.codec)
-                item = _decode_item(codec, *stored)
-                value = fn(item.get())
-                if inspect.isawaitable(value):
-                    value = await value
-                if isinstance(value, Keep):
-                    if last_write is None:
-                        return item
-                    # No write will confirm the previous result, so it needs a read.
-                    stored, last_write = await read(), None
-                    continue
-                payload, last_write = encode_value(codec, value), None
-                chosen = await self._renew_ttl(place, item, deadline_ms) if ttl is None else ttl
-                left_ms = self._operations.left_ms(deadline_ms)
-                try:
-                    written = await self._write(place, deadline_ms, payload, item.version, chosen)
-                except Conflict:
-                    pass
-                else:
-                    took_ms = left_ms - self._operations.left_ms(deadline_ms)
-                    lock.record_write(payload, written.version, took_ms, written.expires_ms)
-                    return StrongItem(value, written.version, parse_reported_ms(written.expires_ms))
-                if self._operations.left_ms(deadline_ms) <= backoff.pause_ms:
-                    raise Failure(Code.DEADLINE_EXCEEDED, _CONTENDED).error()
-                await asyncio.sleep(backoff.draw_s(JITTER, share_min=0))
-                stored = await read()  # the conflict's item is stale by now
+            contender = self._contend(place.key, place.sort_key)
+            try:
+                return await self._update(place, deadline_ms, fn, ttl, lock, contender)
+            finally:
+                contender.finish()
 
     async def increment(
         self,
@@ -948,6 +923,51 @@ class StrongTable(Generic[V, MaybeV]):
             raise Conflict(self._parse_item(response))
         applied: StrongResponse = response
         return applied
+
+    def _contend(self, key: Key, sort_key: Key) -> Contender:
+        return Contender(self._operations.contention, (self.name, as_key(key), as_key(sort_key)))
+
+    async def _update(
+        self,
+        place: ItemLocation,
+        deadline_ms: float,
+        fn: Change[MaybeV, V | Keep],
+        ttl: Ttl,
+        lock: KeyLock,
+        contender: Contender,
+    ) -> StrongItem[V, MaybeV]:
+        """`lock` orders this client's updates, and `contender` those of different clients."""
+        last_write, lock.last_write = lock.last_write, None
+        if contender.should_queue and await contender.queue(deadline_ms) and contender.has_waited:
+            last_write = None
+        read = partial(self._operations.get_register, place, deadline_ms)
+        stored = await read() if last_write is None else last_write
+        while True:
+            codec = begin_update(self.codec)
+            item = _decode_item(codec, *stored)
+            value = fn(item.get())
+            if inspect.isawaitable(value):
+                value = await value
+            if isinstance(value, Keep):
+                if last_write is None:
+                    return item
+                # No write will confirm the previous result, so it needs a read.
+                stored, last_write = await read(), None
+                continue
+            payload, last_write = encode_value(codec, value), None
+            chosen = await self._renew_ttl(place, item, deadline_ms) if ttl is None else ttl
+            left_ms = self._operations.left_ms(deadline_ms)
+            try:
+                written = await self._write(place, deadline_ms, payload, item.version, chosen)
+            except Conflict:
+                pass
+            else:
+                took_ms = left_ms - self._operations.left_ms(deadline_ms)
+                lock.record_write(payload, written.version, took_ms, written.expires_ms)
+                return StrongItem(value, written.version, parse_reported_ms(written.expires_ms))
+            if not await contender.wait_after_conflict(deadline_ms):
+                raise Failure(Code.DEADLINE_EXCEEDED, _CONTENDED).error()
+            stored = await read()  # the conflict's item is stale by now
 
     async def _put_all(
         self, writes: list[RegisterWrite], ttls: list[Ttl], deadline_ms: float

@@ -14,8 +14,8 @@ from dynamo_client._cluster.calls import ID_MASK, Call
 class CallTracer:
     """Holds a span for each sampled call in flight."""
 
-    def __init__(self, untraced: type) -> None:
-        """Calls of the class `untraced`, such as ring refreshes and long polls, get no span."""
+    def __init__(self, untraced: type | tuple[type, ...]) -> None:
+        """Calls of the `untraced` classes, such as ring refreshes and long polls, get no span."""
         self._tracer, self._untraced = get_tracer(), untraced
         self._spans: dict[int, Span] = {}
 

@@ -42,7 +42,9 @@ class Lock:
         # This also keeps the connection open for a lock that the program holds without a reference.
         was_exited = watch_explicit_exit(self) if has_ended is bool else bool
         try:
-            self._caller.call(lambda: self._lock._acquire(lambda: has_ended() or was_exited()))
+            self._caller.call(
+                lambda: self._lock._acquire(lambda: has_ended() or was_exited(), is_blocking=True)
+            )
             if stack is not None:
                 stack.callback(self._caller.schedule, self._lock._abandon)
         except DynamoError:

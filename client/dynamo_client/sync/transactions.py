@@ -1,6 +1,7 @@
 """The blocking interface to `dynamo_client.transactions`."""
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, NamedTuple, Never, Self, TypeVar
 
 from dynamo.codecs.codec import MaybeV, V
@@ -26,6 +27,7 @@ from dynamo_client.sync.transactional import TransactionalTable
 from dynamo_client.table import Key
 from dynamo_client.transactions import manager, optimistic
 from dynamo_client.transactions import table as asynchronous
+from dynamo_client.transactions.attempts import Attempts
 from dynamo_client.transactions.direct_grants import Conversion
 from dynamo_client.unsupported import TRANSACTIONAL, refuse_options
 
@@ -60,8 +62,14 @@ class Action(_ActionFields):
 class Transaction:
     """One run of the function that `transact` was given. It sees its own writes."""
 
-    def __init__(self, connector: Connector, timeout_ms: float | None = None) -> None:
-        self._connector, self._buffer = connector, optimistic.Transaction(timeout_ms)
+    def __init__(
+        self,
+        connector: Connector,
+        timeout_ms: float | None = None,
+        attempts: Attempts | None = None,
+    ) -> None:
+        self._connector = connector
+        self._buffer = optimistic.Transaction(timeout_ms, attempts=attempts)
 
     def get(self, table: TransactionalTable[V, MaybeV], key: Key, *, sort_key: Key = b"") -> MaybeV:
         """Return an item's value, or None if it is missing.
@@ -176,20 +184,25 @@ class Transactions:
         Raises what `fn` raises, or TransactionConflict at the timeout; then nothing was written.
         """
         fn = require_blocking("fn", fn)
-        call, backoff = self._connector.call, self._manager._start_backoff(timeout_ms)
-        while True:
-            transaction = Transaction(self._connector, timeout_ms)
-            try:
-                result = fn(transaction)
-            except Exception as error:
-                reraise_interrupt(error)
-                if call(transaction._buffer._is_current):
-                    raise
-            else:
-                if call(transaction._buffer._commit):
-                    return result
-            if not call(backoff.wait):
-                raise TransactionConflict()
+        call, connection = self._connector.call, self._connector.connection()
+        attempts = connection.database.transactions._begin_attempts(timeout_ms)
+        try:
+            while True:
+                transaction = Transaction(self._connector, timeout_ms, attempts)
+                try:
+                    result = fn(transaction)
+                except Exception as error:
+                    reraise_interrupt(error)
+                    if call(transaction._buffer._is_current):
+                        raise
+                else:
+                    if call(transaction._buffer._commit):
+                        return result
+                if not call(partial(attempts.wait_after_conflict, transaction._buffer._conflicted)):
+                    raise TransactionConflict()
+        finally:
+            if attempts.has_queued:
+                connection.schedule(attempts.finish)
 
     # Generated below this line by tools/generate_sync.py; do not edit.
 

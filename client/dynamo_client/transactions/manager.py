@@ -15,7 +15,6 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.security.transactional import QUALIFIER, list_names, list_readers, qualify
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import CommitRequest, Target
-from dynamo.transactions.engine.registers import Backoff
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import TableExists, TransactionConflict, UnknownIndex
 from dynamo.transactions.schema import (
@@ -38,6 +37,7 @@ from dynamo.transactions.upkeep.maintainer import Maintainer
 from dynamo.transactions.values import LogPage, Written
 from dynamo_client._requests.arguments import as_flag, as_key, as_timeout_ms
 from dynamo_client._requests.callbacks import Deferred, run_deferred
+from dynamo_client._requests.contention.contender import ContentionHistory
 from dynamo_client._requests.existing_tables import compare_specs, require_same
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, invalidate_table, record_write
 from dynamo_client.caching.read_cache import ReadCache
@@ -45,6 +45,7 @@ from dynamo_client.caching.reads import CachedReads
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.security import AccessLevel, Security
 from dynamo_client.table import Key
+from dynamo_client.transactions.attempts import Attempts
 from dynamo_client.transactions.direct_grants import (
     Conversion,
     Grant,
@@ -78,12 +79,13 @@ class Transactions:
         transport: Transport | None = None,
         *,
         open_cache: Callable[[ReadCache, str, str], CachedReads | None] | None = None,
+        contention: ContentionHistory | None = None,
     ) -> None:
         self.timeout_ms = max(timeout_ms, TIMEOUT_MS)
         self._latest_engine, self._security = Engine(store), security
         self._transport, self._open_cache = transport, open_cache
         self._remote = None if transport is None else RemoteTables(transport, store)
-        self._uses_nodes = False
+        self._uses_nodes, self._contention = False, contention
         self._local = EngineTables(self._latest_engine)
 
     async def _choose_tables(self) -> EngineTables | RemoteTables:
@@ -394,19 +396,24 @@ class Transactions:
 
         Raises what `fn` raises, or TransactionConflict at the timeout; then nothing was written.
         """
-        backoff = self._start_backoff(timeout_ms)
-        while True:
-            transaction = Transaction(timeout_ms, self)
-            try:
-                result = await fn(transaction)
-            except Exception:
-                if await transaction._is_current():  # else values that never coexisted may be why
-                    raise
-            else:
-                if await transaction._commit():
-                    return result
-            if not await backoff.wait():
-                raise TransactionConflict()
+        attempts = self._begin_attempts(timeout_ms)
+        try:
+            while True:
+                transaction = Transaction(timeout_ms, self, attempts)
+                try:
+                    result = await fn(transaction)
+                except Exception:
+                    if (
+                        await transaction._is_current()
+                    ):  # else values that never coexisted may be why
+                        raise
+                else:
+                    if await transaction._commit():
+                        return result
+                if not await attempts.wait_after_conflict(transaction._conflicted):
+                    raise TransactionConflict()
+        finally:
+            attempts.finish()
 
     async def list_logs(self, table: str | None = None) -> list[LogInfo]:
         """Return the change logs of one or all tables, including those closed within a day.
@@ -597,8 +604,8 @@ class Transactions:
         end_ms = self._start(TABLE_CHANGE_MS) if deadline_ms is None else deadline_ms
         return run_deferred(request, lambda: self._latest_engine.store.now_ms() >= end_ms)
 
-    def _start_backoff(self, timeout_ms: float | None) -> Backoff:
-        return Backoff(self._engine.store, self._start(timeout_ms))
+    def _begin_attempts(self, timeout_ms: float | None) -> Attempts:
+        return Attempts(self._engine.store, self._contention, self._start(timeout_ms))
 
 
 def _covers_log(grants: Iterable[dict[str, Any]], table: str, name: str) -> bool:

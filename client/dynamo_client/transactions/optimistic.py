@@ -15,6 +15,7 @@ from dynamo_client._requests.codec_checks import check_codec
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import MSGPACK, Codec, decode_value, encode_value
 from dynamo_client.table import Key
+from dynamo_client.transactions.attempts import Attempts
 from dynamo_client.transactions.conversion import TransactionConversion
 from dynamo_client.transactions.table import TransactionalTable, require_value
 
@@ -62,8 +63,14 @@ class Transaction:
     """One run of the function that `transact` was given. It sees its own writes."""
 
     def __init__(
-        self, timeout_ms: float | None = None, transactions: "lazy.Transactions | None" = None
+        self,
+        timeout_ms: float | None = None,
+        transactions: "lazy.Transactions | None" = None,
+        attempts: Attempts | None = None,
     ) -> None:
+        self._attempts = attempts
+        self._conflicted: _Name | None = None
+        """A written item that made the commit fail."""
         self._timeout_ms, self._transactions = timeout_ms, transactions
         self._tables: dict[_Name, TransactionalTable] = {}
         """Opened with the default codec: `_read` and `_written` hold stored values."""
@@ -82,6 +89,8 @@ class Transaction:
         table = require_table(table, self._transactions)
         name = self._add(table, key, sort_key)
         if name not in self._written and name not in self._read:
+            if self._attempts is not None:
+                await self._attempts.wait_before_read(name)
             value = await self._tables[name].get(
                 key, sort_key=sort_key, timeout_ms=self._timeout_ms
             )
@@ -133,8 +142,13 @@ class Transaction:
         except TransactionCancelled as cancelled:
             reasons = [reason for reason in cancelled.reasons if reason is not None]
             if any(isinstance(reason, TransactionConflict) for reason in reasons):
+                pairs = zip(self._tables, cancelled.reasons, strict=False)
+                changed = [name for name, reason in pairs if reason and name in self._written]
+                self._conflicted = min(changed, default=None)
                 return False
             raise reasons[0] from None
+        if self._attempts is not None:
+            self._attempts.finish([name for name in self._written if name in self._read])
         return True
 
     async def _is_current(self) -> bool:

@@ -16,6 +16,13 @@ TRANSACTIONS: tuple[Bound, ...] = (
         "unit/dynamo/strong/test_turn_queues.py::test_full_queues_refuse",
     ),
     Bound(
+        "a client's history of contended items",
+        ("dynamo_client._requests.contention.contender:RECENT_ITEMS_MAX",),
+        "the oldest is forgotten; its next update may conflict once",
+        "",
+        "simulation/test_contended_items.py::test_the_oldest_contended_item_is_forgotten",
+    ),
+    Bound(
         "a client's writes that wait for one item",
         (f"{_REGISTERS}:WAITING_MAX", f"{_REGISTERS}:FOLDED_MAX"),
         "Overloaded (not applied)",

@@ -1,0 +1,1 @@
+"""Taking turns with other clients at a contended strong item (dynamo.strong.turns)."""

@@ -1,0 +1,186 @@
+"""When a read-modify-write waits for a turn, and what it does after a conflict (decision 030).
+
+    no recent conflict ─▶ attempt ─▶ conflict ─▶ wait for a turn ─▶ attempt ─▶ leave
+    a recent conflict or wait ──────────────────────▲
+
+Invariant: callers make the same conditional writes with a turn as without one. If the node has no
+queue or does not answer, they retry with jittered backoff.
+
+A client that always wins meets no conflict, and could starve the queue. One that uses an item
+continuously therefore takes a turn at intervals, to learn whether others are waiting.
+"""
+
+import asyncio
+from collections import OrderedDict
+from math import inf
+from typing import NamedTuple, TypeAlias
+
+from dynamo.messages.turns import GRANTED_AFTER_WAIT
+from dynamo.operations.backoff import Backoff
+from dynamo.protocol import PROTOCOL_14
+from dynamo.ring import partition_of, token_of
+from dynamo_client._cluster.calls import OPEN_MAX
+from dynamo_client._cluster.connections import JITTER
+from dynamo_client._cluster.router import Router, pick_available
+from dynamo_client._requests.contention.turn_call import TurnCall
+from dynamo_client.errors import Closed
+
+TURN_MS, TURN_REQUESTS = 100.0, 4
+"""A turn lasts at most this long, plus the usual time of so many requests. Raising them lets a
+stopped client delay the others for longer; lowering them makes slow functions conflict."""
+CONTENDED_MS = 1000.0
+"""How long after a conflict or a wait an item's calls queue before their first attempt. Raising it
+adds a round trip to more uncontended calls; lowering it causes more conflicts."""
+STREAK_MS, STREAK_GAP_MS = 100.0, 50.0
+"""A client takes a turn after using an item for so long without such a gap. Raising the first
+delays waiting clients; lowering it slows a lone one."""
+STREAK_ROUND_TRIPS = 10
+"""Added to STREAK_MS in a cluster with regions."""
+RESERVE_SHARE = 0.125
+"""The end of its timeout, in which a call stops waiting and tries out of turn."""
+RECENT_ITEMS_MAX = 1024
+PAUSE_MS_MIN, PAUSE_MS_MAX = 2.0, 64.0
+"""Bounds of the backoff after a conflict that no queue has prevented."""
+
+ItemName: TypeAlias = tuple[str, bytes, bytes]
+"""A strong table's name, a key and a sort key."""
+
+
+class _Usage(NamedTuple):
+    streak_began_ms: float = -inf
+    ended_ms: float = -inf
+    contended_until_ms: float = -inf
+
+
+_UNUSED = _Usage()
+
+
+class ContentionHistory:
+    """How one connection's latest read-modify-writes have ended, by item."""
+
+    def __init__(self, router: Router) -> None:
+        self.router = router
+        self._recent: OrderedDict[ItemName, _Usage] = OrderedDict()
+
+    def should_queue(self, item: ItemName) -> bool:
+        """Return whether a call should wait for a turn before its first attempt."""
+        if (usage := self._recent.get(item)) is None:
+            return False
+        calls = self.router.calls
+        now_ms = calls.now_ms()
+        return now_ms < usage.contended_until_ms or (
+            now_ms - usage.ended_ms < STREAK_GAP_MS
+            and now_ms - usage.streak_began_ms > STREAK_MS + STREAK_ROUND_TRIPS * calls.distance_ms
+        )
+
+    def record(
+        self, item: ItemName, began_ms: float, *, has_queued: bool, is_contended: bool
+    ) -> None:
+        """Note that a call ends now."""
+        now_ms = self.router.calls.now_ms()
+        streak_began_ms, ended_ms, until_ms = self._recent.pop(item, _UNUSED)
+        if has_queued or began_ms - ended_ms >= STREAK_GAP_MS:
+            streak_began_ms = began_ms
+        until_ms = now_ms + CONTENDED_MS if is_contended else until_ms
+        self._recent[item] = _Usage(streak_began_ms, now_ms, until_ms)
+        if len(self._recent) > RECENT_ITEMS_MAX:
+            self._recent.popitem(last=False)
+
+
+class Contender:
+    """One call's attempts at an item. It must end with `finish`."""
+
+    def __init__(self, history: ContentionHistory, item: ItemName) -> None:
+        self.item, self._history, self._calls = item, history, history.router.calls
+        self.should_queue = history.should_queue(item)
+        self.has_waited = False
+        """Whether the latest turn followed another client's."""
+        self._began_ms, self._turn_ends_ms = self._calls.now_ms(), -inf
+        self._call: TurnCall | None = None
+        self._has_queued = self._is_contended = False
+        self._backoff = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
+
+    @property
+    def has_turn(self) -> bool:
+        return self._calls.now_ms() < self._turn_ends_ms
+
+    async def wait_for_turn(self, wait_ms: float) -> bool:
+        """Join the end of the queue, and return whether a turn began within `wait_ms`."""
+        self._leave()
+        self._has_queued, calls = True, self._calls
+        self._call = call = self._build_call(wait_ms)
+        state = None if call is None else await calls.run(call, calls.now_ms(), ahead=True)
+        self.has_waited = state == GRANTED_AFTER_WAIT
+        if call is None or type(state) is not int:
+            self._leave()
+            return False
+        self._is_contended |= self.has_waited
+        self._turn_ends_ms = calls.now_ms() + call.hold_ms
+        return True
+
+    async def queue(self, deadline_ms: float) -> bool:
+        """Like `wait_for_turn`, but leave time for an attempt before the deadline."""
+        reserve_ms = RESERVE_SHARE * (deadline_ms - self._began_ms)
+        if await self.wait_for_turn(deadline_ms - reserve_ms - self._calls.now_ms()):
+            return True
+        if deadline_ms - self._calls.now_ms() <= reserve_ms:
+            # Rapid attempts out of turn would slow down a queue that is already too long.
+            self._backoff.pause_ms = min(PAUSE_MS_MAX, reserve_ms / 2)
+        return False
+
+    async def wait_after_conflict(self, deadline_ms: float) -> bool:
+        """Wait for the next attempt; return False if too little time is left for one."""
+        self.note_conflict()
+        if not self.has_turn and await self.queue(deadline_ms):
+            return True
+        if deadline_ms - self._calls.now_ms() <= self._backoff.pause_ms:
+            return False
+        await asyncio.sleep(self._backoff.draw_s(JITTER, share_min=0))
+        return True
+
+    def note_conflict(self) -> None:
+        self._is_contended = True
+
+    def extend_turn(self, pause_ms: float) -> None:
+        """Keep the turn during a pause, and for one attempt after it."""
+        if self._call is not None:
+            hold_ms = int(pause_ms) + self._call.hold_ms
+            self._turn_ends_ms = self._calls.now_ms() + hold_ms
+            self._call.limit_turn(hold_ms)
+
+    def finish(self) -> None:
+        """Pass the turn on, or give up the place in the queue."""
+        self._leave()
+        self._history.record(
+            self.item, self._began_ms, has_queued=self._has_queued, is_contended=self._is_contended
+        )
+
+    def _leave(self) -> None:
+        call, self._call, self._turn_ends_ms = self._call, None, -inf
+        if call is not None and self._is_connection_usable():
+            call.limit_turn(0)
+
+    def _is_connection_usable(self) -> bool:
+        """The caller's function may have closed the connection, or forked."""
+        try:
+            self._calls.require_usable()
+        except Closed:
+            return False
+        return True
+
+    def _build_call(self, wait_ms: float) -> TurnCall | None:
+        """Address the node that coordinates the item's writes, if it has queues."""
+        router, now_ms = self._history.router, self._calls.now_ms()
+        name, key, sort_key = self.item
+        table = router.view.by_name.get(name)
+        if wait_ms <= 0 or table is None or not self._is_connection_usable():
+            return None
+        if len(self._calls.long_polls) >= OPEN_MAX // 2:  # the attempts need slots too
+            return None
+        partition = partition_of(token_of(table.id, key), router.view.ring.partitions)
+        peer = pick_available(router.coordinators(table, partition), (), now_ms, to_write=True)
+        if peer is None or peer.link is None or peer.link.version < PROTOCOL_14:
+            return None
+        hold_ms = TURN_MS + TURN_REQUESTS * self._calls.median_ms + router.allow_for_wan_ms(table)
+        item = table.id, key, sort_key
+        return TurnCall(router, peer, item, hold_ms=int(hold_ms), deadline_ms=now_ms + wait_ms)
