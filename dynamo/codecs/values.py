@@ -31,13 +31,23 @@ def decode_value(codec: Codec, payload: bytes) -> Any:
         return codec.decode(payload)
     except Exception as error:
         reraise_interrupt(error)
-        message = f"the stored value was not written with {codec.name}: {error}"
-        raise CannotDecode(message) from error
+        raise _build_decode_error(codec, error) from error
 
 
 def decode_values(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:
     """Decode an item's siblings. Raises CannotDecode."""
-    return [decode_value(codec, payload) for payload in payloads]
+    values = []
+    for payload in payloads:
+        try:
+            values.append(codec.decode(payload))
+        except Exception as error:
+            reraise_interrupt(error)
+            raise _build_decode_error(codec, error) from error
+    return values
+
+
+def _build_decode_error(codec: Codec, error: Exception) -> CannotDecode:
+    return CannotDecode(f"the stored value was not written with {codec.name}: {error}")
 
 
 def _encode_raw(value: Any) -> bytes:

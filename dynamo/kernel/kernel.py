@@ -23,7 +23,7 @@ from dynamo.errors import ProtocolViolation
 from dynamo.kernel.table_descriptions import TableDescriptions
 from dynamo.kernel.wiring import Components, EpochContext
 from dynamo.messages import topics  # noqa: F401 (declares every message)
-from dynamo.messages.batch import BatchPut, ReplicaRecords
+from dynamo.messages.batch import REPLICA_GETS, BatchPut, ReplicaRecords
 from dynamo.messages.diagnostics import RegionalStatusRequest
 from dynamo.messages.events import (
     Ack,
@@ -308,7 +308,7 @@ class Kernel:
     def answer_read(self, client: int, raw: Any, now: Instant) -> Message | None:
         """Return the response to a direct read, or None if it needs `handle`."""
         kind = raw[0]
-        if kind not in (REPLICA_GET, REGISTER_GETS) or self._hot_keys.ahead <= 0:
+        if kind not in (REPLICA_GET, REPLICA_GETS, REGISTER_GETS) or self._hot_keys.ahead <= 0:
             return None
         is_notice_due = self._freshness.watchers and now.monotonic_ms >= self._freshness.check_ms
         if is_notice_due or self._fence.is_active():
@@ -321,6 +321,9 @@ class Kernel:
         self._hot_keys.ahead -= 1
         if kind == REPLICA_GET:
             response = self.components.replica_service.read(client, message)
+        elif kind == REPLICA_GETS:
+            response = self.components.replica_service.read_many(client, message)
+            self._hot_keys.sample_items(message, now.monotonic_ms)
         else:
             response = self.components.direct_reads.read(message)
             self._hot_keys.sample_items(message, now.monotonic_ms)

@@ -61,6 +61,8 @@ class ClusterClock:
 
     def __init__(self) -> None:
         self._clock = HybridClock(AHEAD_MS_MAX)
+        self.written_ms: dict[int, float] = {}
+        """By table, the monotonic time of this client's latest acknowledged write."""
         self._ahead: dict[ItemId, int] = {}
         self._offset_ms = 0.0
         self._offsets: dict[NodeId, float] = {}
@@ -144,6 +146,7 @@ class ClusterClock:
     def wrote(self, item: ItemId, stamp: int, now_ms: float) -> None:
         """Record a write, so that the item's next write is later even if `stamp` is far ahead."""
         wall_ms = int(now_ms + self._offset_ms)
+        self.written_ms[item[0]] = now_ms
         self._clock.observe(stamp, wall_ms)
         if self._ahead:
             self._ahead.pop(item, None)

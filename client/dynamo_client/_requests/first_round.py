@@ -27,7 +27,7 @@ from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.slow_nodes import shows_fitness
-from dynamo_client._requests.coordinated import CoordinatedCall, record_success
+from dynamo_client._requests.coordinated import CoordinatedCall, rank_readers, record_success
 from dynamo_client._requests.quorum_read import SILENT_MS, ReplicaRead, rank_owners
 from dynamo_client._requests.register_read import RegisterRead, compare_ballots
 
@@ -163,6 +163,41 @@ class FirstRound:
             once=once,
             trailer=trailer,
         )
+        self._adopt(call)
+        call.continue_sent(peer, now_ms)
+        self._deliver()
+        return call
+
+    def request(
+        self,
+        kind: int,
+        body: tuple[Any, ...],
+        partition: PartitionId,
+        table: TableConfig,
+        deadline_ms: float,
+        needed: int,
+    ) -> Any:
+        """Like `write`, for a coordinated request without an operation id, such as a page."""
+        router, calls, now_ms = self._router, self._calls, self._calls.now_ms()
+        left_ms = deadline_ms - now_ms
+        if router.regions.nodes is not None or left_ms < MARGIN_MS + 1:
+            return NOT_SENT
+        owners = rank_readers(router.owners(partition, table.serving), kind, table, needed, False)
+        peer = pick_available(owners, (), now_ms, to_write=False)
+        if peer is None or peer.link is None:
+            return NOT_SENT
+        self._id, self._sent_ms, self._reads_left = calls.reserve_id(), now_ms, 0
+        self._peers, self._links = [peer], [peer.link]
+        head = kind, self._id, int(left_ms - MARGIN_MS), router.view.ring.epoch
+        until_ms = now_ms + min(calls.limit_failover_ms(left_ms), left_ms)
+        response = _parse(self._exchange((*head, *body), (), until_ms))
+        if response is not None and response[0] != FAILED:
+            peer.waiting_since_ms = 0.0
+            peer.in_flight += 1
+            peer.record_response(self._slowest_ms)
+            record_success(calls, peer, self._slowest_ms)
+            return response
+        call = CoordinatedCall(router, kind, body, partition, table, deadline_ms, needed)
         self._adopt(call)
         call.continue_sent(peer, now_ms)
         self._deliver()

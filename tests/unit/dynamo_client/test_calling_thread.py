@@ -65,6 +65,7 @@ TABLE_CALLS: dict[str, Callable[[Any], object]] = {
     "prepare": lambda it: it.prepare("a"),
     "batch_get": lambda it: it.batch_get(KEYS),
     "batch_put": lambda it: it.batch_put([(key, 1) for key in KEYS]),
+    "batch_delete": lambda it: it.batch_delete([(key, "gone") for key in KEYS]),
     "query": lambda it: list(it.query("a")),
     "query_index": lambda it: list(it.query_index("by-owner", "a")),
     "scan": lambda it: list(it.scan(limit=1)),
@@ -90,8 +91,7 @@ ADMINISTRATION = {
     *("maintain", "sweep", "flush", "grant", "convert_grants"),
 }
 STARTS_TASKS = {
-    "strong": {"batch_put"},
-    "items": {"put", "delete", "update", "compare_and_set", "batch_put"},
+    "items": {"put", "delete", "update", "compare_and_set", "batch_put", "batch_delete"},
     "transactions": {"read", "write"},
 }
 """The main thread hands these over at their first task."""

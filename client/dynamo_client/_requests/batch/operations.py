@@ -68,6 +68,9 @@ from dynamo_client.codecs import RAW, encode_value
 
 FAILED_ROUNDS: Final = 3
 """After this many rounds with a failed replica, the remaining items are read individually."""
+RECENT_WRITE_MS: Final = 1000.0
+"""For this long after the client wrote to a table, a batch at R = 1 reads each item's first owner.
+Raising it costs up to N times the messages; lowering it makes missing one's own write likelier."""
 _NO_OWNER: Final = Failure(Code.NOT_SERVING, "no owner is reachable")
 _LOST_TO_FUTURE: Final = Failure(
     Code.WRITE_TOO_OLD, "the stored value has a future timestamp; write again", unknown=True
@@ -245,8 +248,10 @@ class BatchOperations(Operations):
         n, quorum = table.serving, as_quorum("R", batch.r, table)
         doubtful = self._suspect_peers() | batch.refusing
         batch.is_partial = quorum + table.w <= table.n
-        # With R = 1, read the first owner: it receives single writes before the others.
-        for group in self._group_by_owners(places, pending, table, quorum > 1):
+        # A write with R + W <= N goes through the first owner, so that one has it soonest.
+        written_ms = self._clock.written_ms.get(table.id)
+        has_written = written_ms is not None and self._calls.now_ms() < written_ms + RECENT_WRITE_MS
+        for group in self._group_by_owners(places, pending, table, quorum > 1 or not has_written):
             partition = places.partitions[group[0]]
             needed = router.view.rings.quorum(partition, table, n, quorum)
             owners = [peer for peer in router.owners(partition, n) if peer.link is not None]
@@ -498,7 +503,7 @@ class BatchOperations(Operations):
             table = router.view.tables.get(table.id, table)
         silence_ms = calls.limit_failover_ms(deadline_ms - now_ms) + router.allow_for_wan_ms(table)
         is_local = router.regions.is_local
-        # Without overlapping quorums, write through the first owner, which readers prefer.
+        # Without overlapping quorums, write through the first owner, which this client then reads.
         any_owner = to_write and table.r + (options[0] or table.w) > table.n
         for group in self._group_by_owners(places, pending, table, any_owner):
             owners = [*router.coordinators(table, places.partitions[group[0]])]
