@@ -57,6 +57,7 @@ class ClusterClock:
         "_wall_offset_ms",
         "is_in_doubt",
         "jumped_ms",
+        "written_ms",
     )
 
     def __init__(self) -> None:
