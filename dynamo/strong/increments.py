@@ -22,6 +22,9 @@ NEEDS_UPGRADE: Final = Failure(
     Code.INVALID_REQUEST,
     f"{Reason.NO_INCREMENTS}; upgrade every node and run `dynamo upgrade finalize`",
 )
+TTL_WITHOUT_CREATION: Final = (
+    "a TTL applies only to a new item; omit it, or allow creating the item"
+)
 ID_IS_SPENT: Final = Failure(
     Code.INVALID_REQUEST,
     "the operation id belongs to a put, or was reported as not applied; use a new id",

@@ -21,6 +21,10 @@ def is_int64(value: object) -> bool:
     return type(value) is int and -INTEGER_LIMIT <= value < INTEGER_LIMIT
 
 
+def describe_non_integer(codec: str) -> str:
+    return f"the item's value is not a 64-bit integer in {codec}; put one, or delete the item"
+
+
 def read_integer(payload: bytes, increment: Increment) -> int | None:
     """Return the integer in a value, or None if it has none in the increment's encoding."""
     if increment.encoding == AS_MSGPACK:

@@ -26,7 +26,7 @@ from dynamo_protos import kv_pb2 as dynamo__protos_dot_kv__pb2
 from dynamo_protos import strong_pb2 as dynamo__protos_dot_strong__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x64ynamo_protos/pipeline.proto\x12\tdynamo.v1\x1a\x16\x64ynamo_protos/kv.proto\x1a\x1a\x64ynamo_protos/strong.proto\"[\n\x0fPipelineRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12(\n\noperations\x18\x02 \x03(\x0b\x32\x14.dynamo.v1.Operation\x12\x12\n\ntimeout_ms\x18\x03 \x01(\r\"\x81\x03\n\tOperation\x12$\n\x03get\x18\x01 \x01(\x0b\x32\x15.dynamo.v1.GetRequestH\x00\x12$\n\x03put\x18\x02 \x01(\x0b\x32\x15.dynamo.v1.PutRequestH\x00\x12*\n\x06\x64\x65lete\x18\x03 \x01(\x0b\x32\x18.dynamo.v1.DeleteRequestH\x00\x12*\n\x06\x63hange\x18\x04 \x01(\x0b\x32\x18.dynamo.v1.ChangeRequestH\x00\x12(\n\x05touch\x18\x05 \x01(\x0b\x32\x17.dynamo.v1.TouchRequestH\x00\x12\x31\n\nstrong_get\x18\x06 \x01(\x0b\x32\x1b.dynamo.v1.StrongGetRequestH\x00\x12\x31\n\nstrong_put\x18\x07 \x01(\x0b\x32\x1b.dynamo.v1.StrongPutRequestH\x00\x12\x35\n\x0cstrong_touch\x18\x08 \x01(\x0b\x32\x1d.dynamo.v1.StrongTouchRequestH\x00\x42\t\n\x07request\"K\n\x10PipelineResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12+\n\x07results\x18\x02 \x03(\x0b\x32\x1a.dynamo.v1.OperationResult\"\xb0\x03\n\x0fOperationResult\x12%\n\x03get\x18\x01 \x01(\x0b\x32\x16.dynamo.v1.GetResponseH\x00\x12%\n\x03put\x18\x02 \x01(\x0b\x32\x16.dynamo.v1.PutResponseH\x00\x12+\n\x06\x64\x65lete\x18\x03 \x01(\x0b\x32\x19.dynamo.v1.DeleteResponseH\x00\x12(\n\x06\x63hange\x18\x04 \x01(\x0b\x32\x16.dynamo.v1.PutResponseH\x00\x12)\n\x05touch\x18\x05 \x01(\x0b\x32\x18.dynamo.v1.TouchResponseH\x00\x12+\n\nstrong_get\x18\x06 \x01(\x0b\x32\x15.dynamo.v1.StrongItemH\x00\x12\x32\n\nstrong_put\x18\x07 \x01(\x0b\x32\x1c.dynamo.v1.StrongPutResponseH\x00\x12\x36\n\x0cstrong_touch\x18\x08 \x01(\x0b\x32\x1e.dynamo.v1.StrongTouchResponseH\x00\x12*\n\x05\x65rror\x18\x0f \x01(\x0b\x32\x19.dynamo.v1.OperationErrorH\x00\x42\x08\n\x06result\"Z\n\x0eOperationError\x12\x0e\n\x06status\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\'\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\x16.dynamo.v1.FailureInfo2R\n\x08Pipeline\x12\x46\n\x07\x45xecute\x12\x1a.dynamo.v1.PipelineRequest\x1a\x1b.dynamo.v1.PipelineResponse(\x01\x30\x01\x42\x33\n\tdynamo.v1B\x12PipelineOuterClassZ\x12\x64ynamo-kv/dynamov1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x64ynamo_protos/pipeline.proto\x12\tdynamo.v1\x1a\x16\x64ynamo_protos/kv.proto\x1a\x1a\x64ynamo_protos/strong.proto\"[\n\x0fPipelineRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12(\n\noperations\x18\x02 \x03(\x0b\x32\x14.dynamo.v1.Operation\x12\x12\n\ntimeout_ms\x18\x03 \x01(\r\"\xc0\x03\n\tOperation\x12$\n\x03get\x18\x01 \x01(\x0b\x32\x15.dynamo.v1.GetRequestH\x00\x12$\n\x03put\x18\x02 \x01(\x0b\x32\x15.dynamo.v1.PutRequestH\x00\x12*\n\x06\x64\x65lete\x18\x03 \x01(\x0b\x32\x18.dynamo.v1.DeleteRequestH\x00\x12*\n\x06\x63hange\x18\x04 \x01(\x0b\x32\x18.dynamo.v1.ChangeRequestH\x00\x12(\n\x05touch\x18\x05 \x01(\x0b\x32\x17.dynamo.v1.TouchRequestH\x00\x12\x31\n\nstrong_get\x18\x06 \x01(\x0b\x32\x1b.dynamo.v1.StrongGetRequestH\x00\x12\x31\n\nstrong_put\x18\x07 \x01(\x0b\x32\x1b.dynamo.v1.StrongPutRequestH\x00\x12\x35\n\x0cstrong_touch\x18\x08 \x01(\x0b\x32\x1d.dynamo.v1.StrongTouchRequestH\x00\x12=\n\x10strong_increment\x18\t \x01(\x0b\x32!.dynamo.v1.StrongIncrementRequestH\x00\x42\t\n\x07request\"K\n\x10PipelineResponse\x12\n\n\x02id\x18\x01 \x01(\x04\x12+\n\x07results\x18\x02 \x03(\x0b\x32\x1a.dynamo.v1.OperationResult\"\xf0\x03\n\x0fOperationResult\x12%\n\x03get\x18\x01 \x01(\x0b\x32\x16.dynamo.v1.GetResponseH\x00\x12%\n\x03put\x18\x02 \x01(\x0b\x32\x16.dynamo.v1.PutResponseH\x00\x12+\n\x06\x64\x65lete\x18\x03 \x01(\x0b\x32\x19.dynamo.v1.DeleteResponseH\x00\x12(\n\x06\x63hange\x18\x04 \x01(\x0b\x32\x16.dynamo.v1.PutResponseH\x00\x12)\n\x05touch\x18\x05 \x01(\x0b\x32\x18.dynamo.v1.TouchResponseH\x00\x12+\n\nstrong_get\x18\x06 \x01(\x0b\x32\x15.dynamo.v1.StrongItemH\x00\x12\x32\n\nstrong_put\x18\x07 \x01(\x0b\x32\x1c.dynamo.v1.StrongPutResponseH\x00\x12\x36\n\x0cstrong_touch\x18\x08 \x01(\x0b\x32\x1e.dynamo.v1.StrongTouchResponseH\x00\x12>\n\x10strong_increment\x18\t \x01(\x0b\x32\".dynamo.v1.StrongIncrementResponseH\x00\x12*\n\x05\x65rror\x18\x0f \x01(\x0b\x32\x19.dynamo.v1.OperationErrorH\x00\x42\x08\n\x06result\"Z\n\x0eOperationError\x12\x0e\n\x06status\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\'\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\x16.dynamo.v1.FailureInfo2R\n\x08Pipeline\x12\x46\n\x07\x45xecute\x12\x1a.dynamo.v1.PipelineRequest\x1a\x1b.dynamo.v1.PipelineResponse(\x01\x30\x01\x42\x33\n\tdynamo.v1B\x12PipelineOuterClassZ\x12\x64ynamo-kv/dynamov1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,13 +37,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PIPELINEREQUEST']._serialized_start=95
   _globals['_PIPELINEREQUEST']._serialized_end=186
   _globals['_OPERATION']._serialized_start=189
-  _globals['_OPERATION']._serialized_end=574
-  _globals['_PIPELINERESPONSE']._serialized_start=576
-  _globals['_PIPELINERESPONSE']._serialized_end=651
-  _globals['_OPERATIONRESULT']._serialized_start=654
-  _globals['_OPERATIONRESULT']._serialized_end=1086
-  _globals['_OPERATIONERROR']._serialized_start=1088
-  _globals['_OPERATIONERROR']._serialized_end=1178
-  _globals['_PIPELINE']._serialized_start=1180
-  _globals['_PIPELINE']._serialized_end=1262
+  _globals['_OPERATION']._serialized_end=637
+  _globals['_PIPELINERESPONSE']._serialized_start=639
+  _globals['_PIPELINERESPONSE']._serialized_end=714
+  _globals['_OPERATIONRESULT']._serialized_start=717
+  _globals['_OPERATIONRESULT']._serialized_end=1213
+  _globals['_OPERATIONERROR']._serialized_start=1215
+  _globals['_OPERATIONERROR']._serialized_end=1305
+  _globals['_PIPELINE']._serialized_start=1307
+  _globals['_PIPELINE']._serialized_end=1389
 # @@protoc_insertion_point(module_scope)

@@ -68,6 +68,7 @@ class Operation(_message.Message):
     STRONG_GET_FIELD_NUMBER: _builtins.int
     STRONG_PUT_FIELD_NUMBER: _builtins.int
     STRONG_TOUCH_FIELD_NUMBER: _builtins.int
+    STRONG_INCREMENT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def get(self) -> _kv_pb2.GetRequest:
         """As KV.Get."""
@@ -100,6 +101,10 @@ class Operation(_message.Message):
     def strong_touch(self) -> _strong_pb2.StrongTouchRequest:
         """As StrongKV.Touch."""
 
+    @_builtins.property
+    def strong_increment(self) -> _strong_pb2.StrongIncrementRequest:
+        """As StrongKV.Increment."""
+
     def __init__(
         self,
         *,
@@ -111,12 +116,13 @@ class Operation(_message.Message):
         strong_get: _strong_pb2.StrongGetRequest | None = ...,
         strong_put: _strong_pb2.StrongPutRequest | None = ...,
         strong_touch: _strong_pb2.StrongTouchRequest | None = ...,
+        strong_increment: _strong_pb2.StrongIncrementRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "delete", b"delete", "get", b"get", "put", b"put", "request", b"request", "strong_get", b"strong_get", "strong_put", b"strong_put", "strong_touch", b"strong_touch", "touch", b"touch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "delete", b"delete", "get", b"get", "put", b"put", "request", b"request", "strong_get", b"strong_get", "strong_increment", b"strong_increment", "strong_put", b"strong_put", "strong_touch", b"strong_touch", "touch", b"touch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "delete", b"delete", "get", b"get", "put", b"put", "request", b"request", "strong_get", b"strong_get", "strong_put", b"strong_put", "strong_touch", b"strong_touch", "touch", b"touch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "delete", b"delete", "get", b"get", "put", b"put", "request", b"request", "strong_get", b"strong_get", "strong_increment", b"strong_increment", "strong_put", b"strong_put", "strong_touch", b"strong_touch", "touch", b"touch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_request: _TypeAlias = _typing.Literal["get", "put", "delete", "change", "touch", "strong_get", "strong_put", "strong_touch"]  # noqa: Y015
+    _WhichOneofReturnType_request: _TypeAlias = _typing.Literal["get", "put", "delete", "change", "touch", "strong_get", "strong_put", "strong_touch", "strong_increment"]  # noqa: Y015
     _WhichOneofArgType_request: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_request) -> _WhichOneofReturnType_request | None: ...
 
@@ -166,6 +172,7 @@ class OperationResult(_message.Message):
     STRONG_GET_FIELD_NUMBER: _builtins.int
     STRONG_PUT_FIELD_NUMBER: _builtins.int
     STRONG_TOUCH_FIELD_NUMBER: _builtins.int
+    STRONG_INCREMENT_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def get(self) -> _kv_pb2.GetResponse:
@@ -200,6 +207,10 @@ class OperationResult(_message.Message):
         """As from StrongKV.Touch."""
 
     @_builtins.property
+    def strong_increment(self) -> _strong_pb2.StrongIncrementResponse:
+        """As from StrongKV.Increment."""
+
+    @_builtins.property
     def error(self) -> Global___OperationError:
         """The operation failed. Later operations still run, also those on the same item."""
 
@@ -214,13 +225,14 @@ class OperationResult(_message.Message):
         strong_get: _strong_pb2.StrongItem | None = ...,
         strong_put: _strong_pb2.StrongPutResponse | None = ...,
         strong_touch: _strong_pb2.StrongTouchResponse | None = ...,
+        strong_increment: _strong_pb2.StrongIncrementResponse | None = ...,
         error: Global___OperationError | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "delete", b"delete", "error", b"error", "get", b"get", "put", b"put", "result", b"result", "strong_get", b"strong_get", "strong_put", b"strong_put", "strong_touch", b"strong_touch", "touch", b"touch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "delete", b"delete", "error", b"error", "get", b"get", "put", b"put", "result", b"result", "strong_get", b"strong_get", "strong_increment", b"strong_increment", "strong_put", b"strong_put", "strong_touch", b"strong_touch", "touch", b"touch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "delete", b"delete", "error", b"error", "get", b"get", "put", b"put", "result", b"result", "strong_get", b"strong_get", "strong_put", b"strong_put", "strong_touch", b"strong_touch", "touch", b"touch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "delete", b"delete", "error", b"error", "get", b"get", "put", b"put", "result", b"result", "strong_get", b"strong_get", "strong_increment", b"strong_increment", "strong_put", b"strong_put", "strong_touch", b"strong_touch", "touch", b"touch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_result: _TypeAlias = _typing.Literal["get", "put", "delete", "change", "touch", "strong_get", "strong_put", "strong_touch", "error"]  # noqa: Y015
+    _WhichOneofReturnType_result: _TypeAlias = _typing.Literal["get", "put", "delete", "change", "touch", "strong_get", "strong_put", "strong_touch", "strong_increment", "error"]  # noqa: Y015
     _WhichOneofArgType_result: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_result) -> _WhichOneofReturnType_result | None: ...
 

@@ -238,6 +238,114 @@ class StrongTouchResponse(_message.Message):
 Global___StrongTouchResponse: _TypeAlias = StrongTouchResponse  # noqa: Y015
 
 @_typing.final
+class StrongIncrementRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TABLE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    SORT_KEY_FIELD_NUMBER: _builtins.int
+    AMOUNT_FIELD_NUMBER: _builtins.int
+    MINIMUM_FIELD_NUMBER: _builtins.int
+    MAXIMUM_FIELD_NUMBER: _builtins.int
+    MUST_EXIST_FIELD_NUMBER: _builtins.int
+    OPERATION_ID_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    CODEC_FIELD_NUMBER: _builtins.int
+    table: _builtins.str
+    """The table's name."""
+    key: _builtins.bytes
+    """The partition key, at least one byte."""
+    sort_key: _builtins.bytes
+    """The sort key; may be empty."""
+    amount: _builtins.int
+    """The number to add, which may be negative; not set: 1."""
+    minimum: _builtins.int
+    """The lowest sum to allow."""
+    maximum: _builtins.int
+    """The highest sum to allow."""
+    must_exist: _builtins.bool
+    """Do not create a missing item, which otherwise counts as 0."""
+    operation_id: _builtins.str
+    """An idempotency key or packed id, as in PutRequest. An item remembers the keys of its last 1,024
+    increments, for an hour. A packed id never counts twice. If empty, the node generates one, and
+    reports it with a failure.
+    """
+    ttl_ms: _builtins.int
+    """The TTL, as in PutRequest, if this call creates the item. An existing item keeps its expiry."""
+    codec: _builtins.str
+    """How the value holds its integer: `msgpack`, or `json` or `raw` for ASCII digits. It may be empty
+    if the table declares its codec.
+    """
+    def __init__(
+        self,
+        *,
+        table: _builtins.str = ...,
+        key: _builtins.bytes = ...,
+        sort_key: _builtins.bytes = ...,
+        amount: _builtins.int | None = ...,
+        minimum: _builtins.int | None = ...,
+        maximum: _builtins.int | None = ...,
+        must_exist: _builtins.bool = ...,
+        operation_id: _builtins.str = ...,
+        ttl_ms: _builtins.int | None = ...,
+        codec: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "_maximum", b"_maximum", "_minimum", b"_minimum", "_ttl_ms", b"_ttl_ms", "amount", b"amount", "maximum", b"maximum", "minimum", b"minimum", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "_maximum", b"_maximum", "_minimum", b"_minimum", "_ttl_ms", b"_ttl_ms", "amount", b"amount", "codec", b"codec", "key", b"key", "maximum", b"maximum", "minimum", b"minimum", "must_exist", b"must_exist", "operation_id", b"operation_id", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__amount: _TypeAlias = _typing.Literal["amount"]  # noqa: Y015
+    _WhichOneofArgType__amount: _TypeAlias = _typing.Literal["_amount", b"_amount"]  # noqa: Y015
+    _WhichOneofReturnType__maximum: _TypeAlias = _typing.Literal["maximum"]  # noqa: Y015
+    _WhichOneofArgType__maximum: _TypeAlias = _typing.Literal["_maximum", b"_maximum"]  # noqa: Y015
+    _WhichOneofReturnType__minimum: _TypeAlias = _typing.Literal["minimum"]  # noqa: Y015
+    _WhichOneofArgType__minimum: _TypeAlias = _typing.Literal["_minimum", b"_minimum"]  # noqa: Y015
+    _WhichOneofReturnType__ttl_ms: _TypeAlias = _typing.Literal["ttl_ms"]  # noqa: Y015
+    _WhichOneofArgType__ttl_ms: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__amount) -> _WhichOneofReturnType__amount | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__maximum) -> _WhichOneofReturnType__maximum | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__minimum) -> _WhichOneofReturnType__minimum | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl_ms) -> _WhichOneofReturnType__ttl_ms | None: ...
+
+Global___StrongIncrementRequest: _TypeAlias = StrongIncrementRequest  # noqa: Y015
+
+@_typing.final
+class StrongIncrementResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    APPLIED_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    MISSING_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    applied: _builtins.bool
+    """False if the sum would be outside the bounds or 64 bits, or if `missing` is set."""
+    value: _builtins.int
+    """The sum; the unchanged number if `applied` is false."""
+    missing: _builtins.bool
+    """Whether `must_exist` was set and the item has no value."""
+    expires_ms: _builtins.int
+    """When the item expires, as in `GetResponse`."""
+    def __init__(
+        self,
+        *,
+        applied: _builtins.bool = ...,
+        value: _builtins.int = ...,
+        missing: _builtins.bool = ...,
+        expires_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "expires_ms", b"expires_ms", "missing", b"missing", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StrongIncrementResponse: _TypeAlias = StrongIncrementResponse  # noqa: Y015
+
+@_typing.final
 class StrongBatchGetRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

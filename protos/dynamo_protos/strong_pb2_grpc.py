@@ -60,6 +60,11 @@ class StrongKVStub(object):
                 request_serializer=dynamo__protos_dot_strong__pb2.StrongTouchRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_strong__pb2.StrongTouchResponse.FromString,
                 _registered_method=True)
+        self.Increment = channel.unary_unary(
+                '/dynamo.v1.StrongKV/Increment',
+                request_serializer=dynamo__protos_dot_strong__pb2.StrongIncrementRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_strong__pb2.StrongIncrementResponse.FromString,
+                _registered_method=True)
         self.GetOutcome = channel.unary_unary(
                 '/dynamo.v1.StrongKV/GetOutcome',
                 request_serializer=dynamo__protos_dot_kv__pb2.GetOutcomeRequest.SerializeToString,
@@ -105,8 +110,16 @@ class StrongKVServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Increment(self, request, context):
+        """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
+        the call until protocol 14 is active.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetOutcome(self, request, context):
-        """Reports whether a Put was applied. If it was not, later attempts of it are rejected.
+        """Reports whether a Put or Increment was applied. If not, later attempts of it are rejected.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -139,6 +152,11 @@ def add_StrongKVServicer_to_server(servicer, server):
                     servicer.Touch,
                     request_deserializer=dynamo__protos_dot_strong__pb2.StrongTouchRequest.FromString,
                     response_serializer=dynamo__protos_dot_strong__pb2.StrongTouchResponse.SerializeToString,
+            ),
+            'Increment': grpc.unary_unary_rpc_method_handler(
+                    servicer.Increment,
+                    request_deserializer=dynamo__protos_dot_strong__pb2.StrongIncrementRequest.FromString,
+                    response_serializer=dynamo__protos_dot_strong__pb2.StrongIncrementResponse.SerializeToString,
             ),
             'GetOutcome': grpc.unary_unary_rpc_method_handler(
                     servicer.GetOutcome,
@@ -281,6 +299,33 @@ class StrongKV(object):
             '/dynamo.v1.StrongKV/Touch',
             dynamo__protos_dot_strong__pb2.StrongTouchRequest.SerializeToString,
             dynamo__protos_dot_strong__pb2.StrongTouchResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Increment(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynamo.v1.StrongKV/Increment',
+            dynamo__protos_dot_strong__pb2.StrongIncrementRequest.SerializeToString,
+            dynamo__protos_dot_strong__pb2.StrongIncrementResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -44,8 +44,12 @@ class StrongKVStub:
     """Runs Puts concurrently; each succeeds or fails independently. Limits as for KV.BatchPut."""
     Touch: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongTouchRequest, _strong_pb2.StrongTouchResponse]
     """Extends an item's TTL without changing its version. Safe to retry after any error."""
+    Increment: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongIncrementRequest, _strong_pb2.StrongIncrementResponse]
+    """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
+    the call until protocol 14 is active.
+    """
     GetOutcome: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetOutcomeRequest, _kv_pb2.GetOutcomeResponse]
-    """Reports whether a Put was applied. If it was not, later attempts of it are rejected."""
+    """Reports whether a Put or Increment was applied. If not, later attempts of it are rejected."""
 
 @_typing.type_check_only
 class StrongKVAsyncStub(StrongKVStub):
@@ -60,8 +64,12 @@ class StrongKVAsyncStub(StrongKVStub):
     """Runs Puts concurrently; each succeeds or fails independently. Limits as for KV.BatchPut."""
     Touch: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongTouchRequest, _strong_pb2.StrongTouchResponse]  # type: ignore[assignment]
     """Extends an item's TTL without changing its version. Safe to retry after any error."""
+    Increment: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongIncrementRequest, _strong_pb2.StrongIncrementResponse]  # type: ignore[assignment]
+    """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
+    the call until protocol 14 is active.
+    """
     GetOutcome: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetOutcomeRequest, _kv_pb2.GetOutcomeResponse]  # type: ignore[assignment]
-    """Reports whether a Put was applied. If it was not, later attempts of it are rejected."""
+    """Reports whether a Put or Increment was applied. If not, later attempts of it are rejected."""
 
 class StrongKVServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -105,11 +113,21 @@ class StrongKVServicer(metaclass=_abc_1.ABCMeta):
         """Extends an item's TTL without changing its version. Safe to retry after any error."""
 
     @_abc_1.abstractmethod
+    def Increment(
+        self,
+        request: _strong_pb2.StrongIncrementRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_strong_pb2.StrongIncrementResponse, _abc.Awaitable[_strong_pb2.StrongIncrementResponse]]:
+        """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
+        the call until protocol 14 is active.
+        """
+
+    @_abc_1.abstractmethod
     def GetOutcome(
         self,
         request: _kv_pb2.GetOutcomeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_kv_pb2.GetOutcomeResponse, _abc.Awaitable[_kv_pb2.GetOutcomeResponse]]:
-        """Reports whether a Put was applied. If it was not, later attempts of it are rejected."""
+        """Reports whether a Put or Increment was applied. If not, later attempts of it are rejected."""
 
 def add_StrongKVServicer_to_server(servicer: StrongKVServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

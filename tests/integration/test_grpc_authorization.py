@@ -45,6 +45,7 @@ NEEDS = {
     "dynamo.v1.StrongKV.BatchGet": "read",
     "dynamo.v1.StrongKV.Put": "write",
     "dynamo.v1.StrongKV.BatchPut": "write",
+    "dynamo.v1.StrongKV.Increment": "write",
     "dynamo.v1.StrongKV.Touch": "write",
     "dynamo.v1.StrongKV.GetOutcome": "write",
     "dynamo.v1.Tables.List": "user",
@@ -73,6 +74,7 @@ NEEDS = {
     "touch": "write",
     "strong_get": "read",
     "strong_put": "write",
+    "strong_increment": "write",
     "strong_touch": "write",
 }
 """The least that each RPC and each operation of the pipeline needs. Add new ones here."""
@@ -133,6 +135,8 @@ def fill(request: Any, name: str) -> Any:
         setattr(request, field, values[field])
     for field in fields.keys() & {"items", "writes"}:
         fill(getattr(request, field).add(), name)
+    if "must_exist" in fields:
+        request.key, request.codec = b"number", "json"
     if name.endswith("Alter"):
         request.fields.ttl = "1h"
     return request

@@ -20,7 +20,7 @@ from dynamo.protocol import PROTOCOL_14
 from dynamo.reasons import Reason
 from dynamo.records.restamping import may_restamp, restamp
 from dynamo.strong.increments import ID_IS_SPENT, NEEDS_UPGRADE, validate_increment
-from dynamo.strong.integers import ENCODINGS, is_int64
+from dynamo.strong.integers import ENCODINGS, describe_non_integer, is_int64
 from dynamo.strong.register import NEVER, Verdict
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
@@ -76,9 +76,7 @@ def build_refusal(verdict: int, number: int, increment: Increment, codec: Codec)
     if verdict == Verdict.MISSING:
         return NotFound("the item has no value to increment; put one first, or let it be created")
     if verdict == Verdict.NOT_AN_INTEGER:
-        return NotAnInteger(
-            f"the item's value is not a 64-bit integer in {codec.name}; put one, or delete the item"
-        )
+        return NotAnInteger(describe_non_integer(codec.name))
     return ID_IS_SPENT.error()
 
 

@@ -1,4 +1,4 @@
-"""Reads and conditional writes of strong tables."""
+"""Reads, conditional writes and increments of strong tables."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -8,18 +8,25 @@ from typing import NamedTuple, TypeVar
 from dynamo.errors import Code, DynamoError, InvalidRequest, Unavailable
 from dynamo.messages.strong import (
     STRONG_GET,
+    STRONG_INCREMENT,
     STRONG_PUT,
     STRONG_TOUCH,
+    Increment,
     StrongGet,
+    StrongIncrement,
     StrongPut,
     StrongResponse,
     StrongTouch,
 )
 from dynamo.operations.bulk_pacer import WRITE_SLICE_MIN, SliceSize, weigh
 from dynamo.operations.scheduler import ASYNCIO
-from dynamo.records.operation_token import OperationToken
+from dynamo.operations.slots import Slots
+from dynamo.records.operation_token import OperationToken, encode_operation
+from dynamo.strong.increments import ID_IS_SPENT, TTL_WITHOUT_CREATION, validate_increment
+from dynamo.strong.integers import ENCODINGS, describe_non_integer
 from dynamo.strong.register import ANY_VERSION, NEVER, Verdict
 from dynamo_node.api.batches import ResponseBudget, check_item_count, check_writes
+from dynamo_node.api.operation_ids import WriteId
 from dynamo_node.api.service import IS_BATCH_ITEM, ApiService, encode_ttl, start_countdown
 
 BATCH_CONCURRENCY = 128
@@ -51,7 +58,7 @@ class StrongService:
     """Serves strong tables. A version conflict is a response, not an error."""
 
     def __init__(self, api: ApiService) -> None:
-        self._api = api
+        self._api, self._increment_slots = api, Slots()
         self._slots = asyncio.Semaphore(BATCH_CONCURRENCY)
         # Each item is a request of its own here, so a read costs about as much as a write.
         self._read_size, self._write_size = SliceSize(WRITE_SLICE_MIN), SliceSize(WRITE_SLICE_MIN)
@@ -94,6 +101,51 @@ class StrongService:
         expected = ANY_VERSION if if_version is None else if_version
         message = StrongTouch(STRONG_TOUCH, 0, timeout_ms, 0, *item, expected, encode_ttl(ttl_ms))
         return await self._api.send(message, StrongResponse, timeout_ms)
+
+    async def increment(
+        self,
+        name: ItemName,
+        increment: Increment,
+        timeout_ms: int,
+        *,
+        codec: str = "",
+        operation_id: str = "",
+        ttl_ms: int | None = None,
+    ) -> StrongResponse:
+        """Add to an item's integer. `codec`, by default the table's, selects its encoding."""
+        table = self._api.find_table(name.table, is_repeatable=bool(operation_id))
+        codec = _choose_codec(codec, table.codec)
+        if ttl_ms is not None and not increment.creates:
+            raise InvalidRequest(TTL_WITHOUT_CREATION)
+        if failure := validate_increment(increment):
+            raise failure.error()
+        item = (table.id, name.key, name.sort_key)
+        if operation_id:
+            write_id = self._api.ids.identify(operation_id, item)
+        else:
+            operation = self._increment_slots.take(self._api.ids.generate())
+            write_id = WriteId(encode_operation(*item, operation), operation, is_repeatable=False)
+        message = StrongIncrement(
+            STRONG_INCREMENT,
+            0,
+            timeout_ms,
+            0,
+            *item,
+            *increment._replace(encoding=ENCODINGS[codec]),
+            ttl_ms=encode_ttl(ttl_ms),
+            operation=write_id.operation,
+            retried=write_id.is_repeatable,
+        )
+        response, write_id = await self._api.send_write(
+            message, write_id, StrongResponse, timeout_ms
+        )
+        if not operation_id:
+            self._increment_slots.release(write_id.operation)
+        if response.verdict == Verdict.NOT_AN_INTEGER:
+            raise InvalidRequest(describe_non_integer(codec))
+        if response.verdict == Verdict.CONFLICT:
+            raise ID_IS_SPENT.error()
+        return response
 
     async def get_outcome(self, write: OperationToken, timeout_ms: int) -> str:
         """Return `applied`, `not applied` or `unknown`.
@@ -159,6 +211,16 @@ class StrongService:
             return await asyncio.gather(*map(run, requests[start:end]))
 
         return run_slice
+
+
+def _choose_codec(requested: str, declared: str | None) -> str:
+    """There is no default, because an ASCII digit is also an integer in msgpack, but another."""
+    codec = requested or declared or ""
+    if codec not in ENCODINGS:
+        raise InvalidRequest(f"codec is {codec[:32]!r}; set it to msgpack, json or raw")
+    if declared in ("msgpack", "json") and ENCODINGS[codec] != ENCODINGS[declared]:
+        raise InvalidRequest(f"the table's codec is {declared}, not {codec}; leave codec empty")
+    return codec
 
 
 def _count_bytes(result: StrongResponse | DynamoError) -> int:

@@ -40,6 +40,7 @@ WHILE_CHANGING = IN_RING_CHANGE, IN_TABLE_CHANGE = tuple(
 CLIENT_MESSAGES = (
     *("Get", "Put", "BatchGet", "BatchPut", "ReplicaGet", "ReplicaGets", "OutcomeRequest"),
     *("StrongGet", "StrongPut", "StrongPuts", "RegisterGets", "TransactionRequest"),
+    "StrongIncrement",
 )
 _ALWAYS = (
     *(f"faults: {kind}" for kind in KINDS),
@@ -52,6 +53,7 @@ REQUIRED = (
     *(f"faults: {kind}" for kind in ("damaged value", "reverted snapshot", "dead node")),
     "strong model: change applied",
     *map(str, PATHS),
+    *(f"{entry}, increments: {each}" for entry in (CLIENT, API) for each in Outcome),
     *(f"{entry}, writes: {each}" for entry in (CLIENT, API, STORE, SERVED) for each in Outcome),
     *(f"real client's messages: {name}" for name in CLIENT_MESSAGES),
     *(f"messages on older links: protocol {each}" for each in range(PROTOCOL_MIN, PROTOCOL_MAX)),

@@ -17,6 +17,7 @@ from dynamo.records.restamping import may_restamp
 from dynamo.repair.recovery.stale_records import StaleRecords
 from dynamo.ring.joint import Rings
 from dynamo.ring.quorums import count_needed
+from dynamo.strong.increments import decide_increment
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.first_round import FirstRound
 from dynamo_client._requests.grouped_read import ReadCoalescer
@@ -58,6 +59,13 @@ EDITS: dict[str, tuple[Any, str, str]] = {
     "retries are not marked": (mark_retry, "not is_open", "True"),
     "an uncertain write gets a new id": (may_restamp, "failure.unknown", "False"),
     "an uncertain swap is sent again": (_translate, "error.failure.unknown", "False"),
+    "increments ignore receipts": (decide_increment, "latest.answers(operation)", "False"),
+    "a late increment is applied": (decide_increment, "operation < latest.operation", "False"),
+    "refusals leave no receipt": (
+        decide_increment,
+        "not change.retried:\n",
+        "True:\n        return register, _report(register, increment, verdict, number, True)\n",
+    ),
     "failed rows are ignored": (NodeStore._write_rows, "raise result", "pass"),
 }
 """(function, text in its source, replacement)"""

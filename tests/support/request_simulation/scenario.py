@@ -25,6 +25,7 @@ from dynamo.testing.runner.scenario import QUORUMS, TIMING, ScenarioConfig
 from dynamo_client import Database, connect
 from request_simulation.callers import CLIENT, SERVED
 from request_simulation.history import Kind
+from request_simulation.increments import Increments
 from request_simulation.node_api import NodeServices
 from request_simulation.workload import PATHS, Client, Path, Workload
 
@@ -54,6 +55,8 @@ class Plan(NamedTuple):
     cluster: ScenarioConfig = CLUSTER
     paths: tuple[Path, ...] = PATHS
     load_ms: float = 4000.0
+    incrementers: int = 0
+    """Further tasks, which all increment one strong item."""
 
 
 def draw_plan(seed: int, protocol: int = PROTOCOL_MAX) -> Plan:
@@ -79,7 +82,7 @@ def draw_plan(seed: int, protocol: int = PROTOCOL_MAX) -> Plan:
         node_limits=rng.choice((NodeLimits(), NodeLimits(), OVERLOADED)),
         timing=replace(TIMING, repair_delay_ms=rng.choice((20, 200))),
     )
-    return Plan(cluster, tuple(paths))
+    return Plan(cluster, tuple(paths), incrementers=rng.choice((0, 6)) * (Kind.STRONG in kinds))
 
 
 class RequestScenario:
@@ -111,6 +114,7 @@ class RequestScenario:
                 await db.transactions.create_table(Kind.TRANSACTIONAL.value)
             clients = await self._connect(stack)
             workload = Workload(simulation, plan.paths, clients, nodes, self.counts)
+            increments = Increments(simulation, clients[CLIENT], nodes, self.counts)
             plain = tuple(table for table in TABLES[1:] if table.name in workload.items)
             schema = SchemaChanges(
                 cluster, plan.cluster.schema_changes, plain or TABLES[1:], QUORUMS
@@ -118,9 +122,8 @@ class RequestScenario:
             schema.begin()
             simulation.faults.begin([*CLIENTS])
             until_ms = simulation.world.now + plan.load_ms
-            await asyncio.wait(
-                [tasks.create_task(workload.work(until_ms)) for _ in range(plan.cluster.clients)]
-            )
+            workers = [workload] * plan.cluster.clients + [increments] * plan.incrementers
+            await asyncio.wait([tasks.create_task(each.work(until_ms)) for each in workers])
             schema.stop()
             await simulation.healed()
             keys = [
@@ -128,6 +131,7 @@ class RequestScenario:
             ]
             await simulation.until(lambda: replicas_agree(cluster, keys))
             await workload.read_all()
+            await increments.read_all()
             serving.cancel()
 
     async def _connect(self, stack: AsyncExitStack) -> dict[str, list[Client]]:

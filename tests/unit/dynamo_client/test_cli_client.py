@@ -114,6 +114,18 @@ def test_strong_tables_have_versions(dynamo: Dynamo) -> None:
     assert dynamo("put", "cart", "alice", "5", "--if-version", "0").exit_code == 2
 
 
+def test_increment_prints_the_sum(dynamo: Dynamo) -> None:
+    assert dynamo("increment", "ledger", "stock", "--must-exist").exit_code == 3
+    assert dynamo("increment", "ledger", "stock", "3", "--ttl", "1h").stdout == "3\n"
+    assert dynamo("increment", "ledger", "stock", "-4", "--minimum", "-1").stdout == "-1\n"
+    refused = dynamo("--json", "increment", "ledger", "stock", "2", "--maximum", "0")
+    assert (refused.exit_code, json_output(refused)["value"]) == (1, -1)
+    dynamo("put", "ledger", "stock", "text")
+    assert "not a 64-bit integer" in dynamo("increment", "ledger", "stock").stderr
+    assert "not a strong table" in dynamo("increment", "cart", "stock").stderr
+    dynamo("delete", "ledger", "stock")
+
+
 def test_conflict_is_reported(dynamo: Dynamo) -> None:
     assert "has version 0" in dynamo("put", "ledger", "seat", "bob", "--if-version", "7").stderr
 

@@ -111,6 +111,27 @@ async def test_every_kind_of_operation(node: Node) -> None:
     assert found[10].strong_get.value == b"x"
 
 
+async def test_strong_increments(node: Node) -> None:
+    def add(key: bytes = b"n", codec: str = "json", **fields: Any) -> dict[str, Any]:
+        return op("strong_increment", key, "ledger", codec=codec, **fields)
+
+    keyed = add(amount=-5, operation_id="order 7")
+    found = await node.run(
+        add(must_exist=True), add(ttl_ms=60_000), keyed, add(), keyed, add(minimum=0), add(amount=0)
+    )
+    missing, *results = [each.strong_increment for each in found]
+    assert (missing.missing, missing.applied) == (True, False)
+    assert [each.value for each in results] == [1, -4, -3, -4, -3, -3]
+    assert [each.applied for each in results] == [True, True, True, True, False, True]
+    assert results[0].expires_ms == results[-1].expires_ms > 0
+    await node.run(op("strong_put", b"put", "ledger", value=b"1", operation_id="used"))
+    invalid = [add(codec=""), add(codec="msgpack"), add(minimum=1, maximum=0), add(ttl_ms=1)]
+    invalid += [add(must_exist=True, ttl_ms=9000), add(b"put", operation_id="used")]
+    *errors, read = await node.run(*invalid, op("strong_get", b"n", "ledger"))
+    assert {each.error.failure.code for each in errors} == {kv_pb2.FAILURE_CODE_INVALID_REQUEST}
+    assert read.strong_get.value == b"-3"
+
+
 async def test_similar_operations_share_a_message(node: Node) -> None:
     keys = [b"%d" % number for number in range(50)]
     pairs = [(op("put", key, value=key), op("get", key)) for key in keys]

@@ -195,7 +195,9 @@ def _run_change(
 
 def _refuse_strong(db: Database, table: str) -> None:
     if db.is_strong(table):
-        raise InvalidRequest(f"{table} is a strong table: it has no counters or sets; use `put`")
+        raise InvalidRequest(
+            f"{table} is a strong table: it has no counters or sets; use `increment` or `put`"
+        )
 
 
 def _open_counter(

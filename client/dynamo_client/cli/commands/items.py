@@ -1,4 +1,4 @@
-"""`dynamo get`, `put`, `touch`, `delete` and `outcome`."""
+"""`dynamo get`, `put`, `touch`, `increment`, `delete` and `outcome`."""
 
 from typing import Annotated, Any
 
@@ -208,6 +208,31 @@ async def _touch(
     _reject_if_version(target, if_version)
     found = await db.table(target.table).touch(target.key, ttl=ttl, sort_key=target.sort_key, w=w)
     return touch_result(target, found)
+
+
+@app.command(cls=NumericArgumentsCommand)
+def increment(
+    context: typer.Context,
+    table: TableName,
+    key: KeyText,
+    amount: Annotated[int, typer.Argument(metavar="AMOUNT", help="May be negative.")] = 1,
+    minimum: Annotated[int | None, typer.Option(metavar="N", help="Refuse a lower sum.")] = None,
+    maximum: Annotated[int | None, typer.Option(metavar="N", help="Refuse a higher sum.")] = None,
+    must_exist: Annotated[
+        bool, typer.Option("--must-exist", help="Do not create a missing item, which counts as 0.")
+    ] = False,
+    sort_key: SortKey = "",
+    ttl: TtlText = None,
+) -> None:
+    """Add to an integer in a strong table and print the sum. Only a new item gets --ttl."""
+    target = Target(table, key, sort_key)
+
+    async def action(db: Database) -> CommandResult:
+        return await strong.increment(
+            db, target, amount, minimum=minimum, maximum=maximum, create=not must_exist, ttl=ttl
+        )
+
+    run(context, action, is_write=True)
 
 
 @app.command(cls=NumericArgumentsCommand)

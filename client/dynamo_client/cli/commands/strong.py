@@ -3,6 +3,7 @@
 from typing import Any
 
 from dynamo.codecs.json_view import format_value
+from dynamo.errors import InvalidRequest
 from dynamo_client.cli.output import DONE, NOT_APPLIED, lenient_codec
 from dynamo_client.cli.result import (
     CommandResult,
@@ -13,6 +14,7 @@ from dynamo_client.cli.result import (
     touch_result,
 )
 from dynamo_client.database import Database
+from dynamo_client.errors import NotFound, OutOfBounds
 from dynamo_client.strong import Conflict, StrongItem
 
 
@@ -52,6 +54,37 @@ async def touch(
     except Conflict as conflict:
         return _conflict(target, conflict)
     return touch_result(target, found)
+
+
+async def increment(
+    db: Database,
+    target: Target,
+    amount: int,
+    *,
+    minimum: int | None,
+    maximum: int | None,
+    create: bool,
+    ttl: str | None,
+) -> CommandResult:
+    if target.table in db.view().by_name and not db.is_strong(target.table):
+        raise InvalidRequest(f"{target.table} is not a strong table; in a CRDT table, use `count`")
+    report = {**target.as_json(), "outcome": "not applied"}
+    try:
+        number = await db.strong(target.table).increment(
+            target.key,
+            amount,
+            minimum=minimum,
+            maximum=maximum,
+            create=create,
+            sort_key=target.sort_key,
+            ttl=ttl,
+        )
+    except NotFound:
+        return not_found(target, {**report, "found": False})
+    except OutOfBounds as refusal:
+        notes = (f"not applied: {refusal}",)
+        return CommandResult(NOT_APPLIED, {**report, "value": refusal.value}, [], notes)
+    return CommandResult(DONE, {**report, "outcome": "applied", "value": number}, [str(number)])
 
 
 async def delete(db: Database, target: Target, if_version: int | None) -> CommandResult:

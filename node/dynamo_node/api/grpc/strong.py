@@ -1,7 +1,7 @@
 """The servicer of `dynamo.v1.StrongKV`; strong.proto documents its methods."""
 
 from dynamo.errors import DynamoError
-from dynamo.messages.strong import StrongResponse
+from dynamo.messages.strong import INTEGER_LIMIT, Increment, StrongResponse
 from dynamo.strong.register import Verdict
 from dynamo_node.api.grpc.calls import get_optional, unary
 from dynamo_node.api.grpc.errors import render_failure
@@ -77,6 +77,26 @@ class StrongServicer(strong_pb2_grpc.StrongKVServicer):
             return strong_pb2.StrongTouchResponse(applied=True)
         return strong_pb2.StrongTouchResponse(there=_render_item(response))
 
+    @unary(is_write=True)
+    async def Increment(
+        self, request: strong_pb2.StrongIncrementRequest, timeout_ms: int
+    ) -> strong_pb2.StrongIncrementResponse:
+        """Add to an item's integer if the sum is within the bounds."""
+        response = await self._strong.increment(
+            ItemName(request.table, request.key, request.sort_key),
+            _parse_increment(request),
+            timeout_ms,
+            codec=request.codec,
+            operation_id=request.operation_id,
+            ttl_ms=get_optional(request, "ttl_ms"),
+        )
+        return strong_pb2.StrongIncrementResponse(
+            applied=response.verdict == Verdict.APPLIED,
+            value=response.version,
+            missing=response.verdict == Verdict.MISSING,
+            expires_ms=response.expires_ms,
+        )
+
     @unary()
     async def GetOutcome(
         self, request: kv_pb2.GetOutcomeRequest, timeout_ms: int
@@ -96,6 +116,15 @@ def _parse_write(request: strong_pb2.StrongPutRequest) -> StrongWrite:
         if_version=get_optional(request, "if_version"),
         operation_id=request.operation_id,
         ttl_ms=get_optional(request, "ttl_ms"),
+    )
+
+
+def _parse_increment(request: strong_pb2.StrongIncrementRequest) -> Increment:
+    return Increment(
+        request.amount if request.HasField("amount") else 1,
+        request.minimum if request.HasField("minimum") else -INTEGER_LIMIT,
+        request.maximum if request.HasField("maximum") else INTEGER_LIMIT - 1,
+        creates=not request.must_exist,
     )
 
 

@@ -39,6 +39,7 @@ ALLOWED: dict[str, set[str]] = {
     "Touch": WRITERS,
     "StrongPut": WRITERS,
     "StrongPuts": WRITERS,
+    "StrongIncrement": WRITERS,
     "StrongTouch": WRITERS,
     "StrongPrepare": WRITERS,
     "TurnRequest": WRITERS,

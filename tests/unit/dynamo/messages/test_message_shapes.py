@@ -134,6 +134,7 @@ SAMPLES: list[Any] = [
     p.StrongPrepare(p.STRONG_PREPARE, 9, b"k", b""),  # type: ignore[arg-type]
     p.StrongCount(p.STRONG_COUNT, 2, 0, 0, 9, b"k", b""),  # type: ignore[arg-type]
     p.StrongGet(p.STRONG_GET, 2, 0, 0, 9, b"k", b""),  # type: ignore[arg-type]
+    p.StrongIncrement(p.STRONG_INCREMENT, 2, 0, 0, 9, b"k", b"", *p.Increment(1), 0, bytes(20)),
     p.StrongTouch(p.STRONG_TOUCH, 2, 0, 0, 9, b"k", b"", -1, 9000),  # type: ignore[arg-type]
     p.StrongResponse(p.STRONG_RESPONSE, 1, 1, 5, None, True),
     p.StrongResponse(p.STRONG_RESPONSE, 1, 2, 5, b"v", False),

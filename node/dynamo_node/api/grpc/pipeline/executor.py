@@ -37,6 +37,7 @@ class StepExecutor:
             "touch": partial(unwrap(KvServicer.Touch), kv),
             "strong_get": partial(unwrap(StrongServicer.Get), strong),
             "strong_put": partial(unwrap(StrongServicer.Put), strong),
+            "strong_increment": partial(unwrap(StrongServicer.Increment), strong),
             "strong_touch": partial(unwrap(StrongServicer.Touch), strong),
         }
 
