@@ -27,6 +27,7 @@ from dynamo.operations.key_locks import KeyLock
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_12
 from dynamo.records.restamping import may_restamp, restamp
+from dynamo.strong.increments import TTL_WITHOUT_CREATION
 from dynamo.strong.integers import is_int64
 from dynamo.strong.register import Verdict
 from dynamo.transactions.errors import PreconditionFailed
@@ -490,7 +491,7 @@ class StrongTable(Generic[V, MaybeV]):
         ttl, response = None if ttl == KEEP else ttl, None
         if ttl_ms := parse_ttl_ms(ttl):
             if not create:
-                raise InvalidRequest("ttl applies only to a new item; omit it, or allow creation")
+                raise InvalidRequest(TTL_WITHOUT_CREATION)
             if failure := validate_ttl(ttl_ms):
                 raise failure.error()
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)

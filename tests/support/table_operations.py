@@ -164,6 +164,11 @@ async def _put_if_version(case: Case) -> Any:
     return await _write_once(case, lambda new: case.table.put(case.key, new, if_version=0))
 
 
+@operation("increment(key, amount)", _STRONG, _STRONG, "value", Use("update"))
+async def _increment(case: Case) -> Any:
+    return await settle(case.table.increment(case.key, VALUE))
+
+
 @operation("compare_and_set(key, old, new)", _STRONG, _STRONG, "yes", "yes")
 async def _compare_and_set(case: Case) -> Any:
     return await _write_once(case, lambda new: case.table.compare_and_set(case.key, None, new))

@@ -60,6 +60,7 @@ TABLE_CALLS: dict[str, Callable[[Any], object]] = {
     "delete": lambda it: it.delete("gone"),
     "update": lambda it: it.update("a", lambda _: 1),
     "compare_and_set": lambda it: it.compare_and_set("a", 1, 1),
+    "increment": lambda it: it.increment("number"),
     "touch": lambda it: it.touch("a", ttl="1h"),
     "expires_at": lambda it: it.expires_at("a"),
     "prepare": lambda it: it.prepare("a"),
