@@ -20,6 +20,7 @@ from msgspec import DecodeError, Meta
 from msgspec.msgpack import Decoder
 
 from dynamo.errors import InvalidRequest, reraise_interrupt
+from dynamo.util.tuples import new_tuple
 
 DEPTH_MAX = 8
 """The maximum nesting of maps."""
@@ -138,7 +139,7 @@ def decode_change(payload: bytes) -> Change:
             change = Removal(tuple(path), None if number is None else Kind(number), element)
         else:
             *path, number, content = parts
-            change = Entry(tuple(path), Kind(number), content)
+            change = new_tuple(Entry, (tuple(path), _KINDS.get(number) or Kind(number), content))
     except Exception as error:
         reraise_interrupt(error)
         raise InvalidRequest(f"the value is not a document change: {error}") from None
@@ -151,13 +152,18 @@ def encode_changes(changes: Sequence[Change]) -> bytes:
     """Encode changes that are applied atomically. Raises InvalidRequest."""
     if not 0 < len(changes) <= CHANGES_MAX:
         raise InvalidRequest(f"a request must have 1 to {CHANGES_MAX} changes, got {len(changes)}")
-    each = [encode_change(change) for change in changes]
-    data: bytes = each[0] if len(each) == 1 else _pack(each)
+    if len(changes) == 1:
+        return encode_change(changes[0])
+    data: bytes = _pack([encode_change(change) for change in changes])
     return data
 
 
 def decode_changes(payload: bytes) -> tuple[Change, ...]:
     """Decode a request's changes. Raises InvalidRequest unless they are in canonical form."""
+    if (
+        payload[1:2] < b"\xc0" and payload < b"\xa0"
+    ):  # a short array that starts with a name or a kind
+        return (decode_change(payload),)
     try:
         several = msgpack.unpackb(payload, use_list=False)
         is_single = type(several[0]) is not bytes
@@ -231,6 +237,7 @@ _pack = msgpack.Packer(autoreset=True).pack
 _unpack_rows: Callable[[bytes], list[Row]] = Decoder(
     list[Annotated[Row, Meta(min_length=2)]]
 ).decode
+_KINDS = {int(kind): kind for kind in Kind}
 _PACKED_KINDS = {kind: bytes((kind,)) for kind in Kind}
 _ROOT_HEADER = 0x92
 """The first byte of an entry with an empty path. Each name adds one."""

@@ -40,6 +40,23 @@ def make_patch(before: bytes, record: bytes) -> bytes:
     return patch if len(patch) * 2 < len(record) else b""
 
 
+def make_patch_of_runs(before: bytes, record: bytes, runs: list[bytes]) -> bytes:
+    """Like `make_patch`, given the parts of `record`, in order, that `before` probably has too."""
+    if len(record) < PATCHED_BYTES_MIN:
+        return b""
+    pieces: list[Piece] = []
+    done = source_done = 0
+    for run in runs:
+        if len(run) > 2 * ANCHOR_BYTES:
+            anchor = run[: 2 * ANCHOR_BYTES]
+            source, at = before.find(anchor, source_done), record.find(anchor, done)
+            if before.startswith(run, source) and record.startswith(run, at):
+                pieces += record[done:at], (source, len(run))
+                done, source_done = at + len(run), source + len(run)
+    patch = encode_patch([*pieces, record[done:]])
+    return patch if len(patch) * 2 < len(record) else b""
+
+
 def encode_patch(pieces: list[Piece]) -> bytes:
     body: bytes = _pack((PATCH_FORMAT, pieces))
     digest: bytes = mmh3.mmh3_x64_128_digest(body)[:DIGEST_BYTES]

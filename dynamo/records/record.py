@@ -139,7 +139,7 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         expiries = merge_expiries(
             _live_expiries(one), _live_expiries(other), _operation_ids(values)
         )
-    return _prune_ids(history, floor, retired, values, window, retried, expiries)
+    return prune_ids(history, floor, retired, values, window, retried, expiries)
 
 
 def supersedes(one: Record, other: Record) -> bool:
@@ -245,14 +245,14 @@ def apply_write(
         expiries = {**expiries, value.operation: expires_ms}
     if expiries and not (len(kept) == len(expiries) == 1 and kept[0].operation in expiries):
         expiries = filter_expiries(expiries, _operation_ids(kept)) if kept else NO_EXPIRIES
-    return _prune_ids(history, floor, retired, tuple(kept), window, marked, expiries)
+    return prune_ids(history, floor, retired, tuple(kept), window, marked, expiries)
 
 
 def mark_retried(record: Record, operation: OperationId, window: RetryWindow) -> Record:
     """Return the record with a known operation marked as retried."""
     history, floor, operations, values, retried, expiries = record
     marked = _with(retried, operation)
-    return _prune_ids(history, floor, operations, values, window, marked, expiries)
+    return prune_ids(history, floor, operations, values, window, marked, expiries)
 
 
 def add_fence(
@@ -270,7 +270,7 @@ def add_fence(
     history = record.history.with_dot(actor, counter, forgotten_up_to)
     retired = {**record.operations, operation: FENCED}
     retried = _with(record.retried, operation) if is_keyed(operation) else record.retried
-    return _prune_ids(
+    return prune_ids(
         history, record.floor, retired, record.values, window, retried, record.expiries
     )
 
@@ -479,7 +479,7 @@ def _with(retried: tuple[OperationId, ...], operation: OperationId) -> tuple[Ope
     return retried if operation in retried else tuple(sorted((*retried, operation)))
 
 
-def _prune_ids(
+def prune_ids(
     history: History,
     floor: int,
     operations: Mapping[OperationId, int],

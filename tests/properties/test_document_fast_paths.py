@@ -3,6 +3,7 @@
 from collections import Counter
 from copy import copy, deepcopy
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -14,6 +15,7 @@ from hypothesis import strategies as st
 
 from dynamo.coordination.writes import put, record_builder
 from dynamo.coordination.writes.excerpts import take_excerpt
+from dynamo.coordination.writes.increments import find_counter
 from dynamo.coordination.writes.record_builder import BuiltRecord, build_record
 from dynamo.coordination.writes.record_cache import RecordCache
 from dynamo.crdt.documents import list_crdts, read, read_as_python
@@ -42,6 +44,12 @@ CONTENTS: dict[Kind, list[Any]] = {
 }
 
 
+def start_cluster() -> DiskCluster:
+    config = small(3)
+    cart, *others = config.tables
+    return DiskCluster(3, replace(config, tables=(replace(cart, conflict_rule="crdt"), *others)))
+
+
 def choose_change(rng: Random) -> Change:
     if rng.random() < 0.5:
         return Entry((f"sku{rng.randrange(4)}",), Kind.COUNTER, 1)
@@ -59,18 +67,20 @@ def describe(built: Any) -> Any:
 
 
 def build_both_ways(counts: Counter[str], state: Any, *arguments: Any) -> Any:
-    def count_excerpt(*given: Any) -> Any:
-        excerpt = take_excerpt(*given)
-        counts["whole" if excerpt is None else "excerpt"] += 1
-        return excerpt
+    def count(take: Any, *given: Any) -> Any:
+        found = take(*given)
+        counts[take.__name__] += found is not None
+        return found
 
     twin, before = copy(state), state.store.get(arguments[2])
     twin.identity, twin.confirmations = deepcopy((state.identity, state.confirmations))
     twin.recent = RecordCache()
     with pytest.MonkeyPatch.context() as patches:
         patches.setattr(record_builder, "take_excerpt", lambda *_: None)
+        patches.setattr(record_builder, "find_counter", lambda *_: None)
         expected = build_record(twin, *arguments)
-        patches.setattr(record_builder, "take_excerpt", count_excerpt)
+        patches.setattr(record_builder, "take_excerpt", partial(count, take_excerpt))
+        patches.setattr(record_builder, "find_counter", partial(count, find_counter))
         built = build_record(state, *arguments)
     assert describe(built) == describe(expected)
     assert vars(state.confirmations) == vars(twin.confirmations)
@@ -99,7 +109,13 @@ def run_steps(cluster: DiskCluster, rng: Random, ttl_ms: int, fault_rate: float)
         if rng.random() < 0.4 and not cluster.held:
             context = cluster.get(at, KEY).context
         cluster.now_ms += rng.choice([0, 1, 30])
-        request = KEY, encode_changes(changes), context, cluster.operation()
+        has_context = rng.random() < 0.2 or any(isinstance(each, Removal) for each in changes)
+        request = (
+            KEY,
+            encode_changes(changes),
+            context if has_context else None,
+            cluster.operation(),
+        )
         match rng.randrange(7) if rng.random() < fault_rate else None:
             case 0:
                 cluster.hold(other, at)
@@ -125,14 +141,29 @@ def run_steps(cluster: DiskCluster, rng: Random, ttl_ms: int, fault_rate: float)
 @given(st.integers(0, 1 << 32), st.sampled_from([0, TTL_MS]), st.sampled_from([0.05, 0.3]))
 @example(1, 0, 0.0)
 @example(1, TTL_MS, 0.0)
-def test_an_excerpt_gives_the_same_bytes(seed: int, ttl_ms: int, fault_rate: float) -> None:
-    config, counts = small(3), Counter[str]()
-    cart, *others = config.tables
-    cluster = DiskCluster(3, replace(config, tables=(replace(cart, conflict_rule="crdt"), *others)))
+def test_changes_give_the_same_bytes(seed: int, ttl_ms: int, fault_rate: float) -> None:
+    cluster, counts = start_cluster(), Counter[str]()
     with pytest.MonkeyPatch.context() as patches:
         patches.setattr(put, "build_record", lambda *given: build_both_ways(counts, *given))
         run_steps(cluster, Random(seed), ttl_ms, fault_rate)
-    assert fault_rate or counts["excerpt"] > counts["whole"]
+    assert fault_rate or (counts["take_excerpt"] > 5 and (ttl_ms or counts["find_counter"] > 5))
+
+
+@pytest.mark.slow
+@settings(max_examples=scale_examples(8), deadline=None)
+@given(st.integers(0, 1 << 32), st.sampled_from([(), ("a", "b")]))
+def test_a_hot_counter_gives_the_same_bytes(seed: int, path: tuple[str, ...]) -> None:
+    """Increments overlap and arrive out of order, and their ids overflow the retry window."""
+    cluster, counts, rng = start_cluster(), Counter[str](), Random(seed)
+    with pytest.MonkeyPatch.context() as patches:
+        patches.setattr(put, "build_record", lambda *given: build_both_ways(counts, *given))
+        for _ in range(120):
+            cluster.now_ms += 1
+            payload = encode_change(Entry(path, Kind.COUNTER, rng.randrange(-200, 200)))
+            at, operation = rng.choice([*NODES, "n2", "n2"]), cluster.operation(rng.randrange(9))
+            cluster.begin_put(at, KEY, payload, None, operation, settle=rng.random() < 0.4)
+    assert counts["find_counter"] > 100
+    assert cluster.record("n2", KEY).floor
 
 
 IDS = [operation_id(at, 1, 1) for at in range(4)] + [keyed_operation(at, b"k") for at in range(2)]

@@ -200,6 +200,19 @@ def apply_changes(
     return record
 
 
+def select_folded(
+    entries: Sequence[Value],
+    history: History,
+    actor: Actor,
+    forgotten_up_to: int,
+    confirmed: int,
+    shipped: int,
+) -> list[Value]:
+    """Return the entries of one counter that `actor` may fold, none of them across a gap."""
+    since = new_tuple(Dot, (actor, _knows_since(history, actor, forgotten_up_to)))
+    return select_foldable(entries, since, confirmed, shipped)
+
+
 def count_entries(record: Record) -> int:
     """Return the size that `ENTRIES_MAX` limits: the entries, as if all were compacted."""
     entries = [value for value in record.values if not is_marker(value)]
@@ -320,7 +333,9 @@ def _plan_fold(
             raise TooManyUnshipped
     if len(record.values) > ENTRIES_MAX:
         confirmed = write.counter - 1  # a full document has no room for pending increments
-    folded = select_foldable(entries, since, confirmed, shipped)
+    folded = select_folded(
+        entries, record.history, write.actor, forgotten_up_to, confirmed, shipped
+    )
     total = sum([amounts[value.counter] for value in folded])
     if len(folded) < 2 or abs(total) > INTEGER_MAX:
         return None

@@ -20,6 +20,7 @@ from dynamo.coordination.writes.documents import (
     may_count_twice,
 )
 from dynamo.coordination.writes.excerpts import Excerpt, take_excerpt
+from dynamo.coordination.writes.increments import find_counter
 from dynamo.coordination.writes.lease import check_lease
 from dynamo.coordination.writes.record_cache import CachedRecord
 from dynamo.crdt.changes import adds_entry, is_counter_change
@@ -27,7 +28,7 @@ from dynamo.crdt.entries import Change, Removal, decode_changes
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
 from dynamo.messages.kv import OutcomeRequest, Put
 from dynamo.messages.ttl import FOREVER_MS, KEEP_MS, NOT_REPORTED, validate_put_ttl
-from dynamo.model.causal_history import Dot
+from dynamo.model.causal_history import EMPTY, Dot
 from dynamo.model.hlc import IMPLAUSIBLE_AHEAD_MS, LOGICAL_BITS, stamp_ms
 from dynamo.model.keys import table_of_key
 from dynamo.model.system_tables import SHARED_ROWS, find_shared_name
@@ -264,7 +265,12 @@ def build_record(
     excerpt: Excerpt | None = None
     try:
         data = state.store.get(key) if read_hints is None else read_hints(key)
-        fast = None if non_owner else _try_overwrite(state, table, request, partition, key, data)
+        if non_owner:
+            fast = None
+        elif len(changes) == 1:
+            fast = _try_increment(state, table, request, partition, key, data, changes[0])
+        else:
+            fast = _try_overwrite(state, table, request, partition, key, data)
         if fast is not None:
             return fast
         if data is None and not non_owner and _may_be_lost(state, table, request, key):
@@ -397,6 +403,53 @@ def _try_overwrite(
     return BuiltRecord(after, single.context(key), stamp, 0, data[:DIGEST_BYTES])
 
 
+def _try_increment(
+    state: CoordinatorState,
+    table: TableConfig,
+    request: Put,
+    partition: PartitionId,
+    key: ItemKey,
+    data: bytes | None,
+    change: Change,
+) -> BuiltRecord | None:
+    """Take the fast path for the first attempt of a single increment, or return None."""
+    payload, operation, identity = request.payload or b"", request.operation, state.identity
+    if data is None or request.retried or request.context or request.ttl_ms or table.ttl_ms:
+        return None
+    if len(data) + 2 * len(payload) + _GROWTH_BYTES > state.limits.record_bytes_max:
+        return None
+    counter = find_counter(data, change, operation)
+    if counter is None:
+        return None
+    record, new_dot = counter.whole.record, partial(identity.next_dot, partition)
+    dot = identity.next_dot(partition, record.history.vector.get(identity.actor, 0))
+    write = new_tuple(
+        Value, (dot.actor, dot.counter, _value_stamp(operation, 0), operation, payload)
+    )
+    confirmed, shipped = _find_confirmed(state, table, key, record, dot)
+    forgotten_up_to = identity.forgotten_up_to(partition)
+    after, patch, history, stamp = counter.add(
+        write, new_dot, state.window, forgotten_up_to, confirmed=confirmed, shipped=shipped
+    )
+    seen = new_tuple(
+        CausalContext, (EMPTY.with_lone_dot(dot.actor, dot.counter), stamp, (operation,))
+    )
+    gaps_max = max(map(len, history.gaps.values())) if history.gaps else 0
+    built = BuiltRecord(after, encode_context(key, seen), stamp, gaps_max, data[:DIGEST_BYTES])
+    built.patch, built.counted = patch, history.vector[dot.actor]
+    state.confirmations.track(key, confirmed, built.counted)
+    return built
+
+
+def _find_confirmed(
+    state: CoordinatorState, table: TableConfig, key: ItemKey, record: Record, new: Dot
+) -> tuple[int, int]:
+    """Return up to which dot counters this node's increments are confirmed, and shipped."""
+    confirmed = state.confirmations.confirmed_up_to(key, record, new)
+    remote = table.placement - table.serving
+    return confirmed, max(confirmed, state.confirmations.shipped_up_to(key, remote))
+
+
 def _load_record(
     state: CoordinatorState, key: ItemKey, data: bytes | None, context: bytes | None
 ) -> tuple[Record, CausalContext]:
@@ -463,9 +516,7 @@ def _apply_put(
             expiry = expiry._replace(marked_until_ms=finite.until_ms)
         new_dot = partial(identity.next_dot, partition)
         if increments := any(map(is_counter_change, changes)):
-            confirmed = state.confirmations.confirmed_up_to(key, record, Dot(actor, counter))
-            remote = table.placement - table.serving
-            shipped = max(confirmed, state.confirmations.shipped_up_to(key, remote))
+            confirmed, shipped = _find_confirmed(state, table, key, record, Dot(actor, counter))
         after = _apply_document_put(
             record,
             seen,
