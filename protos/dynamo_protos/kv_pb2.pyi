@@ -1214,6 +1214,143 @@ class BatchPutResult(_message.Message):
 Global___BatchPutResult: _TypeAlias = BatchPutResult  # noqa: Y015
 
 @_typing.final
+class BatchDeleteRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TABLE_FIELD_NUMBER: _builtins.int
+    ITEMS_FIELD_NUMBER: _builtins.int
+    W_FIELD_NUMBER: _builtins.int
+    STRICT_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
+    table: _builtins.str
+    """The table's name."""
+    w: _builtins.int
+    """As in DeleteRequest, for each item."""
+    strict: _builtins.bool
+    """As in PutRequest."""
+    session: _builtins.bytes
+    """As in GetRequest."""
+    @_builtins.property
+    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchDeleteItem]:
+        """The items to delete."""
+
+    def __init__(
+        self,
+        *,
+        table: _builtins.str = ...,
+        items: _abc.Iterable[Global___BatchDeleteItem] | None = ...,
+        w: _builtins.int | None = ...,
+        strict: _builtins.bool = ...,
+        session: _builtins.bytes | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "session", b"session", "w", b"w"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "items", b"items", "session", b"session", "strict", b"strict", "table", b"table", "w", b"w"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
+    _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
+    _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
+    _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__w) -> _WhichOneofReturnType__w | None: ...
+
+Global___BatchDeleteRequest: _TypeAlias = BatchDeleteRequest  # noqa: Y015
+
+@_typing.final
+class BatchDeleteItem(_message.Message):
+    """One item of a BatchDelete; the fields are those of DeleteRequest."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    SORT_KEY_FIELD_NUMBER: _builtins.int
+    CONTEXT_FIELD_NUMBER: _builtins.int
+    OPERATION_ID_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
+    """The partition key, at least one byte."""
+    sort_key: _builtins.bytes
+    """The sort key; may be empty."""
+    context: _builtins.bytes
+    """Covers the values to delete. Empty: the current ones."""
+    operation_id: _builtins.str
+    """As in DeleteRequest."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.bytes = ...,
+        sort_key: _builtins.bytes = ...,
+        context: _builtins.bytes = ...,
+        operation_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "key", b"key", "operation_id", b"operation_id", "sort_key", b"sort_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BatchDeleteItem: _TypeAlias = BatchDeleteItem  # noqa: Y015
+
+@_typing.final
+class BatchDeleteResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESULTS_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
+    session: _builtins.bytes
+    """As in GetResponse."""
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchDeleteResult]:
+        """In the order of the request."""
+
+    def __init__(
+        self,
+        *,
+        results: _abc.Iterable[Global___BatchDeleteResult] | None = ...,
+        session: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results", "session", b"session"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BatchDeleteResponse: _TypeAlias = BatchDeleteResponse  # noqa: Y015
+
+@_typing.final
+class BatchDeleteResult(_message.Message):
+    """The result for one item of a BatchDelete."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DELETED_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def deleted(self) -> Global___DeleteResponse:
+        """The response, as for Delete."""
+
+    @_builtins.property
+    def failure(self) -> Global___FailureInfo:
+        """Why it was not acknowledged; `outcome` says whether it may be applied."""
+
+    def __init__(
+        self,
+        *,
+        deleted: Global___DeleteResponse | None = ...,
+        failure: Global___FailureInfo | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "failure", b"failure", "result", b"result"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "failure", b"failure", "result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_result: _TypeAlias = _typing.Literal["deleted", "failure"]  # noqa: Y015
+    _WhichOneofArgType_result: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_result) -> _WhichOneofReturnType_result | None: ...
+
+Global___BatchDeleteResult: _TypeAlias = BatchDeleteResult  # noqa: Y015
+
+@_typing.final
 class TouchRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

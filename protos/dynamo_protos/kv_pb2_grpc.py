@@ -79,6 +79,11 @@ class KVStub(object):
                 request_serializer=dynamo__protos_dot_kv__pb2.BatchPutRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_kv__pb2.BatchPutResponse.FromString,
                 _registered_method=True)
+        self.BatchDelete = channel.unary_unary(
+                '/dynamo.v1.KV/BatchDelete',
+                request_serializer=dynamo__protos_dot_kv__pb2.BatchDeleteRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_kv__pb2.BatchDeleteResponse.FromString,
+                _registered_method=True)
         self.Touch = channel.unary_unary(
                 '/dynamo.v1.KV/Touch',
                 request_serializer=dynamo__protos_dot_kv__pb2.TouchRequest.SerializeToString,
@@ -170,6 +175,14 @@ class KVServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def BatchDelete(self, request, context):
+        """Deletes up to 1,000 items of one table, each like a Delete and with its own result. A batch
+        that names an item twice is rejected. For a strong table, call StrongKV.BatchPut without values.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Touch(self, request, context):
         """Extends an item's TTL without rewriting it. It never shortens a TTL or restores an expired
         value. After an error the outcome is unknown, and a retry is safe.
@@ -232,6 +245,11 @@ def add_KVServicer_to_server(servicer, server):
                     servicer.BatchPut,
                     request_deserializer=dynamo__protos_dot_kv__pb2.BatchPutRequest.FromString,
                     response_serializer=dynamo__protos_dot_kv__pb2.BatchPutResponse.SerializeToString,
+            ),
+            'BatchDelete': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchDelete,
+                    request_deserializer=dynamo__protos_dot_kv__pb2.BatchDeleteRequest.FromString,
+                    response_serializer=dynamo__protos_dot_kv__pb2.BatchDeleteResponse.SerializeToString,
             ),
             'Touch': grpc.unary_unary_rpc_method_handler(
                     servicer.Touch,
@@ -487,6 +505,33 @@ class KV(object):
             '/dynamo.v1.KV/BatchPut',
             dynamo__protos_dot_kv__pb2.BatchPutRequest.SerializeToString,
             dynamo__protos_dot_kv__pb2.BatchPutResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BatchDelete(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynamo.v1.KV/BatchDelete',
+            dynamo__protos_dot_kv__pb2.BatchDeleteRequest.SerializeToString,
+            dynamo__protos_dot_kv__pb2.BatchDeleteResponse.FromString,
             options,
             channel_credentials,
             insecure,

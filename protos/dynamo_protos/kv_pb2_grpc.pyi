@@ -75,6 +75,10 @@ class KVStub:
     """Writes up to 1,000 items and 16 MiB to one table. Each write succeeds or fails independently. A
     batch that names an item twice is rejected.
     """
+    BatchDelete: _grpc.UnaryUnaryMultiCallable[_kv_pb2.BatchDeleteRequest, _kv_pb2.BatchDeleteResponse]
+    """Deletes up to 1,000 items of one table, each like a Delete and with its own result. A batch
+    that names an item twice is rejected. For a strong table, call StrongKV.BatchPut without values.
+    """
     Touch: _grpc.UnaryUnaryMultiCallable[_kv_pb2.TouchRequest, _kv_pb2.TouchResponse]
     """Extends an item's TTL without rewriting it. It never shortens a TTL or restores an expired
     value. After an error the outcome is unknown, and a retry is safe.
@@ -122,6 +126,10 @@ class KVAsyncStub(KVStub):
     BatchPut: _aio.UnaryUnaryMultiCallable[_kv_pb2.BatchPutRequest, _kv_pb2.BatchPutResponse]  # type: ignore[assignment]
     """Writes up to 1,000 items and 16 MiB to one table. Each write succeeds or fails independently. A
     batch that names an item twice is rejected.
+    """
+    BatchDelete: _aio.UnaryUnaryMultiCallable[_kv_pb2.BatchDeleteRequest, _kv_pb2.BatchDeleteResponse]  # type: ignore[assignment]
+    """Deletes up to 1,000 items of one table, each like a Delete and with its own result. A batch
+    that names an item twice is rejected. For a strong table, call StrongKV.BatchPut without values.
     """
     Touch: _aio.UnaryUnaryMultiCallable[_kv_pb2.TouchRequest, _kv_pb2.TouchResponse]  # type: ignore[assignment]
     """Extends an item's TTL without rewriting it. It never shortens a TTL or restores an expired
@@ -221,6 +229,16 @@ class KVServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_kv_pb2.BatchPutResponse, _abc.Awaitable[_kv_pb2.BatchPutResponse]]:
         """Writes up to 1,000 items and 16 MiB to one table. Each write succeeds or fails independently. A
         batch that names an item twice is rejected.
+        """
+
+    @_abc_1.abstractmethod
+    def BatchDelete(
+        self,
+        request: _kv_pb2.BatchDeleteRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.BatchDeleteResponse, _abc.Awaitable[_kv_pb2.BatchDeleteResponse]]:
+        """Deletes up to 1,000 items of one table, each like a Delete and with its own result. A batch
+        that names an item twice is rejected. For a strong table, call StrongKV.BatchPut without values.
         """
 
     @_abc_1.abstractmethod

@@ -37,6 +37,7 @@ NEEDS = {
     "dynamo.v1.KV.Watch": "read",
     "dynamo.v1.KV.Put": "write",
     "dynamo.v1.KV.BatchPut": "write",
+    "dynamo.v1.KV.BatchDelete": "write",
     "dynamo.v1.KV.Delete": "write",
     "dynamo.v1.KV.Change": "write",
     "dynamo.v1.KV.Touch": "write",

@@ -1,4 +1,4 @@
-"""BatchGet and BatchPut over gRPC, on a real kernel."""
+"""BatchGet, BatchPut and BatchDelete over gRPC, on a real kernel."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -40,6 +40,24 @@ async def test_many_items_are_written_and_read(kv: Any) -> None:
     again = kv_pb2.BatchWrite(key=keys[0], value=b"new", context=message.results[0].written.context)
     await kv.BatchPut(puts(again))
     assert [*(await kv.Get(kv_pb2.GetRequest(table="cart", key=keys[0]))).values] == [b"new"]
+
+
+async def test_many_items_are_deleted_once(kv: Any) -> None:
+    keys = [b"key-%d" % number for number in range(70)]
+    writes = puts(*(kv_pb2.BatchWrite(key=key, value=key) for key in keys))
+    await kv.BatchPut(writes)
+    items = [kv_pb2.BatchDeleteItem(key=key) for key in (*keys, b"missing")]
+    items[0].context, items[1].operation_id = b"invalid", "once"
+    request = kv_pb2.BatchDeleteRequest(table="cart", items=items, session=b"")
+    for kept in keys[:1], keys[:2]:
+        response = await kv.BatchDelete(request)
+        outcomes = [result.WhichOneof("result") for result in response.results]
+        assert (outcomes, bool(response.session)) == (["failure", *["deleted"] * 70], True)
+        found = (await kv.BatchGet(gets(*keys))).results
+        assert [result.item.values[0] for result in found if result.item.values] == kept
+        await kv.BatchPut(writes)
+    with pytest.raises(grpc.aio.AioRpcError, match="twice"):
+        await kv.BatchDelete(kv_pb2.BatchDeleteRequest(table="cart", items=items * 2))
 
 
 async def test_an_item_fails_alone(kv: Any) -> None:

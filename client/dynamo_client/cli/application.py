@@ -10,7 +10,17 @@ from dynamo_client.cli.runner import GlobalOptions
 from dynamo_client.cli.usage import RootGroup
 
 SECTIONS = {
-    "Items": ("get", "put", "delete", "touch", "increment", "batch-get", "batch-put", "outcome"),
+    "Items": (
+        "get",
+        "put",
+        "delete",
+        "touch",
+        "increment",
+        "batch-get",
+        "batch-put",
+        "batch-delete",
+        "outcome",
+    ),
     "Queries and change streams": ("query", "scan", "watch", "groups"),
     "CRDTs": ("count", "add", "remove", "field"),
     "Tables and backups": ("table", "export", "import", "snapshot", "backup", "restore"),

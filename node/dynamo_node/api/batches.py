@@ -45,6 +45,9 @@ from dynamo_node.api.service import (
 IN_FLIGHT_MAX = 1024
 """Batch items in flight; more wait. The node limits each client's items, and all API callers
 together are one client."""
+DELETE_SLOTS = 16
+"""The items that one delete counts as, since it may read a large value first. Raising it slows a
+batch of deletes; lowering it lets one delay other requests more."""
 
 
 class ResponseBudget:
@@ -115,10 +118,7 @@ class BatchService:
         self, table_name: str, writes: Sequence[ItemWrite], options: WriteOptions, timeout_ms: int
     ) -> list[WriteReceipt | DynamoError]:
         """Return a result for each write."""
-        is_repeatable = any(write.operation_id for write in writes)
-        table = self._api.find_writable_table(table_name, is_repeatable=is_repeatable)
-        w = encode_quorum("w", options.w, table)
-        check_writes([((write.key, write.sort_key), write.payload) for write in writes])
+        table, w = self._check_batch(table_name, writes, options)
         if table.conflict_rule == "crdt":
             raise InvalidRequest(
                 f"{table.name} has documents, which a batch cannot write; use Change"
@@ -160,6 +160,38 @@ class BatchService:
         if too_old:
             await asyncio.gather(*map(put_alone, too_old))
         return [results[index] for index in range(len(writes))]
+
+    async def delete(
+        self, table_name: str, writes: Sequence[ItemWrite], options: WriteOptions, timeout_ms: int
+    ) -> list[WriteReceipt | DynamoError]:
+        """Return a result for each delete.
+
+        They run as single deletes. One without a context has a keyed id, whose lookup keeps it out
+        of a replication group anyway.
+        """
+        self._check_batch(table_name, writes, options)
+        left_ms = start_countdown(timeout_ms)
+        turns = asyncio.Semaphore(IN_FLIGHT_MAX // DELETE_SLOTS)  # other batches may queue between
+
+        async def delete_one(write: ItemWrite) -> WriteReceipt | DynamoError:
+            delete = partial(self._api.put, table_name, write, options)
+            try:
+                async with turns:
+                    return await self._slots.run(DELETE_SLOTS, delete, left_ms)
+            except DynamoError as error:
+                return error
+
+        return await asyncio.gather(*map(delete_one, writes))
+
+    def _check_batch(
+        self, table_name: str, writes: Sequence[ItemWrite], options: WriteOptions
+    ) -> tuple[TableConfig, int]:
+        """Return the table and the encoded W. Raises InvalidRequest."""
+        is_repeatable = any(write.operation_id for write in writes)
+        table = self._api.find_writable_table(table_name, is_repeatable=is_repeatable)
+        w = encode_quorum("w", options.w, table)
+        check_writes([((write.key, write.sort_key), write.payload) for write in writes])
+        return table, w
 
     async def _send_all(
         self, batch: BatchGet | BatchPut, sizes: list[int], left_ms: Callable[[], int]

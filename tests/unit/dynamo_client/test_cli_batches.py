@@ -1,4 +1,4 @@
-"""`dynamo batch-put` and `batch-get`."""
+"""`dynamo batch-put`, `batch-get` and `batch-delete`."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -37,6 +37,18 @@ def test_lines_are_written_and_read(dynamo: Dynamo) -> None:
         assert (result.exit_code, result.stdout) == (0, "2 applied\n")
     result = dynamo("batch-get", "cart", "a", "b")
     assert (result.exit_code, result.stdout) == (0, "a: [1]\nb: two\n")
+
+
+@pytest.mark.parametrize("table", ["cart", "ledger"])
+def test_keys_and_lines_are_deleted(dynamo: Dynamo, table: str) -> None:
+    items = [{"key": "gone", "sort_key": sort_key} for sort_key in ("", "a", "kept")]
+    dynamo("batch-put", table, input=lines(*(item | {"value": 1} for item in items)))
+    assert dynamo("batch-delete", table, "gone", "none").stdout == "2 applied\n"
+    assert dynamo("batch-delete", table, input=lines(items[1])).stdout == "1 applied\n"
+    refused = dynamo("batch-delete", table, input=lines(items[2], {"key": "k", "if_version": 1}))
+    assert (refused.exit_code, "line 2" in refused.stderr) == (2, True)
+    (left,) = dynamo("query", table, "gone").stdout.splitlines()
+    assert "kept" in left
 
 
 def test_input_may_repeat_a_key(dynamo: Dynamo) -> None:

@@ -24,6 +24,7 @@ def test_internal_tables_are_refused_and_a_limit_on_a_reused_name_is_shown() -> 
             "put tx.orders k 2",
             "delete tx-catalog orders/",
             "batch-put tx.orders",
+            "batch-delete tx.orders k",
             "import tx.orders -",
             "table alter tx.orders ttl=1h",
             "table drop tx-catalog --yes",

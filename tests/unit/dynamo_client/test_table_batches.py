@@ -68,6 +68,18 @@ async def db(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
         yield db
 
 
+async def test_a_batch_at_r_1_reads_one_owner_unless_the_client_has_just_written(
+    cluster: FakeCluster, db: Database
+) -> None:
+    await linked(db)
+    catalog = db.table("catalog")
+    await catalog.batch_get(KEYS)
+    assert len(cluster.requests(REPLICA_GETS)) == 1
+    await catalog.batch_put([(key, 1) for key in KEYS], w=1)
+    assert values([*await catalog.batch_get(KEYS)]) == [1] * len(KEYS)
+    assert len(cluster.requests(REPLICA_GETS)) == 4
+
+
 def values(found: list[object]) -> list[object]:
     """The one value of each item."""
     assert all(isinstance(item, Item) for item in found), found

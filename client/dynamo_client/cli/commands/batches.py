@@ -1,4 +1,4 @@
-"""`dynamo batch-get` and `batch-put`, which reads JSON Lines.
+"""`dynamo batch-get`, `batch-delete` and `batch-put`, which reads JSON Lines.
 
     {"key": "alice", "value": ["apples"], "sort_key": "", "context": "AZQBgaxu…", "ttl": "30d"}
 
@@ -86,6 +86,36 @@ def batch_put(
         return await _put_transactional(db, table, model, [*_read_batches(copy, is_exact=True)])
 
     run(context, action, is_write=True)
+
+
+@app.command("batch-delete", cls=NumericArgumentsCommand)
+def batch_delete(
+    context: typer.Context,
+    table: TableName,
+    keys: Annotated[
+        list[str] | None, typer.Argument(metavar="KEY", help="Partition keys, as text.")
+    ] = None,
+    strict: Strict = False,
+) -> None:
+    """Delete many items.
+
+    Without a KEY, each line of stdin is JSON, such as {"key": "alice"}, optionally with sort_key.
+    """
+    with exit_on_error(context):
+        items = [(key, "") for key in keys] if keys else _read_keys(open_stdin('lines {"key": …}'))
+    run(context, lambda db: _delete_all(db, table, items, strict), is_write=True)
+
+
+async def _delete_all(
+    db: Database, table: str, items: list[tuple[str, str]], strict: bool
+) -> CommandResult:
+    if (model := await find_model(db, table)) is None:
+        results: Sequence[Any] = await _open_table(db, table, strict).batch_delete(items)
+    else:
+        stored = [model.parse_keys(*item) for item in items]
+        results = await db.transactions.table(model.info).batch_delete(stored)
+    writes = [Write(key, None, sort_key=sort_key) for key, sort_key in items]
+    return _report_writes(table, [*zip(writes, results, strict=True)])
 
 
 async def _get_all(db: Database, table: str, keys: list[str], strict: bool) -> CommandResult:
@@ -237,6 +267,24 @@ def _read_writes(stream: IO[bytes], is_exact: bool) -> Iterator[tuple[Write, int
                 yield write, size
     except InputError as error:
         raise InvalidRequest(str(error)) from None
+
+
+def _read_keys(stream: IO[bytes]) -> list[tuple[str, str]]:
+    """Return each record's key and sort key. Raises InvalidRequest."""
+    items: list[tuple[str, str]] = []
+    try:
+        with open_source(stream) as source:
+            for number, raw in read_records(source, ("key",)):
+                record = respell_fields(raw, FIELDS)
+                if record.keys() - {"sort_key"} != {"key"}:
+                    raise InvalidRequest(
+                        f"line {number}: expected key, and optionally sort_key; "
+                        f"found {', '.join(record)}"
+                    )
+                items.append((_parse_text_key(record, "key"), _parse_text_key(record, "sort_key")))
+    except InputError as error:
+        raise InvalidRequest(str(error)) from None
+    return items
 
 
 def _parse_write(record: Record) -> Write:

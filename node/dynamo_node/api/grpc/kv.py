@@ -120,6 +120,27 @@ class KvServicer(kv_pb2_grpc.KVServicer):
                 response.results.add(written=kv_pb2.PutResponse(**result._asdict()))
         return response
 
+    @unary(is_write=True)
+    async def BatchDelete(
+        self, request: kv_pb2.BatchDeleteRequest, timeout_ms: int
+    ) -> kv_pb2.BatchDeleteResponse:
+        """Delete many items, each with its own result."""
+        options = WriteOptions(
+            get_optional(request, "w"), request.strict, _parse_session(self.api, request)
+        )
+        writes = [
+            ItemWrite(item.key, item.sort_key, None, item.context, item.operation_id)
+            for item in request.items
+        ]
+        results = await self.batches.delete(request.table, writes, options, timeout_ms)
+        response = kv_pb2.BatchDeleteResponse(session=_render_session(options))
+        for result in results:
+            if isinstance(result, DynamoError):
+                response.results.add(failure=render_failure(result, operation_id=""))
+            else:
+                response.results.add(deleted=kv_pb2.DeleteResponse(**result._asdict()))
+        return response
+
     @streaming
     async def Query(
         self, request: kv_pb2.QueryRequest, timeout_ms: int

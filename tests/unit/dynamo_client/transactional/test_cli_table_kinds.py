@@ -417,3 +417,5 @@ def test_batches_of_a_dynamodb_table_keep_exact_numbers(site: Site) -> None:
     (found,) = site.json(f"batch-get {name} 7")["results"]
     assert found["values"] == [site.json(f"get {name} 7")["value"]]
     assert site.run(f"batch-get {name} 7").stdout == "7: " + site.run(f"get {name} 7").stdout
+    assert site.run(f"batch-delete {name} 7 8").stdout == "2 applied\n"
+    site.run(f"get {name} 7", status=3)
