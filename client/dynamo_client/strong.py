@@ -162,6 +162,9 @@ class StrongWrite(NamedTuple, Generic[V]):
     ttl: Any = None
 
 
+_WRITE_DEFAULTS = tuple(StrongWrite(None, None))
+
+
 class Conflict(PreconditionFailed):
     """A conditional write found another version and changed nothing. `item` is the current one."""
 
@@ -581,7 +584,8 @@ class StrongTable(Generic[V, MaybeV]):
             place = operations.place(self._id, key, sort_key)
             payload = encode_value(self.codec, value)
             operations.check(place, payload)
-            fields = place, _expected_version(False, if_version), payload, _encode_ttl(ttl)
+            ttl_ms = puts[-1].ttl_ms if ttls and ttl is ttls[-1] else _encode_ttl(ttl)
+            fields = place, _expected_version(False, if_version), payload, ttl_ms
             check_size(size := size + len(payload))
             if (item := (place.key, place.sort_key)) in items:
                 raise InvalidRequest(f"item {item!r} appears twice in the batch; keep one write")
@@ -1116,7 +1120,7 @@ def _encode_ttl(ttl: object) -> int:
 def _as_write(fields: object) -> StrongWrite:
     if not isinstance(fields, tuple) or not 2 <= len(fields) <= 5:
         raise InvalidRequest("each write must be (key, value[, if_version[, sort key[, ttl]]])")
-    return StrongWrite(*fields)
+    return new_tuple(StrongWrite, fields + _WRITE_DEFAULTS[len(fields) :])
 
 
 def _expected_version(if_absent: bool, if_version: int | None) -> int:

@@ -69,7 +69,7 @@ from dynamo.protocol import PROTOCOL_10
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot, hash_ballot
 from dynamo.strong.chain import build_link
-from dynamo.strong.gc.due_times import find_register_due
+from dynamo.strong.gc.due_times import find_previous_due, find_register_due
 from dynamo.strong.gc.floors import NO_FLOOR, Floor, Floors
 from dynamo.strong.outbox import send_acceptances, send_promises
 from dynamo.strong.promises import Promises
@@ -208,7 +208,7 @@ class AcceptorStore(Component):
 
     def _index_write(self, key: ItemKey, before: bytes, after: bytes) -> None:
         if (due := find_register_due(after)) is not None:
-            previous = find_register_due(before) if before else None
+            previous = find_previous_due(before, due) if before else None
             self._store.due_index.record_write(key, previous, due)
 
     def _read(self, key: ItemKey) -> Acceptor | None:

@@ -58,7 +58,7 @@ def merged_page(
     """Merge the part of the range that all responses cover. Raises CorruptData."""
     upto = _find_page_end(answers, reverse=reverse)
     first = answers[0][1]
-    if all(answer == first for _, answer in answers):
+    if len(answers) == 1 or all(answer == first for _, answer in answers):
         decode = decode_record if rule == "crdt" else decode_for_reading
         return Page([(key, decode(data)) for key, data in first.items], upto, [])
     held: dict[ItemKey, dict[NodeId, bytes]] = {}

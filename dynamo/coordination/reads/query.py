@@ -408,6 +408,7 @@ class QueryCoordinator(Component):
 
     def _close(self, id: int, now_ms: float) -> None:
         query, load = self._open.pop(id), self._state.load
+        self._timers.skip_to(self._open)  # A needless wake-up would poll every component.
         self._state.admission.leave(query.source)
         after, until, _ = query.key_range
         if load.time(QUERY_OPERATION, after, query.started_ms, now_ms):

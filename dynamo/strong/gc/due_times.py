@@ -23,6 +23,22 @@ def find_register_due(value: bytes) -> Due | None:
     return stage, max(register.expires_ms, register.newest_stamp >> LOGICAL_BITS)
 
 
+def find_previous_due(value: bytes, due: Due) -> Due | None:
+    """Like `find_register_due`, for a value that one with `due` replaces.
+
+    A tombstone is costly to decode, and is rarely in the stage of an expiring value. None is always
+    safe, since it only adds an entry.
+    """
+    if due[0] != EXPIRING_REGISTER:
+        return find_register_due(value)
+    try:
+        stored = unpack_value(value)
+    except UNPACK_ERRORS:
+        return None
+    is_expiring = stored.payload is not None and stored.expires_ms
+    return (EXPIRING_REGISTER, stored.expires_ms) if is_expiring else None
+
+
 def find_acceptor_due(data: bytes | None) -> Due | None:
     """The same for an acceptor's stored state."""
     try:

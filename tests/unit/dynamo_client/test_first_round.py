@@ -25,6 +25,7 @@ from dynamo.messages.kv import (
     REPLICA_REFUSED,
 )
 from dynamo.messages.membership import NEW_EPOCH
+from dynamo.messages.query import QUERY
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTES
 from dynamo.messages.strong import STRONG_PUT
 from dynamo.util.build import BUILD
@@ -177,6 +178,39 @@ def test_a_first_round_sends_what_the_state_machine_sends(
         run_until_short(counts, lambda: [cluster.do(take_messages), request(table)])
         cluster.do(take_messages)
     assert len(sent & expected) >= (1 if is_write else 2)
+
+
+@pytest.mark.slow
+def test_a_page_ends_in_its_first_round_or_is_continued(
+    cluster: ClusterThread, counts: Counter[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dynamo_client._cluster.connections.SHORT_LIVED_S", 0.0)
+    written = [("k", 1, None, ""), ("k", 2, None, "k\0\1"), ("k", 3, None, "s")]
+
+    def query() -> None:
+        entries = table.query("k")
+        assert [
+            (at.key.decode(), at.value, None, at.sort_key.decode()) for at in entries
+        ] == written
+        assert entries.cursor is None
+
+    def arm(fault: Any, nodes: FakeCluster) -> None:
+        def fail_once(*arguments: Any) -> None:
+            for node in nodes.nodes.values():
+                node.clear()
+            fault(*arguments)
+
+        for node in nodes.nodes.values():
+            node.rule(QUERY, fail_once)
+
+    with connect(cluster.seeds) as db:
+        table = db.table("cart")
+        table.batch_put(written)
+        for fault in WRITE_FAULTS:
+            run_until_short(counts, query)
+            cluster.do(partial(arm, fault))
+            query()
+        db.wait(partial(assert_no_slot_is_held, db._database._router))
 
 
 def test_a_get_without_a_coroutine_equals_one_with_it(
