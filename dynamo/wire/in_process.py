@@ -38,11 +38,11 @@ class Attachment(NamedTuple):
     """One connection's way to the node."""
 
     open_socket: SocketSource
-    find_reader: Callable[[], LocalReader | None]
-    """Returns None unless the node is running in this process."""
+    find_reader: Callable[[], LocalReader | None] | None = None
+    """For a node in this process. It returns None unless the node is running."""
     is_shared: bool = False
-    """Whether another process takes over when the node ends. Dials raise ConnectionError until
-    then, and another OSError for a lasting problem."""
+    """Whether a new node takes over when this one ends. Dials raise ConnectionError until then,
+    and another OSError for a lasting problem."""
 
 
 class InProcessNode(ABC):

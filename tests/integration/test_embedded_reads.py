@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
+from threading import Event
 from types import FrameType
 
 import pytest
@@ -25,7 +26,7 @@ from dynamo_client import (
     sync,
 )
 from dynamo_node import Embedded
-from dynamo_node.embedded import reader, sharing, store
+from dynamo_node.embedded import exclusive, reader
 from dynamo_node.embedded.node_thread import NodeThread
 from dynamo_node.runtime.node import Node
 
@@ -33,7 +34,7 @@ pytestmark = pytest.mark.slow
 
 
 def find_thread(directory: Path) -> NodeThread:
-    return (store._REGISTRY._latest | sharing._PROCESS.nodes)[directory]
+    return exclusive._REGISTRY._latest[directory]
 
 
 def find_node(directory: Path) -> Node:
@@ -44,8 +45,17 @@ def find_node(directory: Path) -> Node:
 
 @contextmanager
 def pause_node(directory: Path) -> Iterator[None]:
-    with find_thread(directory)._turn:
+    def block() -> None:
+        paused.set()
+        resumed.wait()
+
+    paused, resumed = Event(), Event()
+    find_thread(directory)._loop.call_soon_threadsafe(block)
+    try:
+        assert paused.wait(60)
         yield
+    finally:
+        resumed.set()
 
 
 @pytest.fixture
@@ -54,10 +64,9 @@ def db(tmp_path: Path) -> Iterator[sync.Database]:
         yield opened
 
 
-@pytest.mark.parametrize("shared", [False, True])
-def test_every_kind_is_read_without_the_node(shared: bool, tmp_path: Path) -> None:
+def test_every_kind_is_read_without_the_node(tmp_path: Path) -> None:
     for is_new in (True, False):  # from the memtable, and from the table
-        with sync.Client(Embedded(tmp_path, shared=shared)) as db:
+        with sync.Client(Embedded(tmp_path)) as db:
             cart, ledger, documents = db.table("cart"), db.strong("ledger"), db.table("document")
             if is_new:
                 cart.put("k", 1)

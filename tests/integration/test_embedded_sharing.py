@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import logging
 import os
 import re
+import resource
 import shutil
 import signal
 import stat
@@ -11,23 +13,23 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
+import structlog
 import uvloop
 from typer.testing import CliRunner
-from web_server import find_holder, process_group, read_log, wait_for
+from web_server import find_holder, is_running, kill_holder, process_group, read_log, wait_for
 
 from dynamo.errors import StorageFailed
-from dynamo.storage.files import OsFiles
 from dynamo_client import InvalidRequest, Unavailable, connect, sync
 from dynamo_client.cli import app
 from dynamo_node import DirectoryInUse, Embedded
-from dynamo_node.embedded import listener, sharing
-from dynamo_node.embedded.directory import SOCKET
+from dynamo_node.embedded.shared import attachment, connection, sockets
+from dynamo_node.embedded.shared.sockets import CONTROL_SOCKET, SOCKET
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.integration]
 
 PRELUDE = """
 import os, signal, sys, threading
@@ -83,6 +85,21 @@ for generation in range(6):
     ledger.update("forks", lambda count: count + 1)
 print("ready", ledger.get("forks").value, flush=True)
 """
+UNUSUAL_HOST = """
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+sys.executable = "/usr/bin/uwsgi"
+reading, writing = os.pipe2(os.O_NONBLOCK)  # inheritable
+ledger.put("k", 1)
+os.close(writing)
+assert os.read(reading, 1) == b""
+assert "dynamo_node.runtime.node" not in sys.modules
+try:
+    os.wait()
+except ChildProcessError:
+    print("ready", flush=True)
+sys.stdin.read()
+"""
 DAEMON = """
 ledger.put("k", 1)
 parent = os.getpid()
@@ -91,10 +108,7 @@ if os.fork():
 os.closerange(3, 1000)
 while os.getppid() == parent:
     threading.Event().wait(0.01)
-try:
-    ledger.get("k")
-except sync.DynamoError as error:
-    print(f"{error}; ready", flush=True)
+print(ledger.get("k").value, "is ready", flush=True)
 sys.stdin.read()
 """
 
@@ -110,8 +124,7 @@ def share(directory: Path) -> Embedded:
     return Embedded(directory / "data", shared=True)
 
 
-@pytest.mark.integration
-def test_no_call_fails_or_is_repeated_while_holders_are_killed(tmp_path: Path) -> None:
+def test_no_call_fails_or_is_repeated_while_nodes_and_workers_are_killed(tmp_path: Path) -> None:
     def list_counted() -> list[tuple[str, str]]:
         return re.findall(r"counted (\d+) (\d+)\n", read_log(tmp_path))
 
@@ -121,8 +134,10 @@ def test_no_call_fails_or_is_repeated_while_holders_are_killed(tmp_path: Path) -
 
     with running(WORKERS, tmp_path) as parent:
         wait_for_workers(7)
-        for survivors in range(7, 1, -1):  # The parent is the first holder.
-            os.kill(find_holder(tmp_path / "data", parent), signal.SIGKILL)
+        victims = [parent.pid, *{int(pid) for pid, _ in list_counted()}]
+        for survivors, victim in zip(range(7, 1, -1), victims, strict=False):
+            os.kill(victim, signal.SIGKILL)
+            kill_holder(tmp_path / "data")
             wait_for_workers(survivors)
     with sync.connect(share(tmp_path)) as db:
         counts, counted = db.strong("ledger").get("counts").value, list_counted()
@@ -131,21 +146,27 @@ def test_no_call_fails_or_is_repeated_while_holders_are_killed(tmp_path: Path) -
     assert set(unreported) <= {0, 1}, "a killed worker has at most one update in flight"
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("ending", ["db.close()", "sys.exit()", "os.kill(os.getpid(), 9)"])
-def test_asyncio_calls_and_a_watch_outlive_the_holder(ending: str, tmp_path: Path) -> None:
+def test_asyncio_calls_and_a_watch_outlive_the_first_client_and_its_node(
+    ending: str, tmp_path: Path
+) -> None:
     async def use(holder: subprocess.Popen[bytes]) -> None:
         async with connect(share(tmp_path)) as db:
             ledger, changes = db.strong("ledger"), db.strong("ledger").watch()
             await changes.begin()
+            node = find_holder(tmp_path / "data")
+            number = signal.SIGKILL if "kill" in ending else signal.SIGTERM
 
             async def count(key: str) -> int:
                 for done in range(1, 10_000):
                     assert await ledger.put(key, done) == done
                     assert holder.stdin is not None
                     holder.stdin.close()
-                    if holder.poll() is not None:
+                    if not is_running(node):
                         break
+                    if holder.poll() is not None:
+                        with suppress(ProcessLookupError):
+                            os.kill(node, number)
                 return done
 
             counts = await asyncio.gather(*map(count, "abcdefgh"))
@@ -158,28 +179,124 @@ def test_asyncio_calls_and_a_watch_outlive_the_holder(ending: str, tmp_path: Pat
     assert read_log(tmp_path) == "ready\n"
 
 
-@pytest.mark.integration
-def test_a_child_takes_over_a_store_that_was_busy_at_the_fork(tmp_path: Path) -> None:
+def test_a_child_continues_with_a_store_that_was_busy_at_the_fork(tmp_path: Path) -> None:
     with running(BUSY_PARENT, tmp_path):
         assert wait_for(lambda: re.findall(r"ready (\d+)\n", read_log(tmp_path))) == ["6"]
 
 
-@pytest.mark.integration
-def test_a_stopped_holder_is_named_and_keeps_the_store(tmp_path: Path) -> None:
-    with running(HOLDER, tmp_path) as holder, sync.connect(share(tmp_path)) as db:
-        ledger = db.strong("ledger")
+def test_a_stopped_node_is_named_and_keeps_the_store(tmp_path: Path) -> None:
+    with sync.connect(share(tmp_path)) as db:
+        ledger, node = db.strong("ledger"), find_holder(tmp_path / "data")
+        ledger.put("k", 1)
 
         def is_named() -> bool:
             with pytest.raises(Unavailable) as failed:
-                ledger.get("holder", timeout_ms=300)
-            return f"process {holder.pid} runs {tmp_path}/data but is stopped" in str(failed.value)
+                ledger.get("k", timeout_ms=300)
+            return f"process {node} runs {tmp_path}/data but is stopped" in str(failed.value)
 
-        holder.send_signal(signal.SIGSTOP)
-        os.waitpid(holder.pid, os.WUNTRACED)
-        wait_for(is_named)
-        holder.send_signal(signal.SIGCONT)
-        assert ledger.get("holder").value == "was here"
-        assert find_holder(tmp_path / "data", holder) == holder.pid
+        os.kill(node, signal.SIGSTOP)
+        try:
+            wait_for(lambda: ") T" in Path(f"/proc/{node}/stat").read_text())
+            wait_for(is_named)
+        finally:
+            os.kill(node, signal.SIGCONT)
+        assert ledger.get("k").value == 1
+        assert find_holder(tmp_path / "data") == node
+
+
+def test_the_node_is_independent_of_the_process_that_started_it(tmp_path: Path) -> None:
+    with running(UNUSUAL_HOST, tmp_path) as first:
+        node = find_holder(tmp_path / "data")
+        os.killpg(first.pid, signal.SIGSTOP)
+        os.waitpid(first.pid, os.WUNTRACED)
+        with sync.connect(share(tmp_path)) as db:
+            assert db.strong("ledger").put("k", 2) == 2
+            os.killpg(first.pid, signal.SIGKILL)
+            first.wait()
+            assert db.strong("ledger").put("k", 3) == 3
+            assert find_holder(tmp_path / "data") == node
+            libraries = Path(f"/proc/{node}/maps").read_text()
+            assert not re.search("/(grpc|google|aiohttp)/", libraries)
+            kill_holder(tmp_path / "data", signal.SIGTERM)
+            assert db.strong("ledger").put("k", 4) == 4
+
+
+def test_the_node_has_stopped_when_a_program_exits_without_closing(tmp_path: Path) -> None:
+    early = "import atexit; atexit.register(lambda: ledger.put('k', 'at exit'))"
+    command = [sys.executable, "-Werror", "-c", f"{early}{PRELUDE}ledger.get('k')"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=90, check=True)
+    assert not (tmp_path / "data" / SOCKET).exists()
+    assert done.stdout + done.stderr == b""
+    with sync.connect(Embedded(tmp_path / "data")) as db:
+        assert db.strong("ledger").get("k").value == "at exit"
+
+
+def test_the_node_ends_with_a_killed_client_whose_child_lives_on(tmp_path: Path) -> None:
+    program = "ledger.put('k', 1)\nif not os.fork(): print('ready', flush=True)\nsys.stdin.read()"
+    with running(program, tmp_path) as client:
+        node = find_holder(tmp_path / "data")
+        client.kill()
+        client.wait()
+        with sync.connect(Embedded(tmp_path / "data")) as db:
+            assert db.strong("ledger").get("k").value == 1
+        wait_for(lambda: not is_running(node))
+
+
+async def test_opening_races_with_other_openings_and_the_last_close(tmp_path: Path) -> None:
+    async def count(after: asyncio.Event | None, closing: asyncio.Event) -> int:
+        if after is not None:
+            await after.wait()
+        async with connect(share(tmp_path)) as db:
+            version = await db.strong("ledger").put("k", 0)
+            closing.set()
+        return version
+
+    events = [asyncio.Event() for _ in range(5)]
+    together = [count(None, events[0]) for _ in range(3)]
+    versions = await asyncio.gather(*together, *map(count, events, events[1:]))
+    assert sorted(versions) == [*range(1, 8)]
+    assert not (tmp_path / "data" / SOCKET).exists()
+
+
+def test_a_node_ends_with_the_last_client_of_its_installation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with sync.connect(share(tmp_path)) as old:
+        node = find_holder(tmp_path / "data")
+        monkeypatch.setattr(connection, "IDENTITY", b"upgraded\n")
+        with sync.connect(share(tmp_path)) as new:
+            assert new.strong("ledger").put("k", 1) == 1
+            assert find_holder(tmp_path / "data") == node
+            old.close()
+            assert new.strong("ledger").put("k", 2) == 2
+            assert find_holder(tmp_path / "data") != node
+
+
+def test_the_nodes_log_reaches_the_application(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    structlog.reset_defaults()
+    with caplog.at_level(logging.INFO, "dynamo_node"), sync.connect(share(tmp_path)):
+        assert "store opened fresh=True" in caplog.text
+        with structlog.testing.capture_logs() as events:
+            kill_holder(tmp_path / "data")
+            wait_for(lambda: any(each.get("clean") is False for each in events))
+        structlog.reset_defaults()
+    assert any("was killed" in each["event"] for each in events)
+
+
+def test_a_process_that_cannot_start_is_explained(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = share(tmp_path)
+    (tmp_path / "structlog.py").write_text("raise ImportError('half installed')")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(StorageFailed, match="half installed"), sync.connect(store):
+        pass
+    for name in "prefix", "base_prefix", "executable":
+        monkeypatch.setattr(sys, name, str(tmp_path / "server"))
+    with pytest.raises(InvalidRequest, match="needs a Python interpreter"), sync.connect(store):
+        pass
 
 
 @pytest.mark.parametrize("has_proc", [True, False])
@@ -187,13 +304,13 @@ def test_a_long_path_has_a_private_socket(
     has_proc: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not has_proc:
-        monkeypatch.setattr(listener, "DESCRIPTORS", tmp_path / "missing")
+        monkeypatch.setattr(sockets, "DESCRIPTORS", tmp_path / "missing")
     store = share(tmp_path / ("é" * 100) / ("x" * 200))
     with sync.connect(store) as first, sync.connect(store) as second:
         first.table("cart").put("k", 1)
         assert second.table("cart").get("k").value == 1
-        paths = store.directory, store.directory / SOCKET
-        assert [stat.S_IMODE(path.stat().st_mode) for path in paths] == [0o700, 0o600]
+        paths = store.directory, store.directory / SOCKET, store.directory / CONTROL_SOCKET
+        assert [stat.S_IMODE(path.stat().st_mode) for path in paths] == [0o700, 0o600, 0o600]
         monkeypatch.setattr(os, "geteuid", lambda: tmp_path.stat().st_uid + 1)
         with pytest.raises(InvalidRequest, match="another user"), sync.connect(store):
             pass
@@ -201,10 +318,7 @@ def test_a_long_path_has_a_private_socket(
 
 
 @pytest.mark.parametrize("shared", [True, False])
-def test_both_sides_must_share(
-    shared: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sharing, "LISTEN_WAIT_S", 0.05)
+def test_both_sides_must_share(shared: bool, tmp_path: Path) -> None:
     with (
         sync.connect(Embedded(tmp_path, shared=shared)),
         pytest.raises(DirectoryInUse, match="shared=True"),
@@ -224,7 +338,7 @@ def test_a_store_that_cannot_start_raises_its_error_every_time(tmp_path: Path) -
             pass
 
 
-def test_a_takeover_does_not_create_a_deleted_store_again(
+def test_a_restart_does_not_create_a_deleted_store_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def is_explained() -> bool:
@@ -232,7 +346,7 @@ def test_a_takeover_does_not_create_a_deleted_store_again(
             cart.put("k", 1, timeout_ms=100)
         return "was deleted or moved; open" in str(failed.value)
 
-    monkeypatch.setattr(sharing, "RESTART_PAUSE_S", 0)
+    monkeypatch.setattr(attachment, "RESTART_PAUSE_S", 0.01)
     with sync.connect(share(tmp_path)) as db:
         cart = db.table("cart")
         shutil.rmtree(tmp_path / "data")
@@ -241,33 +355,23 @@ def test_a_takeover_does_not_create_a_deleted_store_again(
 
 
 def test_a_store_restarts_after_a_disk_error(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def fail(*_: object) -> None:
-        raise StorageFailed("the cable is loose")
-
-    def is_explained() -> bool:
-        with pytest.raises(Unavailable) as failed:
-            cart.put("refused", 1, timeout_ms=100)
-        return "the cable is loose" in str(failed.value)
-
+    structlog.reset_defaults()
     with sync.connect(share(tmp_path)) as db:
         cart = db.table("cart")
         cart.put("before", 1)
-        with monkeypatch.context() as broken:
-            broken.setattr(OsFiles, "pwrite", fail)
-            wait_for(is_explained)
-        monkeypatch.setattr(sharing, "RESTART_PAUSE_S", 0)
+        resource.prlimit(find_holder(tmp_path / "data"), resource.RLIMIT_FSIZE, (0, 0))
+        with suppress(Unavailable):
+            cart.put("after", 1)
+        wait_for(lambda: re.search("store failed.*File too large", caplog.text))
         cart.put("after", 1)
         assert sorted(item.key for item in cart.scan()) == [b"after", b"before"]
 
 
-@pytest.mark.integration
-def test_a_daemon_that_has_closed_its_descriptors_does_not_take_over(tmp_path: Path) -> None:
+def test_a_daemon_that_has_closed_its_descriptors_starts_a_node(tmp_path: Path) -> None:
     with running(DAEMON, tmp_path):
-        assert "open the store after the fork" in read_log(tmp_path)
-        with sync.connect(share(tmp_path)) as db:
-            assert db.strong("ledger").get("k").value == 1
+        assert "1 is ready" in read_log(tmp_path)
 
 
 def run_command(data: Path, *arguments: str, status: int = 0) -> str:
@@ -276,7 +380,6 @@ def run_command(data: Path, *arguments: str, status: int = 0) -> str:
     return done.stdout if status == 0 else done.output
 
 
-@pytest.mark.integration
 def test_the_command_inspects_and_backs_up_a_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,6 +1,5 @@
 """A shared embedded store behind real web servers. Each page counts a visit."""
 
-import os
 import signal
 import subprocess
 import sys
@@ -9,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from cluster_process import free_port
-from web_server import TIMEOUT_S, fetch, fetch_many, find_holder, process_group, read_log, wait_for
+from web_server import TIMEOUT_S, fetch, fetch_many, kill_holder, process_group, read_log, wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration, pytest.mark.long]
 
@@ -108,16 +107,15 @@ def test_gunicorn_replaces_its_workers(options: list[str], tmp_path: Path) -> No
         assert server.wait(TIMEOUT_S) == 0
 
 
-def test_uvicorn_loses_the_worker_that_runs_the_store(tmp_path: Path) -> None:
+def test_uvicorn_loses_the_process_that_runs_the_store(tmp_path: Path) -> None:
     (tmp_path / "web.py").write_text(ASGI)
     port = free_port(1)
     command = [sys.executable, "-m", "uvicorn", "--host=127.0.0.1", f"--port={port}", "web:app"]
-    with process_group([*command, "--workers=3", "--lifespan=off"], tmp_path) as server:
+    with process_group([*command, "--workers=3", "--lifespan=off"], tmp_path):
         wait_for(lambda: read_log(tmp_path).count("Started server process") >= 3)
         assert wait_for(lambda: fetch(port)) == "1"
         check_visits(port, 2, 60)
-        os.kill(find_holder(tmp_path / "data", server), signal.SIGKILL)
-        wait_for(lambda: "died" in read_log(tmp_path))
+        kill_holder(tmp_path / "data")
         check_visits(port, 61, 120)
 
 

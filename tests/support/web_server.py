@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 from urllib.request import ProxyHandler, build_opener
 
+from dynamo_node.embedded.shared.sockets import SOCKET, connect_to
 from dynamo_node.local.cluster_directory import LOCK
 
 T = TypeVar("T")
@@ -71,11 +72,18 @@ def fetch_many(port: int, count: int, path: str = "/", body: bytes | None = None
         return list(pool.map(lambda _: fetch(port, path, body), range(count)))
 
 
-def find_holder(data: Path, group: subprocess.Popen[bytes]) -> int:
-    """Return the process of the group that runs an embedded store."""
+def find_holder(data: Path) -> int:
+    """Return the process that runs a shared store, which has written its pid before it listens."""
+    wait_for(lambda: connect_to(data / SOCKET)).close()
+    return int((data / LOCK).read_text())
 
-    def read_pid() -> int:
-        pid = int((data / LOCK).read_text() or 0)
-        return pid if pid and os.getpgid(pid) == group.pid else 0
 
-    return wait_for(read_pid)
+def is_running(pid: int) -> bool:
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return not Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("Z")
+    return False
+
+
+def kill_holder(data: Path, number: int = signal.SIGKILL) -> None:
+    os.kill(pid := find_holder(data), number)
+    wait_for(lambda: not is_running(pid))

@@ -12,13 +12,14 @@ from dynamo.errors import InvalidRequest, StorageFailed
 from dynamo.process.files import create_directory, lock_directory
 from dynamo.storage.files import DirectoryInUse
 from dynamo_node.config.loader import load
+from dynamo_node.embedded.shared.control import wait_for_unused_node
+from dynamo_node.embedded.shared.sockets import SOCKET
 from dynamo_node.local.cluster_directory import LOCK, ClusterDirectory
 from dynamo_node.runtime.directory import CLUSTER_ID, claim_directory
 
 PRIVATE = 0o700
 LIMITS = NodeLimits(watch_writes_max=10_000, watch_bytes_max=512 << 10)
 """A server's history for change streams would take 50 MB, even if the store has a single item."""
-SOCKET = "node.sock"
 _OWN_NAMES = (LOCK, SOCKET, CLUSTER_ID, "founding", "n1", "lost+found")
 """What a directory without cluster.yml may hold, besides hidden files."""
 
@@ -33,6 +34,8 @@ def open_directory(
     """
     directory = ClusterDirectory(path)
     make_private(directory)
+    if not is_locked:
+        wait_for_unused_node(path)
     with nullcontext() if is_locked else hold_lock(path / LOCK):
         file = directory.config_file
         requested = load(file) if file.exists() else _build_config(partitions)

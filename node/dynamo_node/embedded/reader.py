@@ -33,7 +33,6 @@ class NodeReader(LocalReader):
     def __init__(self, node: Node) -> None:
         assert isinstance(node.engine, LogEngine), "an embedded store is durable"
         self._node, self._engine = node, node.engine
-        self.exclude_readers = node.engine.exclude_readers
         self._durable = cast(RecordStore, _DurableRecords(node.engine))
         self._caller = build_caller("", f"python {os.getpid()}")
         self._uncounted: list[ItemKey] = []

@@ -22,6 +22,7 @@ from dynamo.config import ClusterConfig, ConfigError, SecurityConfig
 from dynamo.process.files import lock_directory, write_atomically
 from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
+from dynamo_node.embedded.shared.control import wait_for_unused_node
 from dynamo_node.local.secure import (
     create_key,
     create_secrets,
@@ -52,6 +53,7 @@ class ClusterDirectory:
 
     def lock(self) -> AbstractContextManager[None]:
         """Lock the directory. Raises CannotStart if another process holds it."""
+        wait_for_unused_node(self.path)
         holder = "`dynamo-node up` or an embedded store"
         return lock_directory(self._display_path / LOCK, holder, CannotStart)
 

@@ -1,10 +1,7 @@
 """Run one node with its gRPC and metrics servers until SIGTERM."""
 
 import asyncio
-import ctypes
-import gc
 import shlex
-import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from functools import partial
@@ -29,12 +26,10 @@ from dynamo_node.runtime.auto_start import AutoOptions, AutoStart, StoppedWhileW
 from dynamo_node.runtime.directory import HasLeft
 from dynamo_node.runtime.join import fetch_topology
 from dynamo_node.runtime.node import Node
+from dynamo_node.runtime.tuning import tune_process
 from dynamo_node.workers.parent import Parent
 from dynamo_node.workers.supervision import NodeWorkers
 
-SWITCH_INTERVAL_S = 0.0005
-"""How long the event loop may hold the GIL while a storage thread waits. LMDB releases the GIL
-after every item, so Python's default of 5 ms makes checkpoints under load 20 times slower."""
 DIFFERENCES_REPORTED = 20
 """Keeps the readiness report, which is one line, within a socket's buffer."""
 PEER_WAIT_S = 2.0
@@ -43,9 +38,6 @@ startup while a host is down; lowering it lets the first requests fail for lack 
 PEER_POLL_S = 0.005
 WORKER_WAIT_S = 90.0
 """How long startup waits for the node's further workers. /health keeps waiting afterwards."""
-MALLOC_KEEP_BYTES = 32 << 20
-GC_THRESHOLD = 50_000
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
 
 log = structlog.get_logger()
 
@@ -71,10 +63,7 @@ async def serve(
     if liveness is not None:
         liveness.allow_startup()
     me = config.node(name)
-    descriptors.raise_open_files_limit()
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
-    _keep_freed_memory()
-    _tune_garbage_collector()
+    tune_process()
     stop = stop_signal()
     starter = None if auto is None else AutoStart(config, name, auto, stop)
     find_origin = starter.find_origin if starter else fetch_origin_from(join, config, name)
@@ -203,18 +192,3 @@ async def _wait_until(
         async with asyncio.timeout(timeout_s):
             while not (condition() or stop.done() or node.failed.done()):
                 await asyncio.sleep(PEER_POLL_S)
-
-
-def _keep_freed_memory() -> None:
-    """Stop glibc from returning freed frame buffers to the OS, which causes most page faults."""
-    with suppress(OSError, AttributeError):
-        mallopt = ctypes.CDLL(None).mallopt
-        mallopt(_TRIM_THRESHOLD, MALLOC_KEEP_BYTES)
-        mallopt(_MMAP_THRESHOLD, MALLOC_KEEP_BYTES)
-
-
-def _tune_garbage_collector() -> None:
-    """Collect rarely and skip startup objects: the hot path creates many tuples but no cycles."""
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(GC_THRESHOLD, 20, 20)

@@ -99,11 +99,6 @@ class StorageDriver:
             self._busy = True
             self._loop.call_soon(self._next_group)
 
-    def wait_for_threads(self, timeout_s: float) -> bool:
-        """While the loop is paused, block until no job runs; return False at the timeout."""
-        threads = self._log_thread, self._checkpoint_thread
-        return all(thread.wait_until_idle(timeout_s) for thread in threads)
-
     def measure_log_wait_s(self) -> float:
         """Return for how long the log's current write or sync has waited for the disk."""
         return self._log_thread.measure_wait_s()

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from threading import Event, Thread
+from threading import Thread
 
 from dynamo.process import real_time as time
 
@@ -35,12 +35,6 @@ class Worker:
         """Return for how long the current job has run; 0 between jobs."""
         began_s = self._began_s
         return 0.0 if began_s is None else time.monotonic() - began_s
-
-    def wait_until_idle(self, timeout_s: float) -> bool:
-        """Block until the jobs so far have run; return False at the timeout."""
-        reached = Event()
-        self.run(reached.set, lambda _: None)
-        return reached.wait(timeout_s)
 
     async def close(self) -> None:
         """Finish the queued jobs and stop the thread."""

@@ -1,0 +1,227 @@
+"""One connection's use of a shared store.
+
+Invariant: a client never holds a lock or a file of the store, so it cannot stall the others. One
+that finds no node starts a process for it. Requests are retried as in any restart of a node.
+"""
+
+import asyncio
+import atexit
+import os
+import socket
+from collections import deque
+from contextlib import nullcontext, suppress
+from pathlib import Path
+from weakref import WeakSet
+
+from dynamo.encryption.errors import KeyUnavailable
+from dynamo.errors import CorruptData, DynamoError, InvalidRequest, StorageFailed
+from dynamo.storage.files import DirectoryInUse, DiskFull
+from dynamo.wire.in_process import Attachment
+from dynamo_node.embedded.directory import make_private
+from dynamo_node.embedded.logs import send_to_application
+from dynamo_node.embedded.shared import control
+from dynamo_node.embedded.shared.connection import ControlConnection, drop_at_fork
+from dynamo_node.embedded.shared.launch import launch_node
+from dynamo_node.embedded.shared.sockets import CONTROL_SOCKET, SOCKET, connect_to
+from dynamo_node.local.cluster_directory import ClusterDirectory
+
+POLL_S = 0.01
+OPEN_WAIT_S = 120.0
+"""How long a client waits for a node, which may have to recover from a crash."""
+RESTART_PAUSE_S = 1.0
+"""How long a client waits before it replaces a node that has failed."""
+OUTPUT_LINES = 5
+_ERRORS: dict[str, type[DynamoError]] = {
+    each.__name__: each
+    for each in (
+        CorruptData,
+        DirectoryInUse,
+        DiskFull,
+        InvalidRequest,
+        StorageFailed,
+        KeyUnavailable,
+        *KeyUnavailable.__subclasses__(),
+    )
+}
+
+
+class SharedAttachment:
+    """Keeps a node running within its context. The last client to leave waits for its end."""
+
+    def __init__(self, directory: Path, partitions: int) -> None:
+        self.directory, self._partitions, self.pid = directory, partitions, os.getpid()
+        self._control: ControlConnection | None = None
+        self._dialed, self._has_left = asyncio.Event(), False
+        self._failure: DynamoError | None = None
+
+    async def __aenter__(self) -> Attachment:
+        self._loop = asyncio.get_running_loop()
+        await self._join(may_create=True)
+        self._keeper = self._loop.create_task(self._keep_joined(), name="shared store")
+        _ATTACHMENTS.add(self)
+        return Attachment(self._open_socket, is_shared=True)
+
+    async def __aexit__(self, *_: object) -> None:
+        _ATTACHMENTS.discard(self)
+        self._keeper.cancel()
+        try:
+            await asyncio.wait([self._keeper])
+            self.leave()
+            with suppress(OSError, DynamoError):
+                if probe := connect_to(self.directory / SOCKET):  # fails if the node is suspended
+                    probe.close()
+                async with asyncio.timeout(control.STOP_WAIT_S):
+                    await self._follow()
+        finally:
+            self._disconnect()
+
+    def leave(self) -> None:
+        """Let the node stop, and start no other. Any thread may call it."""
+        self._has_left = True
+        if (connection := self._control) is not None:
+            connection.leave()
+
+    def _disconnect(self) -> None:
+        if self._control is not None:
+            self._control.close()
+            self._control = None
+
+    def _open_socket(self) -> socket.socket:
+        with suppress(RuntimeError):  # The loop has closed.
+            self._loop.call_soon_threadsafe(self._dialed.set)
+        if (connected := connect_to(self.directory / SOCKET)) is not None:
+            return connected
+        if self._has_left:
+            raise OSError("the embedded store was closed; open it again")
+        if self._failure is not None:
+            raise OSError(f"the embedded store has failed: {self._failure}")
+        raise ConnectionError("the embedded store is restarting")
+
+    async def _keep_joined(self) -> None:
+        while True:
+            try:
+                await self._follow()
+                await self._dialed.wait()  # Only a dial reveals the end of a node of release 0.5.
+                self._dialed.clear()
+                if self._has_left or self.pid != os.getpid():
+                    return
+                await self._join(may_create=False)
+                self._failure = None
+            except DynamoError as error:
+                if str(error) != str(self._failure):
+                    self._log("error", "the embedded store failed", reason=str(error))
+                self._failure = error
+                await asyncio.sleep(RESTART_PAUSE_S)
+
+    async def _follow(self) -> None:
+        """Wait for the end of the control connection, if there is one. Raises DynamoError."""
+        if self._control is None:
+            return
+        failure, is_expected = None, False
+        while (notice := await self._control.receive()) is not None:
+            is_expected |= notice["kind"] == control.STOPPING
+            if notice["kind"] == control.FAILED:
+                failure = self._build_error(notice)
+        self._disconnect()
+        if failure is not None:
+            raise failure
+        if not (is_expected or self._has_left) and self.pid == os.getpid():
+            self._log("warning", "the process of the embedded store was killed; restarting it")
+
+    async def _join(self, *, may_create: bool) -> None:
+        """Wait until a node serves this client. Raises DynamoError."""
+        directory, is_joined = ClusterDirectory(self.directory), False
+        try:
+            if may_create:
+                make_private(directory)
+            async with asyncio.timeout(OPEN_WAIT_S):
+                while not is_joined:
+                    if not (may_create or directory.config_file.exists()):
+                        raise OSError("it was deleted or moved; open the store again")
+                    if not (is_joined := await self._try_joining()):
+                        self._disconnect()
+                        await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            raise DirectoryInUse(
+                f"the process that holds {self.directory} has not answered in {OPEN_WAIT_S:.0f} s; "
+                "try again, or end it"
+            ) from None
+        except OSError as error:
+            raise StorageFailed(f"cannot use {self.directory}: {error}") from error
+        finally:
+            if not is_joined:
+                self._disconnect()
+
+    async def _try_joining(self) -> bool:
+        """If another client's node fails to start, this one tries too, and raises that error."""
+        native = connect_to(self.directory / SOCKET)  # A node opens this one second.
+        with native or nullcontext():
+            if (connected := connect_to(self.directory / CONTROL_SOCKET)) is None:
+                # In release 0.5 one of the applications runs the node, without a control socket.
+                return await (_is_accepted(native) if native else self._start_node())
+        self._control = ControlConnection(connected)
+        while (notice := await self._control.receive()) is not None:
+            if notice["kind"] == control.READY:
+                return True
+        return False
+
+    async def _start_node(self) -> bool:
+        ours, theirs = socket.socketpair()
+        with theirs:
+            drop_at_fork(theirs)
+            self._control = ControlConnection(ours)
+            launcher = launch_node(self.directory, self._partitions, theirs)
+        failure, output = None, deque[str](maxlen=OUTPUT_LINES)
+        try:
+            while (notice := await self._control.receive()) is not None:
+                match notice["kind"]:
+                    case control.READY:
+                        return True
+                    case control.REDUNDANT | control.STOPPING:
+                        return False
+                    case control.FAILED:
+                        failure = self._build_error(notice)
+                    case control.OUTPUT:
+                        output.append(notice["text"])
+        finally:
+            launcher.kill()  # It has exited, unless this task was cancelled early.
+            launcher.wait()
+        cause = "\n".join(output) or "it was killed"
+        raise failure or StorageFailed(f"the process for {self.directory} did not start: {cause}")
+
+    def _build_error(self, notice: control.Notice) -> DynamoError:
+        for name in notice["types"]:
+            if name in _ERRORS:
+                return _ERRORS[name](notice["message"])
+        return StorageFailed(f"cannot use {self.directory}: {notice['message']}")
+
+    def _log(self, method: str, event: str, **fields: str) -> None:
+        send_to_application(method, {"event": event, "data": str(self.directory), **fields})
+
+
+async def _is_accepted(connected: socket.socket) -> bool:
+    """A running node closes an empty connection. One that is never accepted is reset instead."""
+    with suppress(OSError):
+        connected.setblocking(False)
+        connected.shutdown(socket.SHUT_WR)
+        await asyncio.get_running_loop().sock_recv(connected, 1)
+        return True
+    return False
+
+
+class _LeaveAtExit:
+    """Closing is optional, yet the next command of a script may copy or delete the directory.
+
+    Any exit handler may still use the store. `atexit` releases its arguments after the last one.
+    """
+
+    def __del__(self) -> None:
+        attachments = [each for each in _ATTACHMENTS if each.pid == os.getpid()]
+        for each in attachments:
+            each.leave()
+        for directory in {each.directory for each in attachments}:
+            control.wait_for_unused_node(directory)
+
+
+_ATTACHMENTS: WeakSet[SharedAttachment] = WeakSet()
+atexit.register(id, _LeaveAtExit())

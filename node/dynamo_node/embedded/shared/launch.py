@@ -1,0 +1,63 @@
+"""Start the process of a shared store's node, with this process's code."""
+
+import os
+import socket
+import sys
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from subprocess import Popen
+
+from dynamo.errors import InvalidRequest
+from dynamo.protocol import PROTOCOL_MAX
+from dynamo_node.local.cluster_directory import LOCK
+
+
+def launch_node(directory: Path, partitions: int, control: socket.socket) -> Popen[bytes]:
+    """Return a process that forks the node and exits. Raises InvalidRequest, OSError.
+
+    The node gets no other descriptor, and no signal from the terminal or to this process group.
+    """
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not (sys.flags.ignore_environment and name.startswith("PYTHON"))
+    }
+    # The standard library is first, so that no file of the application replaces a part of it.
+    paths = [os.path.dirname(socket.__file__), *map(str, sys.path)]
+    options = "-BPm" if sys.dont_write_bytecode else "-Pm"
+    return Popen(
+        [find_python(), options, str(__package__), directory / LOCK, str(partitions)],
+        stdin=control.fileno(),
+        stdout=control.fileno(),
+        stderr=control.fileno(),
+        env=environment | {"PYTHONPATH": os.pathsep.join(paths)},
+        start_new_session=True,
+    )
+
+
+def find_python() -> Path:
+    """Under uWSGI or mod_wsgi, `sys.executable` is the server or some other Python."""
+    name = f"bin/python{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
+    for path in Path(sys.prefix, name), Path(sys.executable or ""), Path(sys.base_prefix, name):
+        if path.name.lower().startswith("python") and os.access(path, os.X_OK):
+            return path
+    raise InvalidRequest(
+        f"a shared store needs a Python interpreter, but {sys.prefix} has no {name} and "
+        f"sys.executable is {sys.executable!r}; set that to one, or omit shared=True"
+    )
+
+
+def _compute_identity() -> bytes:
+    file = Path(__file__).resolve()
+    parts: list[object] = [PROTOCOL_MAX, file]
+    with suppress(OSError):
+        parts.append(file.stat().st_mtime_ns)
+    with suppress(OSError):
+        parts.append(Path("/proc/self/cgroup").read_bytes())
+    return f"{sha256(ascii(parts).encode()).hexdigest()}\n".encode()
+
+
+IDENTITY = _compute_identity()
+"""The installation that this process has imported, and its service or container. A node that
+outlived the first would run replaced code, and one that outlived the second would delay its end."""

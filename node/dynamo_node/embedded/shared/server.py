@@ -1,0 +1,145 @@
+"""Run a shared store's node until its clients have left.
+
+Invariant: the node never waits for a client. It serves every client, but stops with the last one
+that has the identity of its starter. Any others then start a node of their own installation.
+"""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+
+import structlog
+from structlog.typing import EventDict
+
+from dynamo.process import real_time
+from dynamo.process.signals import stop_signal
+from dynamo_node.embedded.logs import parse_level
+from dynamo_node.embedded.node import EmbeddedNode, translate_error
+from dynamo_node.embedded.shared.control import (
+    LOG,
+    READ_BYTES,
+    READY,
+    STOPPING,
+    send_failure,
+    send_notice,
+)
+from dynamo_node.runtime.node import Node
+from dynamo_node.runtime.tuning import tune_process
+
+ACCEPT_PAUSE_S = 0.1
+
+log = structlog.get_logger()
+
+
+class SharedNode:
+    """A node with its control connections. It configures the whole process."""
+
+    def __init__(
+        self,
+        directory: Path,
+        partitions: int,
+        *,
+        starter: socket.socket,
+        control: socket.socket,
+        native: socket.socket,
+    ) -> None:
+        """The directory is locked, and `control` and `native` are listening."""
+        self._directory, self._node = directory, EmbeddedNode(directory, partitions)
+        self._starter, self._identity = starter, starter.recv(READ_BYTES, socket.MSG_PEEK)
+        self._listeners: dict[socket.socket, Callable[[socket.socket], None]] = {
+            control: self._add_client,
+            native: self._node.accept,
+        }
+        self._clients = {starter: b""}
+        """Each control connection, oldest first, and its identity once that has arrived."""
+
+    def run(self) -> None:
+        """Serve, and report any failure to the clients."""
+        structlog.configure(processors=[structlog.processors.format_exc_info, self._send_event])
+        logging.basicConfig(handlers=[_StructlogHandler()], format="%(message)s", force=True)
+        tune_process()
+        loop_factory = import_module("uvloop").new_event_loop if find_spec("uvloop") else None
+        try:
+            with real_time.read_directly(), asyncio.Runner(loop_factory=loop_factory) as runner:
+                runner.run(self._node.run(self._serve, is_locked=True))
+        except Exception as error:
+            for client in self._clients:
+                send_failure(client, translate_error(error, self._directory))
+
+    def disconnect_clients(self) -> None:
+        for client in self._clients:
+            client.close()
+
+    async def _serve(self, node: Node) -> None:
+        self._loop, self._stop = asyncio.get_running_loop(), stop_signal()
+        self._add_client(self._starter)
+        self._watch_listeners()
+        await asyncio.wait([self._stop, node.failed], return_when="FIRST_COMPLETED")
+        for each in (*self._listeners, *self._clients):
+            self._loop.remove_reader(each)
+        self._listeners.clear()
+        for client in self._clients:
+            send_notice(client, STOPPING)
+
+    def _watch_listeners(self) -> None:
+        for listener in self._listeners:
+            self._loop.add_reader(listener, self._accept, listener)
+
+    def _accept(self, listener: socket.socket) -> None:
+        for _ in range(socket.SOMAXCONN):
+            try:
+                connected, _address = listener.accept()
+            except BlockingIOError:
+                return
+            except OSError:  # The process is out of descriptors, and the socket stays readable.
+                self._loop.remove_reader(listener)
+                self._loop.call_later(ACCEPT_PAUSE_S, self._watch_listeners)
+                return
+            self._listeners[listener](connected)
+
+    def _add_client(self, client: socket.socket) -> None:
+        client.setblocking(False)
+        self._clients[client] = b""
+        self._loop.add_reader(client, self._read, client)
+
+    def _read(self, client: socket.socket) -> None:
+        if self._stop.done():
+            return
+        try:
+            received = client.recv(READ_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            received = b""
+        if not received:
+            self._remove_client(client)
+        elif not self._clients[client]:
+            self._clients[client] = received
+            send_notice(client, READY)
+
+    def _remove_client(self, client: socket.socket) -> None:
+        self._clients[client] = b""
+        if self._identity in self._clients.values():
+            del self._clients[client]
+            self._loop.remove_reader(client)
+            client.close()
+        else:
+            self._stop.set_result(None)
+
+    def _send_event(self, logger: object, method: str, event: EventDict) -> EventDict:
+        """Every client gets warnings and errors, and only the oldest gets the rest."""
+        clients = list(self._clients)
+        for client in clients if parse_level(method) >= logging.WARNING else clients[:1]:
+            send_notice(client, LOG, method=method, event=event)
+        raise structlog.DropEvent
+
+
+class _StructlogHandler(logging.Handler):
+    """Forwards what libraries log, such as an exception in an asyncio callback."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        (log.error if record.levelno >= logging.ERROR else log.warning)(self.format(record))
