@@ -12,6 +12,7 @@ from dynamo_client._runtime.loop_thread import (
     current_owner,
     require_live_interpreter,
 )
+from dynamo_client._runtime.uwsgi import require_safe_forks
 from dynamo_client.codecs import Codec
 from dynamo_client.database import Database
 from dynamo_client.errors import Closed
@@ -26,6 +27,8 @@ class Connector:
         self.is_lazy = is_lazy
         self.refusal: str | None = None
         """If set, calls raise Closed with this message."""
+        self._is_scoped = False
+        """Whether a `with` block is connecting. Its end will close the connection."""
         self._latest = template
         self._connections: dict[tuple[Owner, int], LoopThread] = {}
         """By owner and depth: a signal handler cannot use the connection that it interrupted."""
@@ -44,6 +47,14 @@ class Connector:
             if not connection.is_nested():
                 return connection
             key = key[0], key[1] + 1
+
+    def enter(self) -> None:
+        """Connect at the start of a `with` block."""
+        self._is_scoped = True
+        try:
+            self.connection()
+        finally:
+            self._is_scoped = False
 
     def call(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a request on the caller's connection."""
@@ -73,6 +84,8 @@ class Connector:
         return connection
 
     def _start(self, key: tuple[Owner, int]) -> LoopThread:
+        if not self._is_scoped:
+            require_safe_forks()
         candidate = LoopThread(self._latest.clone(), is_spare=key[1] > 0)
         try:
             connection = self._connections.setdefault(key, candidate)

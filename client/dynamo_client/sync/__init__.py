@@ -303,7 +303,7 @@ class Database:
             raise Closed("this database was opened already; call connect again")
         self._was_entered = True
         try:
-            self._connector.connection()
+            self._connector.enter()
         except BaseException:
             self.close()
             raise
@@ -683,7 +683,7 @@ class Client(Database):
         self._recreate = partial(type(self), *seeds, **options)
 
     def __enter__(self) -> Self:
-        self._connector.connection()
+        self._connector.enter()
         return self
 
     def close(self) -> None:

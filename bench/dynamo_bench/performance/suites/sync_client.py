@@ -25,11 +25,12 @@ from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.measure import LatencyStats, closed_loop, compute_stats
-from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds
+from dynamo_bench.harness.options import Directory, Json, Release, Rounds, Seconds
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
 from dynamo_bench.performance.other_stores.django_site.comparison import compare_django_sites
 from dynamo_bench.performance.other_stores.embedded import compare_embedded
+from dynamo_bench.performance.other_stores.shared import compare_shared
 from dynamo_bench.performance.other_stores.web_workers import WebPlan, compare_web_workers
 from dynamo_client import RAW, connect, sync
 
@@ -39,7 +40,9 @@ REQUIRED_BY_THREADS = {1: 0.9, 16: 0.7}
 Embedded = Annotated[
     bool,
     typer.Option(
-        "--embedded", help="Compare the embedded store with sqlite3 and diskcache instead."
+        "--embedded",
+        help="Compare the embedded store with sqlite3 and diskcache instead. "
+        "With --web-workers, measure that many processes on a shared store.",
     ),
 ]
 WebWorkers = Annotated[
@@ -84,14 +87,20 @@ def sync_client(
     web_workers: WebWorkers = None,
     secure: Secure = False,
     django: Django = False,
+    release: Release = None,
 ) -> None:
     """Compare the blocking client's gets with the asyncio client's, at 1 and 16 threads."""
-    if embedded and web_workers:
-        raise typer.BadParameter("pass --embedded or --web-workers, not both")
+    if embedded and (secure or django):
+        raise typer.BadParameter("--embedded takes neither --secure nor --django")
+    if release and not (embedded and web_workers):
+        raise typer.BadParameter("--release needs --embedded and --web-workers")
     if secure and not web_workers:
         raise typer.BadParameter("--secure needs --web-workers")
     if django and not web_workers:
         raise typer.BadParameter("--django needs --web-workers")
+    if embedded and web_workers:
+        compare_shared(WebPlan(web_workers, rounds, seconds, secure), release, directory, as_json)
+        return
     if web_workers:
         compare = compare_django_sites if django else compare_web_workers
         compare(WebPlan(web_workers, rounds, seconds, secure), directory, as_json)

@@ -22,7 +22,7 @@ from dynamo_node.embedded.logs import send_to_application
 from dynamo_node.embedded.shared import control
 from dynamo_node.embedded.shared.connection import ControlConnection, drop_at_fork
 from dynamo_node.embedded.shared.launch import launch_node
-from dynamo_node.embedded.shared.sockets import CONTROL_SOCKET, SOCKET, connect_to
+from dynamo_node.embedded.shared.sockets import CONTROL_SOCKET, SOCKET, connect_to, is_suspended
 from dynamo_node.local.cluster_directory import ClusterDirectory
 
 POLL_S = 0.01
@@ -67,11 +67,13 @@ class SharedAttachment:
         try:
             await asyncio.wait([self._keeper])
             self.leave()
-            with suppress(OSError, DynamoError):
-                if probe := connect_to(self.directory / SOCKET):  # fails if the node is suspended
-                    probe.close()
+            if not is_suspended(self.directory):
                 async with asyncio.timeout(control.STOP_WAIT_S):
                     await self._follow()
+        except TimeoutError:
+            self._log("warning", "the process of the embedded store has not confirmed the close")
+        except DynamoError as error:
+            self._log("error", "the embedded store failed", reason=str(error))
         finally:
             self._disconnect()
 

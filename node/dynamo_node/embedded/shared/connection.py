@@ -16,8 +16,8 @@ class ControlConnection:
 
     def __init__(self, connected: socket.socket) -> None:
         self._socket, self._unread = connected, b""
-        self.close = weakref.finalize(self, connected.close)
-        self.close.atexit = False
+        self.close = connected.close
+        weakref.finalize(self, connected.close).atexit = False
         drop_at_fork(connected)
         connected.setblocking(False)
         with suppress(OSError):  # `receive` reports a node that has ended.

@@ -21,6 +21,10 @@ DESCRIPTORS = Path("/proc/self/fd")
 _CREDENTIALS = struct.Struct("3i")
 
 
+class NodeSuspended(OSError):
+    """A signal has stopped the node's process."""
+
+
 @contextmanager
 def listen_at(listener: socket.socket, path: Path) -> Iterator[None]:
     """Give the socket this path within the context. Raises OSError."""
@@ -62,10 +66,22 @@ def connect_to(path: Path) -> socket.socket | None:
                 "(its pid is in up.lock)"
             ) from None
         if pid := _find_stopped_peer(connected):
-            raise OSError(f"process {pid} runs {directory} but is stopped; continue or end it")
+            raise NodeSuspended(
+                f"process {pid} runs {directory} but is stopped; continue or end it"
+            )
         connected.setblocking(True)
         stack.pop_all()
     return connected
+
+
+def is_suspended(directory: Path) -> bool:
+    """Return whether the directory's node is known to be stopped by a signal."""
+    try:
+        if (connected := connect_to(directory / SOCKET)) is not None:
+            connected.close()
+    except OSError as error:
+        return isinstance(error, NodeSuspended)
+    return False
 
 
 def _find_stopped_peer(connected: socket.socket) -> int | None:

@@ -67,6 +67,15 @@ async def test_peers_measures_a_strong_table(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+async def test_sync_measures_workers_on_a_shared_store(tmp_path: Path) -> None:
+    options = ("--rounds", "1", "--seconds", "0.1", "--dir", str(tmp_path))
+    status, document, errors = await bench("sync", "--embedded", "--web-workers", "2", *options)
+    assert status == 0, errors
+    figures = document["results"]["this code"]
+    assert 0 < 2 * figures["pages/s, slowest worker"] <= figures["pages/s"]
+
+
+@pytest.mark.long
 async def test_sync_compares_embedded_stores(tmp_path: Path) -> None:
     options = ("--embedded", "--rounds", "1", "--seconds", "0.1", "--dir", str(tmp_path))
     status, document, errors = await bench("sync", *options)

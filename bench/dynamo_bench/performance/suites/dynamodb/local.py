@@ -17,6 +17,7 @@ from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
 from dynamo_bench.performance.other_stores.adapter import HOST, free_ports
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup
+from dynamo_bench.performance.other_stores.shared import read_node_pid
 from dynamo_bench.performance.suites.dynamodb.comparison import DYNALITE, GATEWAY, GRACE_S
 
 CPU_TARGET = 3
@@ -52,14 +53,17 @@ async def _measure(dynalite: str, parent: Path | None, server: str) -> dict[str,
         command = [*python_command("dynamo_ddb", "serve", "--data", "data")]
     async with AsyncExitStack() as stack, asyncio.timeout(GRACE_S):
         directory = Path(stack.enter_context(TemporaryDirectory(dir=parent)))
+        stack.push_async_callback(asyncio.sleep, SETTLE_S)  # The node stops after its gateway.
         group, pool = ServerGroup(stack, server), stack.enter_context(closing(ConnectionPool(port)))
         group.start(f"{HOST}:{port}", directory, [*command, "--host", HOST, "--port", str(port)])
         await group.wait_ready(partial(pool.call, b"ListTables", b"{}"))
-        start_s = read_cpu_s(group.pids)
+        node = [read_node_pid(directory / "data")] if server == GATEWAY else []
+        pids = [*group.pids, *node]
+        start_s = read_cpu_s(pids)
         for number in range(CYCLES):
             await _run_cycle(pool, f"test-{number}")
         await asyncio.sleep(SETTLE_S)
-        return {START: start_s * 1000, CYCLE: (read_cpu_s(group.pids) - start_s) * 1000 / CYCLES}
+        return {START: start_s * 1000, CYCLE: (read_cpu_s(pids) - start_s) * 1000 / CYCLES}
 
 
 async def _run_cycle(pool: ConnectionPool, name: str) -> None:
