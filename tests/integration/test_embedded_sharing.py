@@ -89,6 +89,9 @@ UNUSUAL_HOST = """
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 sys.executable = "/usr/bin/uwsgi"
+os.mkdir("deleted")
+os.chdir("deleted")
+os.rmdir("../deleted")
 reading, writing = os.pipe2(os.O_NONBLOCK)  # inheritable
 ledger.put("k", 1)
 os.close(writing)
@@ -362,7 +365,7 @@ def test_a_store_restarts_after_a_disk_error(
         cart = db.table("cart")
         cart.put("before", 1)
         resource.prlimit(find_holder(tmp_path / "data"), resource.RLIMIT_FSIZE, (0, 0))
-        with suppress(Unavailable):
+        with suppress(Unavailable):  # The outcome may be unknown.
             cart.put("after", 1)
         wait_for(lambda: re.search("store failed.*File too large", caplog.text))
         cart.put("after", 1)

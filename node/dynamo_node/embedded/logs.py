@@ -1,5 +1,6 @@
 """Pass an embedded node's events to the application's logging."""
 
+import asyncio
 import logging
 import sys
 from collections.abc import Mapping
@@ -12,7 +13,11 @@ def send_to_logging(method: str, event: Mapping[str, object]) -> None:
 
 
 def send_to_application(method: str, event: Mapping[str, object]) -> None:
-    """Log an event with structlog if the application has configured that."""
+    """Log an event from the running loop, so that a handler that raises cannot end the caller."""
+    asyncio.get_running_loop().call_soon(_log_event, method, event)
+
+
+def _log_event(method: str, event: Mapping[str, object]) -> None:
     structlog = sys.modules.get("structlog")
     # Another thread may be in the middle of importing it.
     if structlog and hasattr(structlog, "is_configured") and structlog.is_configured():

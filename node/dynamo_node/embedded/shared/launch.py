@@ -24,7 +24,10 @@ def launch_node(directory: Path, partitions: int, control: socket.socket) -> Pop
         if not (sys.flags.ignore_environment and name.startswith("PYTHON"))
     }
     # The standard library is first, so that no file of the application replaces a part of it.
-    paths = [os.path.dirname(socket.__file__), *map(str, sys.path)]
+    paths = [os.path.dirname(socket.__file__)]
+    for path in sys.path:
+        with suppress(FileNotFoundError):  # A deploy has deleted the working directory.
+            paths.append(os.path.abspath(path))
     options = "-BPm" if sys.dont_write_bytecode else "-Pm"
     return Popen(
         [find_python(), options, str(__package__), directory / LOCK, str(partitions)],
