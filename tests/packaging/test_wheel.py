@@ -19,7 +19,7 @@ import pytest
 from cluster_process import free_port
 from ddb_clients import create_client, create_table, poll, wire
 from installation import ROOT, SOURCES, TIMEOUT_S, Installation, build_and_unpack
-from web_server import fetch, fetch_many, find_holder, process_group, read_log, wait_for
+from web_server import fetch, fetch_many, kill_holder, process_group, read_log, wait_for
 
 from dynamo_bench.shop.process import FIRST_NODE, PORT_GROUPS, PORTS_EACH, free_base_port
 
@@ -320,7 +320,7 @@ def test_the_tutorial_serves_from_four_workers(site: Path, tmp_path: Path) -> No
     with process_group(gunicorn, tmp_path) as server:
         assert read_stock() == {}, "the workers create the store and its tables at the same time"
         sell_out()
-        os.kill(find_holder(data, server), signal.SIGKILL)
+        kill_holder(data)
         sell_out()
         user.check("dynamo", "--data=shop-data", "--timeout-ms=30000", "backup", "create", "copy")
         server.terminate()
