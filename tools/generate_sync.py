@@ -150,7 +150,12 @@ def _render_wrapper(function: Function, target: Target) -> str:
         if function.name == "get":
             preamble += _render_local_get(function.args) + _render_blocking_get(function.args)
         call = f"connection.run({call.removeprefix('self._')})"
-    elif is_async and target.delegate in ("self._part", "self._items"):
+    elif (target.delegate, function.name) == ("self._part", "get"):
+        preamble, call = f"value: {returns} = self._read()\n", "value"
+    elif is_async and target.delegate == "self._part":
+        preamble = "connection, part = self._binding.resolve()\n"
+        call = f"connection.run({call.removeprefix('self._')})"
+    elif is_async and target.delegate == "self._items":
         call = f"self._connector.call(lambda: {call})"
     elif is_async:  # administration changes state that no reset could repair after an interrupt
         call = f"{'self._connector' if target.classes else 'db'}.wait(lambda: {call})"

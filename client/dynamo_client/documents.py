@@ -36,10 +36,7 @@ class Part:
 
     async def get(self) -> Any:
         """Read the current value."""
-        entries = (await self.document.read()).values
-        return documents.read(
-            entries, self._path, self._kind, partial(decode_value, self.document.codec)
-        )
+        return self._convert((await self.document.read()).values)
 
     @asynccontextmanager
     async def atomic(self) -> AsyncIterator[Self]:
@@ -55,6 +52,10 @@ class Part:
     def of(self, document: DocumentAccess) -> Self:
         """Return the same CRDT, accessed through `document`."""
         return type(self)(document, self._path)
+
+    def _convert(self, entries: list[Value]) -> Any:
+        decode = partial(decode_value, self.document.codec)
+        return documents.read(entries, self._path, self._kind, decode)
 
     async def _put(self, content: Any) -> None:
         await self.document.add(Entry(self._path, self._kind, content))
@@ -105,7 +106,9 @@ class Set(Part, Generic[V]):
 
     async def get(self) -> set[V]:
         """Read the elements. Lists are returned as tuples."""
-        entries = (await self.document.read()).values
+        return self._convert((await self.document.read()).values)
+
+    def _convert(self, entries: list[Value]) -> set[V]:
         elements: set[V] = documents.read(
             entries, self._path, self._kind, partial(_decode_element, self.document.codec)
         )
@@ -197,7 +200,9 @@ class Map(Part, Generic[V]):
 
     async def get(self) -> dict[str, Any]:
         """Read all fields as Python values."""
-        entries = (await self.document.read()).values
+        return self._convert((await self.document.read()).values)
+
+    def _convert(self, entries: list[Value]) -> dict[str, Any]:
         found = plain(self.document.codec, entries, self._path)
         return found if isinstance(found, dict) else {}
 

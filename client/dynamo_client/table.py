@@ -477,9 +477,7 @@ class Table(Generic[V, Current]):
         `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
           to every operation on the result. Each change renews the whole document's TTL.
         """
-        from dynamo_client.documents import Counter
-
-        return Counter(self._document(key, options))
+        return lazy.Counter(self._document(key, options))
 
     def set(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Set[V]":
         """Return a CRDT set. Raises like `counter`.
@@ -488,9 +486,7 @@ class Table(Generic[V, Current]):
         `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
           to every operation on the result. Each change renews the whole document's TTL.
         """
-        from dynamo_client.documents import Set
-
-        return Set(self._document(key, options))
+        return lazy.Set(self._document(key, options))
 
     def map(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Map[V]":
         """Return a CRDT map. Raises like `counter`.
@@ -499,19 +495,16 @@ class Table(Generic[V, Current]):
         `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
           to every operation on the result. Each change renews the whole document's TTL.
         """
-        from dynamo_client.documents import Map
-
-        return Map(self._document(key, options))
+        return lazy.Map(self._document(key, options))
 
     def _document(self, key: Key, options: "lazy.Options") -> "lazy.Document":
         if not self._documents:
             raise InvalidRequest(
                 f"{self.name} has plain values; counters, sets and maps need a `crdt` table"
             )
-        handle = self._handle._replace(codec=self.codec)
-        from dynamo_client._requests.document import Document
-
-        return Document(self._operations, handle, key, self._default_time_limit.timeout_ms, options)
+        timeout_ms = self._default_time_limit.timeout_ms
+        handle = TableHandle(self._handle.table, self.codec, self._handle.strict)
+        return lazy.Document(self._operations, handle, key, timeout_ms, options)
 
     async def batch_get(
         self,

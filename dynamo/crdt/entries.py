@@ -11,9 +11,11 @@ msgpack is prefix-free, so all entries at or below an address share a byte prefi
 header and are found without decoding.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from enum import IntEnum
-from typing import Annotated, Any, Final, NamedTuple, TypeAlias
+from itertools import accumulate
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgpack
 from msgspec import DecodeError, Meta
@@ -99,17 +101,21 @@ def find_related(payloads: Sequence[bytes | None], paths: Sequence[Path]) -> lis
 
     Those are at or below a path, or less deep than one. Values without a payload are included.
     """
-    prefixes = tuple(map(address, paths))
-    header, end = _ROOT_HEADER + max(map(len, paths)), 1 + min(map(len, prefixes))
-    # Most entries differ in this one byte, which is five times cheaper to test than a prefix.
-    last = {prefix[end - 2] for prefix in prefixes}
-    return [
-        at
-        for at, each in enumerate(payloads)
-        if not each
-        or each[0] < header
-        or (len(each) >= end and each[end - 1] in last and each.startswith(prefixes, 1))
-    ]
+    entries: Sequence[Any] = payloads if all(payloads) else [each or b"" for each in payloads]
+    header = bytes((_ROOT_HEADER + max(map(len, paths)),))
+    found: set[int] = set()
+    if min(entries, default=header) < header:
+        found.update([at for at, each in enumerate(entries) if each < header])
+    # One search of all entries is several times cheaper than a test of each.
+    joined, ends = b"".join(entries), list(accumulate(map(len, entries)))
+    for prefix in map(address, paths):
+        start = 0
+        while 0 <= (start := joined.find(prefix, start)) < len(joined):
+            at = bisect_right(ends, start)
+            if entries[at].startswith(prefix, 1):
+                found.add(at)
+            start = ends[at]
+    return sorted(found)
 
 
 def encode_change(change: Change) -> bytes:
@@ -197,9 +203,21 @@ def decode_rows(payloads: Sequence[bytes]) -> list[Row]:
     Their coordinators have validated them, so this does not repeat the checks of `decode_entry`.
     """
     try:
-        return _unpack_rows(b"\xdd" + len(payloads).to_bytes(4, "big") + b"".join(payloads))
+        return _unpack_rows(_join_as_array(payloads))
     except (DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidRequest(f"a stored value is not a document entry: {error}") from None
+
+
+def decode_counter_fields(payloads: Sequence[bytes]) -> list[tuple[str, int, int]] | None:
+    """Like `decode_rows`, but return None unless all belong to counters in the top-level map."""
+    try:
+        return _unpack_counter_fields(_join_as_array(payloads))
+    except (DecodeError, UnicodeDecodeError):
+        return None
+
+
+def _join_as_array(payloads: Sequence[bytes]) -> bytes:
+    return b"\xdd" + len(payloads).to_bytes(4, "big") + b"".join(payloads)
 
 
 def _check_entry(path: Path, kind: Kind, content: Content) -> None:
@@ -236,6 +254,9 @@ _CONTENTS: dict[Kind, tuple[type, ...]] = {
 _pack = msgpack.Packer(autoreset=True).pack
 _unpack_rows: Callable[[bytes], list[Row]] = Decoder(
     list[Annotated[Row, Meta(min_length=2)]]
+).decode
+_unpack_counter_fields: Callable[[bytes], list[Row]] = Decoder(
+    list[tuple[str, Literal[1], int]]
 ).decode
 _KINDS = {int(kind): kind for kind in Kind}
 _PACKED_KINDS = {kind: bytes((kind,)) for kind in Kind}

@@ -19,7 +19,15 @@ from dynamo.coordination.writes.increments import find_counter
 from dynamo.coordination.writes.record_builder import BuiltRecord, build_record
 from dynamo.coordination.writes.record_cache import RecordCache
 from dynamo.crdt.documents import list_crdts, read, read_as_python
-from dynamo.crdt.entries import Change, Entry, Kind, Removal, encode_change, encode_changes
+from dynamo.crdt.entries import (
+    Change,
+    Entry,
+    Kind,
+    Removal,
+    encode_change,
+    encode_changes,
+    find_related,
+)
 from dynamo.errors import CorruptData
 from dynamo.messages.ttl import FOREVER_MS
 from dynamo.model.causal_history import History
@@ -209,9 +217,22 @@ def build_value(entries: list[Entry], path: tuple[str, ...]) -> Any:
 
 paths = st.lists(st.sampled_from(NAMES[:3]), max_size=3).map(tuple)
 contents = st.sampled_from([(kind, each) for kind in Kind for each in CONTENTS[kind]])
+documents = st.lists(st.builds(lambda path, pair: Entry(path, *pair), paths, contents), max_size=12)
+lines = st.builds(
+    Entry, st.tuples(st.sampled_from(NAMES)), st.just(Kind.COUNTER), st.integers(-2, 2)
+)
 
 
-@given(st.lists(st.builds(lambda path, pair: Entry(path, *pair), paths, contents), max_size=12))
+@given(documents, st.lists(paths, min_size=1, max_size=2))
+def test_related_entries_match_a_naive_model(entries: list[Entry], changed: list[Any]) -> None:
+    assert find_related([*map(encode_change, entries), None], changed) == [
+        at
+        for at, (path, _, _) in enumerate(entries)
+        if any(len(path) < len(each) or path[: len(each)] == each for each in changed)
+    ] + [len(entries)]
+
+
+@given(documents | st.lists(lines))
 def test_reading_matches_a_naive_model(entries: list[Entry]) -> None:
     live = [Value("n", at, at, IDS[0], encode_change(each)) for at, each in enumerate(entries)]
     for path in [(), *[each.path[:-1] for each in entries]]:

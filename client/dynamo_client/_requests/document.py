@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import Protocol, TypedDict
+from typing import Any, Protocol, TypedDict
 
 from dynamo.crdt.changes import is_counter_change
 from dynamo.crdt.entries import (
@@ -16,7 +16,7 @@ from dynamo.crdt.entries import (
 from dynamo.errors import InvalidRequest, Unavailable
 from dynamo.records.codec import decode_document_value
 from dynamo_client._requests.item_operations import ItemOperations
-from dynamo_client._requests.operations import TableHandle, TimeLimit
+from dynamo_client._requests.operations import Operations, TableHandle, TimeLimit
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client.codecs import RAW, Codec
 from dynamo_client.errors import OutcomeUnknown
@@ -85,6 +85,17 @@ class Document:
 
     async def read(self) -> Item:
         return await self._read(TimeLimit(self._timeout_ms))
+
+    def read_blocking(self) -> Any:
+        """Like `read`, for `Dispatcher.try_round`. None means that nothing was sent."""
+        operations = self._operations
+        if not isinstance(operations, Operations) or operations.local_reads is not None:
+            return None
+        if not operations.has_blocking_reads():
+            return None
+        return operations.get_blocking(
+            self._handle, self._timeout_ms, self._key, self._sort_key, self._r
+        )
 
     async def add(self, entry: Entry) -> None:
         await self._write([entry], None, TimeLimit(self._timeout_ms))

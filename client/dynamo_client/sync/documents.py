@@ -6,7 +6,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from dynamo.codecs.codec import V
 from dynamo_client import documents
-from dynamo_client._requests.document import ChangeBuffer
+from dynamo_client._requests.document import ChangeBuffer, Document
 from dynamo_client._runtime.connector import Connector, PerConnection
 
 PartT = TypeVar("PartT", bound=documents.Part)
@@ -21,7 +21,16 @@ class Part(Generic[PartT]):
 
     @property
     def _part(self) -> PartT:
-        return self._binding.get()
+        return self._binding.resolve()[1]
+
+    def _read(self) -> Any:
+        """Return the result of `get`. It needs no coroutine, unless its first round fails."""
+        connection, part = self._binding.resolve()
+        if type(document := part.document) is Document:
+            item = connection.try_round(document.read_blocking)
+            if item is not None:
+                return part._convert(item.values)
+        return connection.run(part.get())
 
     @contextmanager
     def atomic(self) -> Iterator[Self]:
@@ -38,7 +47,8 @@ class Part(Generic[PartT]):
 
     def get(self) -> Any:
         """Read the current value."""
-        return self._connector.call(lambda: self._part.get())
+        value: Any = self._read()
+        return value
 
 
 class Counter(Part[documents.Counter]):
@@ -52,7 +62,8 @@ class Counter(Part[documents.Counter]):
         Raises Unavailable if it was not applied. After OutcomeUnknown, check `db.outcome` instead
         of calling `add` again.
         """
-        self._connector.call(lambda: self._part.add(amount))
+        connection, part = self._binding.resolve()
+        connection.run(part.add(amount))
 
 
 class Set(Part[documents.Set[V]]):
@@ -62,19 +73,23 @@ class Set(Part[documents.Set[V]]):
 
     def add(self, element: V) -> None:
         """Add an element, which must be hashable and encodable by the table's codec."""
-        self._connector.call(lambda: self._part.add(element))
+        connection, part = self._binding.resolve()
+        connection.run(part.add(element))
 
     def remove(self, element: V) -> None:
         """Remove an element if it is present."""
-        self._connector.call(lambda: self._part.remove(element))
+        connection, part = self._binding.resolve()
+        connection.run(part.remove(element))
 
     def clear(self) -> None:
         """Remove all current elements."""
-        self._connector.call(lambda: self._part.clear())
+        connection, part = self._binding.resolve()
+        connection.run(part.clear())
 
     def get(self) -> set[V]:
         """Read the elements. Lists are returned as tuples."""
-        return self._connector.call(lambda: self._part.get())
+        value: set[V] = self._read()
+        return value
 
 
 class Register(Part[documents.Register[V]]):
@@ -84,15 +99,18 @@ class Register(Part[documents.Register[V]]):
 
     def get(self) -> V | Any:
         """Read the value, or None if it is unset."""
-        return self._connector.call(lambda: self._part.get())
+        value: V | Any = self._read()
+        return value
 
     def put(self, value: V) -> None:
         """Replace the value."""
-        self._connector.call(lambda: self._part.put(value))
+        connection, part = self._binding.resolve()
+        connection.run(part.put(value))
 
     def clear(self) -> None:
         """Unset the value."""
-        self._connector.call(lambda: self._part.clear())
+        connection, part = self._binding.resolve()
+        connection.run(part.clear())
 
 
 class Flag(Part[documents.Flag]):
@@ -102,11 +120,13 @@ class Flag(Part[documents.Flag]):
 
     def enable(self) -> None:
         """Set the flag to True."""
-        self._connector.call(lambda: self._part.enable())
+        connection, part = self._binding.resolve()
+        connection.run(part.enable())
 
     def disable(self) -> None:
         """Set the flag to False."""
-        self._connector.call(lambda: self._part.disable())
+        connection, part = self._binding.resolve()
+        connection.run(part.disable())
 
 
 class Extreme(Part[documents.Maximum]):
@@ -116,11 +136,13 @@ class Extreme(Part[documents.Maximum]):
 
     def put(self, number: float) -> None:
         """Record a number, which is kept if it is a new extreme."""
-        self._connector.call(lambda: self._part.put(number))
+        connection, part = self._binding.resolve()
+        connection.run(part.put(number))
 
     def clear(self) -> None:
         """Unset the value."""
-        self._connector.call(lambda: self._part.clear())
+        connection, part = self._binding.resolve()
+        connection.run(part.clear())
 
 
 class Map(Part[documents.Map[V]]):
@@ -158,7 +180,8 @@ class Map(Part[documents.Map[V]]):
 
     def get(self) -> dict[str, Any]:
         """Read all fields as Python values."""
-        return self._connector.call(lambda: self._part.get())
+        value: dict[str, Any] = self._read()
+        return value
 
     def remove(self, name: str) -> None:
         """Remove a field and its current content.
@@ -166,8 +189,10 @@ class Map(Part[documents.Map[V]]):
         Concurrent changes survive. A concurrent increment preserves its coordinator's whole share
         of the counter.
         """
-        self._connector.call(lambda: self._part.remove(name))
+        connection, part = self._binding.resolve()
+        connection.run(part.remove(name))
 
     def clear(self) -> None:
         """Remove all current fields."""
-        self._connector.call(lambda: self._part.clear())
+        connection, part = self._binding.resolve()
+        connection.run(part.clear())

@@ -132,7 +132,7 @@ def find_counter(data: bytes, increment: Change, operation: OperationId) -> Stor
     if data[DIGEST_BYTES + 1 : DIGEST_BYTES + 2] != _PLAIN or is_keyed(operation):
         return None
     whole = decode_columns(data)
-    if whole is None or operation in data or is_below_watermark(whole.record, operation):
+    if whole is None or data.find(operation) >= 0 or is_below_watermark(whole.record, operation):
         return None
     values, payloads, path = whole.record.values, whole.payloads, increment.path
     if len(values) >= ENTRIES_MAX:
