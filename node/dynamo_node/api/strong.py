@@ -131,7 +131,7 @@ class StrongService:
             timeout_ms,
             0,
             *item,
-            *increment._replace(encoding=ENCODINGS[codec]),
+            **increment._replace(encoding=ENCODINGS[codec])._asdict(),
             ttl_ms=encode_ttl(ttl_ms),
             operation=write_id.operation,
             retried=write_id.is_repeatable,
