@@ -1,31 +1,46 @@
-"""A Django cache backend on a strong table, so that `add` and `incr` are atomic.
+"""A Django cache backend on a `TableMapping`, so that `add` and `incr` are atomic.
 
-An item is `[expiry in Unix seconds or None, pickle]`. The stored expiry lets `incr` keep it, and
-allows timeouts below the store's shortest TTL.
+A value is `[expiry in Unix seconds or None, pickle]` in msgpack, which workers of every release can
+read. The stored expiry allows timeouts below the store's shortest TTL. An integer has a pickle of
+fixed width at a fixed offset, so that the nodes can increment it (decision 380).
 """
 
+import os
 import pickle
 import time
+import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import timedelta
+from functools import lru_cache
+from math import inf
 from pathlib import PurePath
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
+from msgspec import msgpack
 
-from dynamo.errors import ValueTooLarge
+from dynamo.errors import DynamoError, InvalidRequest, Unavailable, ValueTooLarge, reraise_interrupt
 from dynamo.model.keep import KEEP
 from dynamo.operations.overload import is_disk_full
-from dynamo_client.django.tables import clamp_ttl, hash_key, open_table, recreating_table
-from dynamo_client.sync import DynamoError, InvalidRequest, StrongItem, StrongTable
+from dynamo_client._requests.ttl import Ttl
+from dynamo_client.django.outages import CircuitBreaker
+from dynamo_client.django.tables import CACHED_LOCATIONS, clamp_ttl, get_client, hash_key
+from dynamo_client.sync import Codec, IgnoredSetting, NotFound, TableMapping
+
+T = TypeVar("T")
 
 DEFAULT_TABLE = "django_cache"
+OPTIONS = ("IGNORE_EXCEPTIONS", "TABLE")
 READABLE_KEY_LENGTH = 250
 """Longer keys are hashed. 250 characters always fit the store's 1 KiB."""
-BATCH_ITEMS = 100
 CONTENTION_TIMEOUT_S = 5.0
+
+_INTEGER_HEADER = pickle.LONG1 + b"\x08"
+_INTEGER_OFFSET = 10
+"""After msgpack's array header and the expiry, a 64-bit float."""
+_INTEGER_MARKER = b"\xc4\x0b" + _INTEGER_HEADER
+"""It begins with msgpack's header for the pickle's 11 bytes."""
 
 
 class _Entry(NamedTuple):
@@ -36,13 +51,15 @@ class _Entry(NamedTuple):
     def is_live(self) -> bool:
         return self.expires_at_s is None or self.expires_at_s > time.time()
 
-    @property
-    def ttl(self) -> timedelta | str:
-        return "never" if self.expires_at_s is None else clamp_ttl(self.expires_at_s - time.time())
+
+_CODEC: Codec[_Entry] = Codec("msgpack", msgpack.Encoder().encode, msgpack.Decoder(_Entry).decode)
 
 
 class DynamoCache(BaseCache):  # type: ignore[misc]
-    """`LOCATION` is a connection URL or a directory; `OPTIONS` may name a `TABLE`."""
+    """`LOCATION` is a connection URL or a directory.
+
+    `OPTIONS` may have `TABLE` and `IGNORE_EXCEPTIONS`. Any other warns with IgnoredSetting.
+    """
 
     def __init__(self, location: str | PurePath | Sequence[str], params: dict[str, Any]) -> None:
         super().__init__(params)
@@ -50,150 +67,217 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
             raise ImproperlyConfigured(
                 "set the cache's LOCATION, such as 'dynamo://127.0.0.1:7400'"
             )
+        options = params.get("OPTIONS", {})
+        _warn_of_ignored(options)
         self._url = location if isinstance(location, str | PurePath) else ",".join(location)
-        self._table_name = params.get("OPTIONS", {}).get("TABLE", DEFAULT_TABLE)
+        self._table_name = options.get("TABLE", DEFAULT_TABLE)
+        self._ignores_exceptions = options.get("IGNORE_EXCEPTIONS") == 1
 
-    @recreating_table
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        entry = _read_entry(self._table.get(self._build_key(key, version)))
-        return default if entry is None else pickle.loads(entry.pickled)
+        entry = self._call(TableMapping.get, self._build_key(key, version))
+        return pickle.loads(entry.pickled) if entry and entry.is_live else default
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
-        return self._get_all(list(keys), version)
+        names = {key: self._build_key(key, version) for key in keys}
+        found = self._call(TableMapping.get_many, names.values()) or {}
+        return {
+            key: pickle.loads(entry.pickled)
+            for key, name in names.items()
+            if (entry := found.get(name)) and entry.is_live
+        }
 
-    @recreating_table
-    def _get_all(self, wanted: list[str], version: int | None) -> dict[str, Any]:
-        found = {}
-        for start in range(0, len(wanted), BATCH_ITEMS):
-            batch = wanted[start : start + BATCH_ITEMS]
-            items = self._table.batch_get([self._build_key(key, version) for key in batch])
-            for key, item in zip(batch, items, strict=True):
-                if isinstance(item, DynamoError):  # for example, the batch was too large
-                    item = self._table.get(self._build_key(key, version))
-                if entry := _read_entry(item):
-                    found[key] = pickle.loads(entry.pickled)
-        return found
-
-    @recreating_table
     def set(
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> None:
         """Store a value. If it does not fit, delete the outdated one and raise the refusal."""
-        stored_key, entry = self._build_key(key, version), self._build_entry(value, timeout)
-        try:
-            self._table.put(stored_key, list(entry), ttl=entry.ttl)
-        except DynamoError as error:
-            if _does_not_fit(error):
-                self._table.delete(stored_key)
-            raise
+        expires_at_s, ttl = self._find_expiry(timeout)
+        self._call(_set, self._build_key(key, version), _build_entry(expires_at_s, value), ttl)
 
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
         """Store all values that fit, and return the other keys, which then have no value."""
-        failed = []
-        for key, value in data.items():
-            try:
-                self.set(key, value, timeout, version)
-            except DynamoError as error:
-                if not _does_not_fit(error):
-                    raise
-                failed.append(key)
-        return failed
+        expires_at_s, ttl = self._find_expiry(timeout)
+        names = {key: self._build_key(key, version) for key in data}
+        entries = {names[key]: _build_entry(expires_at_s, value) for key, value in data.items()}
+        failed = self._call(_set_many, entries, ttl)
+        return [key for key, name in names.items() if failed is None or name in failed]
+
+    def add(
+        self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> bool:
+        expires_at_s, ttl = self._find_expiry(timeout)
+        entry = _build_entry(expires_at_s, value)
+        return bool(self._call(_add, self._build_key(key, version), entry, ttl))
+
+    def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        return bool(self._call(_touch, self._build_key(key, version), *self._find_expiry(timeout)))
+
+    def incr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
+        try:
+            return self._call(_incr, self._build_key(key, version), delta)
+        except NotFound:
+            raise ValueError(f"Key '{key}' not found") from None
+
+    def delete(self, key: str, version: int | None = None) -> bool:
+        return bool(self._call(_delete, self._build_key(key, version)))
+
+    def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
+        self._call(TableMapping.delete_many, [self._build_key(key, version) for key in keys])
+
+    def clear(self) -> None:
+        """Delete every entry of the table, whatever its key prefix."""
+        self._call(TableMapping.clear)
+
+    # Django's own async methods make one call for each key, and its `aincr` is not atomic.
+
+    async def aget_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
+        return await sync_to_async(self.get_many)(keys, version)
 
     async def aset_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
         return await sync_to_async(self.set_many)(data, timeout, version)
 
-    def add(
-        self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
-    ) -> bool:
-        new = self._build_entry(value, timeout)
-        return self._change(key, version, lambda old: None if old else new, new.ttl) is not None
-
-    def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        expires_at_s = self.get_backend_timeout(timeout)
-        ttl = _Entry(expires_at_s, b"").ttl
-        touched = self._change(
-            key, version, lambda old: old and _Entry(expires_at_s, old.pickled), ttl
-        )
-        return touched is not None
-
-    def incr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
-        def increment(old: _Entry | None) -> _Entry | None:
-            return old and old._replace(pickled=pickle.dumps(pickle.loads(old.pickled) + delta))
-
-        try:
-            entry = self._change(key, version, increment, "keep")
-        except InvalidRequest:  # nodes before 0.4.0; the entry's own expiry still applies
-            entry = self._change(key, version, increment, None)
-        if entry is None:
-            raise ValueError(f"Key '{key}' not found")
-        return pickle.loads(entry.pickled)
+    async def adelete_many(self, keys: Iterable[str], version: int | None = None) -> None:
+        await sync_to_async(self.delete_many)(keys, version)
 
     async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
-        """Unlike Django's default, which reads and then sets, this is atomic."""
         return await sync_to_async(self.incr)(key, delta, version)
 
-    @recreating_table
-    def delete(self, key: str, version: int | None = None) -> bool:
-        stored_key = self._build_key(key, version)
-        item = self._table.get(stored_key)
-        if item.found:
-            self._table.delete(stored_key)
-        return _read_entry(item) is not None
-
-    @recreating_table
-    def clear(self) -> None:
-        """Delete every item of the table, whatever its key prefix."""
-        for entry in self._table.scan():
-            self._table.delete(entry.key)
-
-    @property
-    def _table(self) -> StrongTable:
-        return open_table(self._url, self._table_name)
+    def _call(self, operation: Callable[..., T], *arguments: Any) -> T | None:
+        """Apply an operation to the mapping. Return None if `IGNORE_EXCEPTIONS` hides a failure."""
+        mapping, breaker = _open_cache(self._url, self._table_name)
+        if not self._ignores_exceptions:
+            return operation(mapping, *arguments)
+        if breaker.skips_call():
+            return None
+        try:
+            return operation(mapping, *arguments)
+        except (Unavailable, ValueTooLarge) as error:
+            reraise_interrupt(error)
+            breaker.record_failure(operation.__name__.lstrip("_"), error)
+            return None
 
     def _build_key(self, key: str, version: int | None) -> str:
         full: str = self.make_and_validate_key(key, version=version)
         return full if len(full) <= READABLE_KEY_LENGTH and full.isprintable() else hash_key(full)
 
-    def _build_entry(self, value: Any, timeout: Any) -> _Entry:
-        return _Entry(self.get_backend_timeout(timeout), pickle.dumps(value))
+    def _find_expiry(self, timeout: Any) -> tuple[float, Ttl]:
+        """Return the expiry to store and the item's TTL. None would shift an integer's offset."""
+        if (expires_at_s := self.get_backend_timeout(timeout)) is None:
+            return inf, "never"
+        return float(expires_at_s), clamp_ttl(expires_at_s - time.time())
 
-    @recreating_table
-    def _change(
-        self,
-        key: str,
-        version: int | None,
-        change: Callable[[_Entry | None], _Entry | None],
-        ttl: timedelta | str | None,
-    ) -> _Entry | None:
-        """Atomically store and return `change(live entry)`, unless that is None.
 
-        `update` queues the threads of this process, which would otherwise conflict.
-        """
-        new: _Entry | None = None
+@lru_cache(CACHED_LOCATIONS)
+def _open_cache(url: str | PurePath, table: str) -> tuple[TableMapping[_Entry], CircuitBreaker]:
+    mapping = get_client(url).mapping(table, _CODEC)
+    # Probes use random keys, so that the loss of a few partitions does not disable the whole cache.
+    return mapping, CircuitBreaker(table, probe=lambda: mapping.get(os.urandom(8).hex()))
 
-        def apply(value: Any) -> Any:
-            nonlocal new
-            new = change(_parse_entry(value))
-            return KEEP if new is None else list(new)
 
-        table = self._table
-        timeout_ms = max(CONTENTION_TIMEOUT_S * 1000, table._table._timeout_ms)
-        table.update(self._build_key(key, version), apply, ttl=ttl, timeout_ms=timeout_ms)
-        return new
+def _warn_of_ignored(options: Mapping[str, Any]) -> None:
+    if unknown := ", ".join(str(name) for name in options if name not in OPTIONS):
+        problem = f"DynamoCache ignores the OPTIONS {unknown}; it takes {' and '.join(OPTIONS)}"
+        warnings.warn(problem, IgnoredSetting, stacklevel=3)
+    if (flag := options.get("IGNORE_EXCEPTIONS")) not in (None, False, True):
+        problem = f"DynamoCache ignores IGNORE_EXCEPTIONS={flag!r}; use True or False"
+        warnings.warn(problem, IgnoredSetting, stacklevel=3)
+
+
+def _build_entry(expires_at_s: float, value: Any) -> _Entry:
+    if type(value) is int and value.bit_length() < 64:
+        number = value.to_bytes(8, "little", signed=True)
+        return _Entry(expires_at_s, _INTEGER_HEADER + number + pickle.STOP)
+    return _Entry(expires_at_s, pickle.dumps(value))
 
 
 def _does_not_fit(error: DynamoError) -> bool:
     return isinstance(error, ValueTooLarge) or is_disk_full(error)
 
 
-def _read_entry(item: StrongItem) -> _Entry | None:
-    return _parse_entry(item.get())
+def _set(mapping: TableMapping[_Entry], key: str, entry: _Entry, ttl: Ttl) -> None:
+    try:
+        mapping.set(key, entry, ttl)
+    except DynamoError as error:
+        if _does_not_fit(error):
+            mapping.delete(key)
+        raise
 
 
-def _parse_entry(value: Any) -> _Entry | None:
-    entry = None if value is None else _Entry(*value)
-    return entry if entry and entry.is_live else None
+def _set_many(mapping: TableMapping[_Entry], entries: dict[str, _Entry], ttl: Ttl) -> set[str]:
+    """Return the keys whose values did not fit. They are found by writing one at a time."""
+    try:
+        mapping.set_many(entries, ttl)
+    except DynamoError as error:
+        if not _does_not_fit(error):
+            raise
+    else:
+        return set()
+    if len(entries) == 1:
+        mapping.delete_many(entries)
+        return set(entries)
+    return {key for key, entry in entries.items() if _set_many(mapping, {key: entry}, ttl)}
+
+
+def _add(mapping: TableMapping[_Entry], key: str, entry: _Entry, ttl: Ttl) -> _Entry | None:
+    """Unlike `TableMapping.add`, this replaces an expired entry that the store still has."""
+    return _change(mapping, key, lambda old: None if old else entry, ttl)
+
+
+def _touch(mapping: TableMapping[_Entry], key: str, expires_at_s: float, ttl: Ttl) -> _Entry | None:
+    return _change(mapping, key, lambda old: old and _Entry(expires_at_s, old.pickled), ttl)
+
+
+def _delete(mapping: TableMapping[_Entry], key: str) -> bool:
+    if (entry := mapping.get(key)) is None:
+        return False
+    mapping.delete(key)
+    return entry.is_live
+
+
+def _incr(mapping: TableMapping[_Entry], key: str, delta: Any) -> Any:
+    """Return the sum. Raises NotFound."""
+    applied = mapping._run(
+        lambda table: table._increment_field(key, delta, _INTEGER_OFFSET, _INTEGER_MARKER)
+    )
+    if applied is None:
+        return _incr_by_update(mapping, key, delta)
+    number, payload = applied
+    if payload is not None and not _CODEC.decode(payload).is_live:
+        raise NotFound(key)
+    return number
+
+
+def _incr_by_update(mapping: TableMapping[_Entry], key: str, delta: Any) -> Any:
+    """Handle other numbers than 64-bit integers, and workers or nodes of earlier releases."""
+
+    def add(old: _Entry | None) -> _Entry | None:
+        return old and _build_entry(old.expires_at_s or inf, pickle.loads(old.pickled) + delta)
+
+    try:
+        entry = _change(mapping, key, add, "keep")
+    except InvalidRequest:  # nodes before 0.4.0; the entry's own expiry still applies
+        entry = _change(mapping, key, add, None)
+    if entry is None:
+        raise NotFound(key)
+    return pickle.loads(entry.pickled)
+
+
+def _change(
+    mapping: TableMapping[_Entry],
+    key: str,
+    change: Callable[[_Entry | None], _Entry | None],
+    ttl: Ttl,
+) -> _Entry | None:
+    """Atomically store and return `change(live entry)`, unless that is None."""
+    new: _Entry | None = None
+
+    def apply(old: _Entry | None) -> Any:
+        nonlocal new
+        new = change(old if old and old.is_live else None)
+        return new or KEEP
+
+    mapping._modify(key, apply, ttl, CONTENTION_TIMEOUT_S * 1000)
+    return new

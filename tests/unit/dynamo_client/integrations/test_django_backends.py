@@ -167,3 +167,29 @@ def test_the_backends_create_their_tables_again_after_a_drop(url):
         with sync.connect(url) as database:
             database.drop_table("django_cache")
             database.drop_table("django_session")
+
+
+@pytest.mark.parametrize("timeout", [None, 100])
+def test_the_nodes_increment_integers(monkeypatch, timeout):
+    cache.set("number", -1, timeout)
+    cache.set("expired", 1, 0)
+    assert cache.touch("number", timeout)
+    monkeypatch.delattr("dynamo_client.django.cache._incr_by_update")
+    assert cache.incr("number", 1 << 40) == cache.get("number") == (1 << 40) - 1
+    with pytest.raises(ValueError, match="not found"):
+        cache.incr("expired")
+
+
+@pytest.mark.parametrize(
+    ("start", "delta"), [(2**63 - 1, 1), (2**63, -1), (1, 2**70), (1, 0.5), (0.5, 1), (True, True)]
+)
+def test_incr_adds_any_numbers(start, delta):
+    cache.set("sum", start)
+    assert cache.incr("sum", delta) == start + delta
+    assert cache.incr("sum", delta) == cache.get("sum") == start + 2 * delta
+
+
+def test_bulk_calls_have_async_forms():
+    assert asyncio.run(cache.aset_many({"kept": 1, "deleted": 2})) == []
+    asyncio.run(cache.adelete_many(["deleted", "missing"]))
+    assert asyncio.run(cache.aget_many(["kept", "deleted"])) == {"kept": 1}

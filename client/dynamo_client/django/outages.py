@@ -1,0 +1,64 @@
+"""A circuit breaker for `IGNORE_EXCEPTIONS`, so that calls do not each wait for a timeout.
+
+The breaker is open exactly while its probe thread runs. A forked child has no such thread, and so
+starts with a closed breaker.
+"""
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+
+from dynamo.errors import DynamoError, Overloaded, Unavailable
+from dynamo.operations.overload import is_disk_full
+
+PROBE_INTERVAL_S = 0.1
+"""Raising it drops more writes after the cluster has recovered; lowering it costs more requests."""
+IDLE_S = 60.0
+"""Probing ends this long after the last call. The next call then tries the cluster itself."""
+
+logger = logging.getLogger("dynamo_client.django")
+
+
+class CircuitBreaker:
+    """`probe` makes a request, and raises Unavailable while the outage lasts."""
+
+    def __init__(self, table: str, probe: Callable[[], object]) -> None:
+        self._table, self._probe = table, probe
+        self._thread: threading.Thread | None = None
+        self._skipped_calls, self._last_call_s = 0, 0.0
+
+    def skips_call(self) -> bool:
+        """Return whether the breaker is open, and count the call if so."""
+        if not self._is_open():
+            return False
+        self._skipped_calls += 1
+        self._last_call_s = time.monotonic()
+        return True
+
+    def record_failure(self, call: str, error: DynamoError) -> None:
+        """Log an ignored error, and open the breaker if the error indicates an outage."""
+        logger.warning("Ignored a failed %s on the cache %s: %s", call, self._table, error)
+        is_refusal = isinstance(error, Overloaded) or is_disk_full(error)
+        if isinstance(error, Unavailable) and not is_refusal and not self._is_open():
+            self._skipped_calls, self._last_call_s = 0, time.monotonic()
+            thread = threading.Thread(target=self._run, name="dynamo-cache-probe", daemon=True)
+            self._thread = thread
+            thread.start()
+
+    def _is_open(self) -> bool:
+        return self._thread is not None and self._thread.is_alive()
+
+    def _run(self) -> None:
+        while self._is_unavailable() and time.monotonic() - self._last_call_s < IDLE_S:
+            time.sleep(PROBE_INTERVAL_S)
+        logger.warning(
+            "Resuming calls to the cache %s; %d were skipped", self._table, self._skipped_calls
+        )
+
+    def _is_unavailable(self) -> bool:
+        try:
+            self._probe()
+        except DynamoError as error:  # the next call raises any other error to the application
+            return isinstance(error, Unavailable)
+        return False

@@ -1,0 +1,320 @@
+"""A view of a strong table as plain values under str keys (decision 380).
+
+The view has no format of its own. Its keys are the items that have a UTF-8 key and no sort key.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from datetime import datetime
+from typing import Any, Generic, TypeVar, overload
+
+from dynamo.codecs.codec import MaybeV, V
+from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, UnknownTable, ValueTooLarge
+from dynamo.messages.batch import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
+from dynamo.model.keep import KEEP
+from dynamo_client._requests.arguments import as_list
+from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
+from dynamo_client.codecs import RAW, decode_value, encode_value
+from dynamo_client.errors import NotFound
+from dynamo_client.item import Entry
+from dynamo_client.streams.strong_entries import StrongEntries
+from dynamo_client.strong import Conflict, StrongTable, StrongWrite
+
+T = TypeVar("T")
+
+MISSING: Any = object()
+"""Stands for no value, because None can be one."""
+
+
+class TableMapping(Generic[V, MaybeV]):
+    """Plain values under str keys in a strong table, which is created whenever it is missing.
+
+    A call on one key is atomic. Bulk calls are not, and raise the first key's error. `keys`,
+    `items` and `clear` scan the table. All calls raise like those of `StrongTable`.
+
+    In the blocking client it is also a `MutableMapping`.
+    """
+
+    def __init__(self, name: str, open_table: Callable[[], Awaitable[StrongTable]]) -> None:
+        self.name, self._open_table = name, open_table
+        self._table: StrongTable | None = None
+
+    @overload
+    async def get(self, key: str, default: None = None) -> MaybeV: ...
+    @overload
+    async def get(self, key: str, default: object) -> V | Any: ...
+    async def get(self, key: str, default: Any = None) -> Any:
+        """Return a key's value.
+
+        `key`: a string of 1 to 1,024 bytes in UTF-8.
+        `default`: the result for a missing key.
+        """
+        return (await self._run(lambda table: table.get(check_key(key)))).get(default)
+
+    async def contains(self, key: str) -> bool:
+        """Return whether a key has a value.
+
+        `key`: the key to look up.
+        """
+        return (await self._run(lambda table: table.with_codec(RAW).get(check_key(key)))).found
+
+    async def set(self, key: str, value: V, ttl: Ttl = None) -> None:
+        """Store a value.
+
+        `key`: a string of 1 to 1,024 bytes in UTF-8.
+        `value`: the value, which the codec must be able to encode.
+        `ttl`: seconds, a duration such as `"15m"`, a timedelta, `"never"` or `"keep"`. By default
+          the table's TTL applies, if it has one.
+        """
+        await self._run(lambda table: table.put(check_key(key), value, ttl=ttl))
+
+    async def add(self, key: str, value: V, ttl: Ttl = None) -> bool:
+        """Store a value only if the key is missing, and return whether it was.
+
+        `key`, `value`, `ttl`: as for `set`.
+        """
+        try:
+            await self._run(lambda table: table.put(check_key(key), value, if_absent=True, ttl=ttl))
+        except Conflict:
+            return False
+        return True
+
+    async def increment(
+        self,
+        key: str,
+        amount: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Ttl = None,
+    ) -> int:
+        """Add to an integer and return the sum. Raises NotAnInteger or OutOfBounds.
+
+        `key`: the counter's key. A missing one counts as 0.
+        `amount`: the number to add, which may be negative.
+        `minimum`, `maximum`: the bounds that the sum may not cross.
+        `ttl`: the time to live if this call creates the key. An existing key keeps its expiry.
+        """
+        check_key(key)
+        return await self._run(
+            lambda table: table.increment(key, amount, minimum=minimum, maximum=maximum, ttl=ttl)
+        )
+
+    async def pop(self, key: str, default: Any = MISSING) -> V | Any:
+        """Delete a key and return its value. Only one of concurrent callers gets that value.
+
+        `key`: the key to delete.
+        `default`: the result for a missing key. Without it, KeyError is raised.
+        """
+        value = await self._run(lambda table: _pop(table, check_key(key), default))
+        if value is MISSING:
+            raise KeyError(key)
+        return value
+
+    async def delete(self, key: str) -> None:
+        """Delete a key if it exists.
+
+        `key`: the key to delete.
+        """
+        await self._run(lambda table: table.delete(check_key(key)))
+
+    async def expire(self, key: str, ttl: Duration) -> bool:
+        """Give a key a new expiry, earlier or later, and return whether the key exists.
+
+        `key`: the key to change.
+        `ttl`: the time from now: seconds, a duration such as `"15m"`, a timedelta or `"never"`.
+        """
+        return await self._run(lambda table: _expire(table.with_codec(RAW), check_key(key), ttl))
+
+    async def expires_at(self, key: str) -> datetime | None:
+        """Return when a key expires, or None if it never does. Raises KeyError.
+
+        `key`: the key to look up.
+        """
+        try:
+            return await self._run(lambda table: table.expires_at(check_key(key)))
+        except NotFound:
+            raise KeyError(key) from None
+
+    async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """Return the keys that exist, with their values.
+
+        `keys`: any number of keys, which are read in batches.
+        """
+        wanted = _check_keys(keys)
+        return await self._run(lambda table: _get_many(table, wanted))
+
+    async def set_many(self, values: Mapping[str, V], ttl: Ttl = None) -> None:
+        """Store many values. After an error, some of them may have been stored.
+
+        `values`: any number of values by key, which are written in batches.
+        `ttl`: the time to live of each, as for `set`.
+        """
+        copied = copy_values(values)
+        await self._run(lambda table: _set_many(table, copied, ttl))
+
+    async def delete_many(self, keys: Iterable[str]) -> None:
+        """Delete the keys that exist. After an error, some of them may have been deleted.
+
+        `keys`: any number of keys, which are deleted in batches.
+        """
+        unwanted = _check_keys(keys)
+
+        async def delete(table: StrongTable) -> None:
+            _raise_first_error(await table.batch_delete(unwanted))
+
+        await self._run(delete)
+
+    async def clear(self) -> None:
+        """Scan the table and delete every key. Keys that are written meanwhile may remain."""
+        keys = []
+        async for entry in await self._run(start_scan):
+            if key := find_key(entry):
+                keys.append(key)
+            if len(keys) == BATCH_ITEMS_MAX:
+                await self.delete_many(keys)
+                keys.clear()
+        await self.delete_many(keys)
+
+    async def keys(self) -> AsyncIterator[str]:
+        """Scan the table for its keys, in no particular order."""
+        async for entry in await self._run(start_scan):
+            if key := find_key(entry):
+                yield key
+
+    async def items(self) -> AsyncIterator[tuple[str, V]]:
+        """Scan the table for its keys and values, in no particular order."""
+        codec = (await self._open()).codec
+        async for entry in await self._run(start_scan):
+            if key := find_key(entry):
+                yield key, decode_value(codec, entry.value)
+
+    async def _open(self) -> StrongTable:
+        # Creating a table needs a task, and a blocking call may have none.
+        self._table = table = await asyncio.ensure_future(self._open_table())
+        return table
+
+    async def _run(self, call: Callable[[StrongTable], Awaitable[T]]) -> T:
+        """Run a call, and repeat it if its table was dropped or replaced."""
+        table = self._table or await self._open()
+        try:
+            return await call(table)
+        except UnknownTable:
+            await asyncio.ensure_future(table._operations.router.refresh())
+            current = await self._open()
+            if current._id == table._id:
+                raise
+        return await call(current)
+
+    def __repr__(self) -> str:
+        return f"TableMapping({self.name!r})"
+
+
+class LazyMapping(TableMapping[V, MaybeV]):
+    """The mapping of a `Client`. It keeps no table, because each event loop has its own."""
+
+    async def _open(self) -> StrongTable:
+        return await self._open_table()
+
+
+def check_key(key: object) -> str:
+    """Return the key. Raises InvalidRequest."""
+    if not isinstance(key, str):
+        raise InvalidRequest(f"a mapping's key must be str, not {type(key).__name__}")
+    return key
+
+
+def copy_values(values: Mapping[str, T]) -> dict[str, T]:
+    """Return the argument of `set_many` as a dict. Raises InvalidRequest."""
+    if not isinstance(values, Mapping):
+        raise InvalidRequest(f"values must be a dict, not {type(values).__name__}")
+    return dict(values.items())
+
+
+def find_key(entry: Entry) -> str | None:
+    """Return a scanned item's key, or None if the item is not part of the view."""
+    try:
+        return None if entry.sort_key else entry.key.decode()
+    except UnicodeDecodeError:
+        return None
+
+
+async def start_scan(table: StrongTable) -> StrongEntries[bytes]:
+    """Fetch the first page, which reveals a dropped table. Values stay encoded."""
+    entries = table.with_codec(RAW).scan()
+    await entries.more()
+    return entries
+
+
+def _check_keys(keys: Iterable[str]) -> list[str]:
+    return list(map(check_key, as_list("keys", keys)))
+
+
+async def _pop(table: StrongTable, key: str, default: Any) -> Any:
+    operations = table._operations
+    deadline_ms = operations.deadline_ms(table._timeout_ms)
+    item = await table.get(key)
+    while item:
+        if (left_ms := operations.left_ms(deadline_ms)) <= 0:
+            problem = "the key kept changing before it could be deleted; raise timeout_ms"
+            raise Failure(Code.DEADLINE_EXCEEDED, problem).error()
+        try:
+            await table.delete(key, if_version=item.version, timeout_ms=left_ms)
+        except Conflict as conflict:
+            item = conflict.item
+        else:
+            return item.value
+    return default
+
+
+async def _expire(table: StrongTable[bytes], key: str, ttl: Duration) -> bool:
+    if not (ttl_ms := parse_ttl_ms(ttl)):
+        raise InvalidRequest('expire needs a ttl; pass "never" to remove the expiry')
+    if not (item := await table.get(key)):
+        return False
+    # A touch can only extend the expiry, but unlike a rewrite it never conflicts.
+    router = table._operations.router
+    is_extension = 0 < item._expiry_ms <= router.clock.wall_ms(router.calls.now_ms()) + ttl_ms
+    if is_extension and await table.touch(key, ttl=ttl):
+        return True
+    return (await table.update(key, lambda old: KEEP if old is None else old, ttl=ttl)).found
+
+
+async def _get_many(table: StrongTable, keys: list[str]) -> dict[str, Any]:
+    found = {}
+    for start in range(0, len(keys), BATCH_ITEMS_MAX):
+        batch = keys[start : start + BATCH_ITEMS_MAX]
+        for key, item in zip(batch, await table.batch_get(batch), strict=True):
+            if isinstance(item, DynamoError):
+                if not isinstance(item, ValueTooLarge):
+                    raise item
+                item = await table.get(key)  # the batch's values exceeded its size limit
+            if item.found:
+                found[key] = item._value
+    return found
+
+
+async def _set_many(table: StrongTable, values: dict[str, Any], ttl: Ttl) -> None:
+    codec, raw = table.codec, table.with_codec(RAW)
+    writes = [
+        StrongWrite(check_key(key), encode_value(codec, value), None, b"", ttl)
+        for key, value in values.items()
+    ]
+    for batch in _split_writes(writes):
+        _raise_first_error(await raw.batch_put(batch))
+
+
+def _split_writes(writes: list[StrongWrite[bytes]]) -> Iterator[list[StrongWrite[bytes]]]:
+    start = size = 0
+    for at, write in enumerate(writes):
+        size += len(write.value)
+        if at - start == BATCH_ITEMS_MAX or size > BATCH_BYTES_MAX:
+            yield writes[start:at]
+            start, size = at, len(write.value)
+    yield writes[start:]
+
+
+def _raise_first_error(results: Iterable[object]) -> None:
+    for result in results:
+        if isinstance(result, DynamoError):
+            raise result

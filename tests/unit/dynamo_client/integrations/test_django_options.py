@@ -1,0 +1,67 @@
+"""The cache's `OPTIONS`, and its behaviour during an outage."""
+
+import os
+import warnings
+
+import pytest
+from cluster_process import until
+
+from dynamo_client import IgnoredSetting, InvalidRequest, Unavailable
+from dynamo_client.django.cache import DynamoCache
+from dynamo_client.django.tables import get_client
+from dynamo_node import ThreadedCluster
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
+
+
+def open_cache(url, **options):
+    return DynamoCache(url, {"OPTIONS": options})
+
+
+@pytest.mark.parametrize("name", ["CLIENT_CLASS", "MAX_ENTRIES", "table", "IGNORE_EXCEPTIONS"])
+def test_an_option_without_effect_warns(name, tmp_path):
+    with pytest.warns(IgnoredSetting, match=f"ignores [^;]*{name}"):
+        open_cache(tmp_path, **{name: "False"})
+    with warnings.catch_warnings(action="error"):
+        open_cache(tmp_path, TABLE="pages", IGNORE_EXCEPTIONS=False)
+
+
+@pytest.mark.parametrize("stopped", [("n1", "n2"), ("n1", "n2", "n3")])
+async def test_only_the_first_call_of_an_outage_reaches_the_cluster(caplog, stopped):
+    with ThreadedCluster() as cluster:
+        url = f"dynamo://{cluster.seeds}?timeout_ms=1000"
+        with get_client(url):
+            cache = open_cache(url, IGNORE_EXCEPTIONS=True)
+            await until(lambda: not cache.set_many({"hits": 1}), "the cache works")
+            for name in stopped:
+                cluster.stop(name)
+            caplog.clear()
+            assert cache.get("hits", "miss") == "miss"
+            cache = open_cache(url, IGNORE_EXCEPTIONS=True)  # as in Django's next request
+            assert cache.get_or_set("page", "html") == "html"
+            assert (cache.get_many(["hits"]), cache.set_many({"a": 1})) == ({}, ["a"])
+            assert cache.add("a", 1) is cache.touch("hits") is cache.delete("hits") is False
+            assert cache.set("a", 1) is cache.incr("hits") is None
+            assert cache.delete_many(["hits"]) is cache.clear() is None
+            assert [each.name for each in caplog.records].count("dynamo_client.django") == 1
+            with pytest.raises(Unavailable):
+                open_cache(url).get("hits")
+            for name in stopped:
+                cluster.start(name)
+            await until(lambda: cache.get("hits") == 1, "the cache recovers")
+            assert "skipped" in caplog.text
+
+
+def test_mistakes_are_raised_and_an_oversized_value_is_no_outage(caplog):
+    with ThreadedCluster(nodes=1) as cluster, get_client(cluster.seeds):
+        cache = open_cache(cluster.seeds, IGNORE_EXCEPTIONS=True)
+        cache.set_many({"page": "old", "text": "a"})
+        cache.set("page", os.urandom(1 << 20))
+        assert "failed set" in caplog.text
+        assert cache.get_many(["page", "text"]) == {"text": "a"}
+        with pytest.raises(ValueError, match="not found"):
+            cache.incr("page")
+        with pytest.raises(TypeError):
+            cache.incr("text")
+        with pytest.raises(InvalidRequest):
+            open_cache(cluster.seeds, TABLE="cart", IGNORE_EXCEPTIONS=True).get("page")

@@ -1,0 +1,35 @@
+"""docs/examples/flask, served by Flask on a cluster."""
+
+import runpy
+from pathlib import Path
+
+import flask
+import pytest
+
+from dynamo_node import ThreadedCluster
+
+EXAMPLE = Path(__file__).parents[4] / "docs/examples/flask/app.py"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("patient_nodes")
+def test_a_session_lasts_until_its_expiry_or_a_logout(monkeypatch):
+    with ThreadedCluster() as cluster:
+        monkeypatch.setenv("DYNAMO_URL", f"dynamo://{cluster.seeds}?timeout_ms=20000")
+        example = runpy.run_path(str(EXAMPLE))
+        app, sessions = example["app"], example["sessions"]
+        with example["db"]:
+            browser = app.test_client()
+            browser.set_cookie("session", "x" * 3000)
+            assert [browser.get("/").text for _ in range(3)] == ["1", "2", "3"]
+            cluster.advance_clock("13h")
+            assert browser.get("/").text == "1"
+            cookie = browser.get_cookie("session").value
+            assert [cookie in key for key in sessions] == [False]
+            cluster.stop("n2")
+            with app.test_request_context(headers={"Cookie": f"session={cookie}"}):
+                flask.session["visits"] += 1
+                browser.post("/logout")
+                app.process_response(flask.Response())  # a save after the logout
+            browser.set_cookie("session", cookie)
+            assert browser.get("/").text == "1"

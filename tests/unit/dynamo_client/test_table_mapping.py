@@ -1,0 +1,176 @@
+"""`db.mapping`, in the blocking, asyncio and lazy clients, on a cluster and an embedded store."""
+
+import asyncio
+import itertools
+from collections.abc import MutableMapping
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import dynamo_client
+from dynamo_client import sync
+from dynamo_node import Embedded, ThreadedCluster
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
+NAMES = (f"view{number}" for number in itertools.count())
+TIMEOUTS = {"timeout_ms": 60_000, "connect_timeout_ms": 60_000}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with ThreadedCluster(nodes=5) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module", params=["cluster", "lazy and embedded"])
+def db(request, cluster, tmp_path_factory):
+    if request.param == "cluster":
+        database = sync.connect(cluster.seeds, **TIMEOUTS)
+    else:
+        database = sync.Client(Embedded(tmp_path_factory.mktemp("store")), **TIMEOUTS)
+    with database:
+        yield database
+
+
+@pytest.fixture
+def view(db):
+    return db.mapping(next(NAMES))
+
+
+KEYS, VALUES = st.sampled_from("abé"), st.sampled_from([None, 0, "", b"x", [1]])
+STEPS = st.one_of(
+    st.tuples(st.sampled_from(["__setitem__", "setdefault", "get", "pop"]), KEYS, VALUES),
+    st.tuples(st.sampled_from(["__getitem__", "__delitem__", "__contains__", "pop"]), KEYS),
+    st.tuples(st.just("update"), st.dictionaries(KEYS, VALUES)),
+)
+
+
+def apply(mapping, name, *arguments):
+    try:
+        return getattr(mapping, name)(*arguments)
+    except KeyError as error:
+        return KeyError, error.args
+
+
+@settings(max_examples=8, deadline=None)
+@given(steps=st.lists(STEPS, min_size=15, max_size=30))
+def test_it_behaves_like_a_dict(db, steps):
+    view, model = db.mapping("model"), {}
+    view.clear()
+    for step in steps:
+        assert apply(view, *step) == apply(model, *step)
+    assert view == model
+
+
+def test_scans_cover_only_the_items_that_have_a_str_key(db, view):
+    assert isinstance(view, MutableMapping)
+    view.update(a=1, b=2)
+    table = db.strong(view.name)
+    table.put("a", 3, sort_key="sorted")
+    table.put(b"\xff", 4)
+    assert (len(view), set(view), set(view.values())) == (2, {"a", "b"}, {1, 2})
+    assert 2 in view.values()
+    assert view.popitem() in {("a", 1), ("b", 2)}
+    assert view
+    view.clear()
+    assert not view
+    with pytest.raises(KeyError):
+        view.popitem()
+    assert {entry.value for entry in table.scan()} == {3, 4}
+
+
+def test_expiries(db, view):
+    def hours_left(key):
+        now = datetime.fromtimestamp(db.time_ms() / 1000, UTC)
+        return (expiry := view.expires_at(key)) and round((expiry - now) / timedelta(hours=1))
+
+    view.set("set", None, 3600)
+    view.set_many({"many": 1}, ttl=7200.5)
+    assert [view.add("added", 1, ttl) for ttl in ("3h", "9h")] == [True, False]
+    assert [view.increment("counted", ttl=ttl) for ttl in ("4h", "9h")] == [1, 2]
+    assert list(map(hours_left, ["set", "many", "added", "counted"])) == [1, 2, 3, 4]
+    for ttl, hours in ("5h", 5), (7200, 2), ("never", None), (timedelta(hours=1), 1):
+        assert view.expire("set", ttl)
+        assert (view["set"], hours_left("set")) == (None, hours)
+    assert not view.expire("missing", 60)
+    with pytest.raises(KeyError):
+        view.expires_at("missing")
+
+
+def test_concurrent_calls_are_atomic(view):
+    with ThreadPoolExecutor(6) as pool:
+        assert sum(pool.map(lambda _: view.add("token", 1), range(6))) == 1
+        assert sum(pool.map(lambda _: view.pop("token", 0), range(6))) == 1
+        assert len(set(pool.map(lambda n: view.setdefault("first", n), range(6)))) == 1
+        assert set(pool.map(lambda _: view.increment("hits"), range(6))) == {1, 2, 3, 4, 5, 6}
+    for bound in {"amount": -7, "minimum": 0}, {"maximum": 6}:
+        with pytest.raises(sync.OutOfBounds):
+            view.increment("hits", **bound)
+
+
+@pytest.mark.parametrize(("count", "size"), [(1100, 1), (18, 1_000_000)])
+def test_bulk_calls_exceed_the_limits_of_a_batch(view, count, size):
+    values = {f"key{number}": bytes(size) for number in range(count)}
+    view.set_many(values)
+    assert view.get_many(iter(["missing", "key0", *values])) == values
+    view.delete_many(["key0", "key0", "missing"])
+    assert len(view) == count - 1
+    view.clear()
+    assert not view
+
+
+def test_mistakes_are_refused(db, view):
+    for call, *arguments in [
+        (view.get, b"key"),
+        (view.set, 1, 1),
+        (view.set, "key", 1, 0),
+        (view.expire, "key", None),
+        (view.expire, "key", -1),
+        (view.get_many, "key"),
+        (view.delete_many, [("key", "sort key")]),
+        (view.set_many, [("key", 1)]),
+        (view.set_many, {"key": 1, "other": object()}),
+        (lambda: db.mapping("cart").get("key"),),
+    ]:
+        with pytest.raises(sync.InvalidRequest):
+            call(*arguments)
+    assert not view
+
+
+def test_a_dropped_table_is_created_again(db, view):
+    for read in lambda: view.get("key"), lambda: view.get_many(["key"]), lambda: len(view):
+        view["key"] = 1
+        db.drop_table(view.name)
+        assert not read()
+
+
+async def use(view):
+    await asyncio.gather(*(view.increment("hits") for _ in range(5)))
+    await view.set_many({"a": 1, "b": 2})
+    await view.delete("b")
+    assert {key async for key in view.keys()} == {"a", "hits"}  # noqa: SIM118
+    assert await view.pop("hits") == 5
+    assert [item async for item in view.items()] == [("a", 1)]
+
+
+def test_asyncio_clients_create_the_table_at_the_same_time(cluster):
+    async def add(name):
+        async with dynamo_client.connect(cluster.seeds, **TIMEOUTS) as db:
+            if await db.mapping(name).add("a", 0):
+                await use(db.mapping(name))
+                return True
+            return False
+
+    async def race(name):
+        return await asyncio.gather(add(name), add(name), add(name))
+
+    assert sum(asyncio.run(race(next(NAMES)))) == 1
+
+
+def test_a_lazy_mapping_serves_several_event_loops(cluster):
+    view = dynamo_client.Client(cluster.seeds, **TIMEOUTS).mapping(next(NAMES), sync.JSON)
+    asyncio.run(use(view))
+    asyncio.run(use(view))
