@@ -32,6 +32,7 @@ from dynamo.errors import (
 from dynamo.operations.backoff import Backoff
 from dynamo.process.real_time import choose_clock
 from dynamo.transactions.errors import PreconditionFailed
+from dynamo.util.builtin_types import is_number
 from dynamo.util.durations import TTL_MS_MIN
 from dynamo_client._cluster.clock import FUTURE_MS
 from dynamo_client._cluster.connections import JITTER
@@ -119,7 +120,7 @@ class Lock:
         """Raises InvalidRequest."""
         if ttl == KEEP or (ttl_ms := parse_ttl_ms(ttl)) < TTL_MS_MIN:
             raise InvalidRequest(f"a lock's ttl must be a duration of at least 1s, not {ttl!r}")
-        if type(wait_ms) not in (int, float) or not wait_ms >= 0:
+        if not is_number(wait_ms) or not wait_ms >= 0:
             raise InvalidRequest(f"wait_ms must be a number of at least 0, not {wait_ms!r}")
         self._table, self._codec = table.with_codec(RAW), table.codec
         self._key, self._sort_key, self._ttl, self._wait_ms = key, sort_key, ttl, wait_ms

@@ -13,6 +13,8 @@ from uuid import UUID
 
 from msgpack import ExtType
 
+from dynamo.errors import reraise_interrupt
+
 EXTENSION_CODE: Final = 68
 _MICROSECOND: Final = timedelta(microseconds=1)
 
@@ -89,7 +91,8 @@ def _parse_datetime(text: str) -> datetime:
 
     try:
         zone = ZoneInfo(zone_name)
-    except (ZoneInfoNotFoundError, OSError):
+    except (ZoneInfoNotFoundError, OSError) as error:
+        reraise_interrupt(error)  # TimeoutError is an OSError
         return value
     for fold in (0, 1):
         zoned = value.replace(tzinfo=zone, fold=fold)

@@ -11,7 +11,7 @@ from dynamo.model.table_config import TableConfig
 
 
 class IgnoredSetting(UserWarning):
-    """A strong or global table was given an `r`, `w` or `sloppy` that has no effect."""
+    """A setting has no effect, such as a strong table's `w` or an unknown Django cache option."""
 
 
 def describe_ignored(table: TableConfig, given: Mapping[str, Any]) -> str | None:

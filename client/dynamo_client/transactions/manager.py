@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Never, TypeVar, get_args
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.errors import AccessDenied, InvalidRequest, UnknownTable
+from dynamo.errors import AccessDenied, InvalidRequest, UnknownTable, reraise_interrupt
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
 from dynamo.model.transactional_regions import Regions
 from dynamo.process.grace import grace_period
@@ -35,6 +35,7 @@ from dynamo.transactions.tables import ACTIONS_MAX, EngineTables, needs_backfill
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.maintainer import Maintainer
 from dynamo.transactions.values import LogPage, Written
+from dynamo.util.builtin_types import is_integer, to_builtin
 from dynamo_client._requests.arguments import as_flag, as_key, as_timeout_ms
 from dynamo_client._requests.callbacks import Deferred, run_deferred
 from dynamo_client._requests.contention.contender import ContentionHistory
@@ -150,7 +151,9 @@ class Transactions:
         check_name(ref.name)
         cached = None
         if cache is not None and self._open_cache is not None:
-            cached = self._open_cache(cache, QUALIFIER + ref.name, f"{ref.name}/{ref.id}")
+            cached = self._open_cache(
+                cache, QUALIFIER + ref.name, f"{to_builtin(ref.name)}/{ref.id}"
+            )
         return TransactionalTable(self, ref, MSGPACK if codec is None else codec, cached)
 
     async def create_table(
@@ -254,7 +257,7 @@ class Transactions:
         try:
             info = await self._run_deferred(partial(tables.alter, name, Deferred(change)))
         finally:
-            invalidate_table(f"{QUALIFIER}{name}")  # its expiry field may have changed
+            invalidate_table(f"{QUALIFIER}{to_builtin(name)}")  # its expiry field may have changed
         if not needs_backfill(info):
             return info
         await tables.fill(info, wait=wait)
@@ -310,7 +313,7 @@ class Transactions:
 
         Raises InvalidRequest if a DynamoDB table has deletion protection or recovery on.
         """
-        if type(readers) is not bytes:
+        if not isinstance(readers, bytes):
             raise InvalidRequest(f"readers must be bytes, not {type(readers).__name__}")
         tables = await self._choose_tables()
         if not readers and isinstance(tables, EngineTables):
@@ -319,7 +322,7 @@ class Transactions:
         try:
             return await self._run_deferred(partial(tables.drop, name, deferred, readers))
         finally:
-            invalidate_table(f"{QUALIFIER}{name}")
+            invalidate_table(f"{QUALIFIER}{to_builtin(name)}")
 
     async def write(
         self,
@@ -342,7 +345,7 @@ class Transactions:
         actions = list(actions)
         if not all(isinstance(action, Action) for action in actions):
             raise InvalidRequest("each action must be an Action(table, key, fn, sort_key)")
-        if not isinstance(token, str | None) or type(fingerprint) is not bytes:
+        if not isinstance(token, str | None) or not isinstance(fingerprint, bytes):
             raise InvalidRequest("token must be a str or None, and fingerprint must be bytes")
         items = [(each.table, each.key, each.sort_key) for each in actions]
         (opened, targets), deadline_ms = self._parse_items(items), self._start(timeout_ms)
@@ -402,7 +405,8 @@ class Transactions:
                 transaction = Transaction(timeout_ms, self, attempts)
                 try:
                     result = await fn(transaction)
-                except Exception:
+                except Exception as error:
+                    reraise_interrupt(error)
                     if (
                         await transaction._is_current()
                     ):  # else values that never coexisted may be why
@@ -441,7 +445,7 @@ class Transactions:
 
         Raises CursorTooOld if the next record has expired, and UnknownTable if the log has.
         """
-        if type(limit) is not int or limit < 1:
+        if not is_integer(limit) or limit < 1:
             raise InvalidRequest(f"limit must be a positive integer, got {limit!r}")
         deadline_ms = self._start(timeout_ms)
         return await (await self._choose_tables()).read_log(log, shard, after, limit, deadline_ms)

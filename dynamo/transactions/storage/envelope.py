@@ -20,6 +20,7 @@ from dynamo.errors import CannotDecode, ValueTooLarge
 from dynamo.process import offload
 from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.storage.packed_items import pack_item, unpack_item
+from dynamo.util.builtin_types import encode_subclass
 
 T = TypeVar("T")
 
@@ -118,7 +119,7 @@ class Envelope(Struct, array_like=True, frozen=True, omit_defaults=True):
         return self.intent is None and self.generation >= generation
 
 
-pack = msgspec.msgpack.Encoder().encode
+pack = msgspec.msgpack.Encoder(enc_hook=encode_subclass).encode
 _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 _decode_plain = msgspec.msgpack.Decoder(
     ext_hook=lambda code, data: unpack_extension(code, bytes(data))

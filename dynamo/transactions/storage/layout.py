@@ -28,6 +28,7 @@ from dynamo.model.system_tables import (
     LOG_PREFIX,
     shorten_name,
 )
+from dynamo.util.builtin_types import to_builtin
 
 CATALOG, HEADS, COMMITS = system_tables.CATALOG, system_tables.HEADS, system_tables.COMMITS
 LOG, TOKENS = system_tables.LOG, system_tables.TOKENS
@@ -76,7 +77,7 @@ def find_store_name(name: str, tables: Container[str]) -> str:
 
 
 def build_shared_key(table: str, suffix: str = "") -> bytes:
-    return f"{table}/{suffix}".encode()
+    return f"{to_builtin(table)}/{suffix}".encode()
 
 
 def parse_keys(key: object, sort_key: object) -> tuple[bytes, bytes]:

@@ -33,6 +33,7 @@ SUBJECTS = {
     "database": lambda db: db,
     "transactions": lambda db: db.transactions,
 }
+SLOWEST = "database", "transactions"
 DOCUMENT_CALLS = {"counter", "set", "map"}
 UNTESTED = {
     "table": DOCUMENT_CALLS,
@@ -40,8 +41,9 @@ UNTESTED = {
     "transactions": {"convert_grants", "grant", "maintain", "move_table"},
 }
 """These need another kind of table, regions or users, or they never return."""
-NAMES = (f"name{number}" for number in itertools.count())
-INDEX = sync.Index("by_name", sync.Field("name"))
+NUMBERS = itertools.count()
+NAMES = (f"name{number}" for number in NUMBERS)
+INDEX = sync.Index("by_name", sync.Field("name"), sync.Field("rank"))
 
 SAMPLES = {
     "key start prefix gt ge": ["k", b"k"],
@@ -77,11 +79,11 @@ def db(request, tmp_path_factory):
         is_embedded = request.param == "embedded"
         seed = Embedded(tmp_path_factory.mktemp("store")) if is_embedded else cluster.seeds
         with sync.connect(seed) as db:
-            db.alter_table("ledger", ttl=7200)
-            db.alter_table("session", ttl=7200.0)
+            db.alter_table("ledger", ttl=3600)
+            db.alter_table("session", ttl=3600.0)
             db.transactions.create_table("items", indexes=[INDEX], change_log=True)
             for kind, sort_key in itertools.product(("table", "strong", "transactional"), "abc"):
-                SUBJECTS[kind](db).put("k", {"name": "k"}, sort_key=sort_key)
+                SUBJECTS[kind](db).put("k", {"name": "k", "rank": "m"}, sort_key=sort_key)
             yield db
 
 
@@ -208,16 +210,21 @@ def list_refusals(db, kind, call):
             value = convert(next(each for each in own if isinstance(each, base or object)))
             arguments = {each: found[0] for each, found in samples.items()}
             if (kind, call.__name__) == ("database", "alter_table"):
-                arguments["ttl"] = "1d"
+                arguments["ttl"] = 3600 + next(NUMBERS)
+            if call.__name__ == "configure_log":
+                arguments |= {"level": "warning", "slow_ms": 60_000}
             try:
                 with suppress(sync.PreconditionFailed, sync.NotFound):
-                    use(call(**arguments, **{name: value}))
+                    use(call(**arguments | {name: value}))
             except Exception as error:
                 if error.args != ("k",):  # a mapping's KeyError
                     yield f"{call.__name__}({name}={type(value).__name__} {value!r:.40}): {error!r}"
 
 
-@pytest.mark.parametrize("kind", SUBJECTS)
+@pytest.mark.parametrize(
+    "kind",
+    [pytest.param(kind, marks=[pytest.mark.long] if kind in SLOWEST else []) for kind in SUBJECTS],
+)
 def test_no_admitted_type_is_refused(db, kind):
     subject = SUBJECTS[kind](db)
     methods = {name for name, _ in inspect.getmembers(type(subject), inspect.isfunction)}

@@ -47,8 +47,11 @@ CALLS = {
 
 @pytest.fixture(scope="module")
 def clients():
-    with ThreadedCluster(nodes=1) as cluster, get_client(cluster.seeds) as db:
-        cache = DynamoCache(cluster.seeds, {"OPTIONS": {"IGNORE_EXCEPTIONS": True}})
+    with (
+        ThreadedCluster(nodes=1) as cluster,
+        get_client(url := f"dynamo://{cluster.seeds}?timeout_ms=20000") as db,
+    ):
+        cache = DynamoCache(url, {"OPTIONS": {"IGNORE_EXCEPTIONS": True}})
         cache.set("hits", 0, None)
         db.transactions.create_table("items")
         db.transactions.table("items").put("order", ORDER.placed)
