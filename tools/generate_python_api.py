@@ -29,6 +29,7 @@ SECTIONS = {
     "Connecting": r"\.(database|lazy\.client|session|tls|access_keys)$",
     "Tables": r"^dynamo_client\.(table|item|_requests\..*)$",
     "Strong tables": r"\.(strong|locks)$",
+    "Mappings": r"\.mapping$",
     "The read cache": r"\.caching\.",
     "Transactional tables": r"\.transactions\.",
     "Iterators and change streams": r"\.streams\.",

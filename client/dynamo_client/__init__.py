@@ -84,6 +84,7 @@ if TYPE_CHECKING:
     from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
     from dynamo_client.lazy.client import Client
     from dynamo_client.locks import LeaseLost, Lock, LockHeld
+    from dynamo_client.mapping import TableMapping
     from dynamo_client.security import Security
     from dynamo_client.session import Session
     from dynamo_client.streams.changes import Change, Changes
@@ -106,6 +107,7 @@ export_lazily(
         "dynamo.transactions.values": "KEEP LogPage LogRecord Record Written",
         "dynamo_client.lazy.client": "Client",
         "dynamo_client.locks": "LeaseLost Lock LockHeld",
+        "dynamo_client.mapping": "TableMapping",
         "dynamo_client.security": "Security",
         "dynamo_client.session": "Session",
         "dynamo_client.streams.changes": "Change Changes",
@@ -193,6 +195,7 @@ __all__ = [
     "Table",
     "TableExists",
     "TableInfo",
+    "TableMapping",
     "TableNotReady",
     "TableRegions",
     "TableSpec",

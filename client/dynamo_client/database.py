@@ -174,6 +174,7 @@ class Database:
         self._seeds, self._reads, self._codec, self._cluster = seeds, reads, codec, cluster
         self._timeout_ms, self._connect_timeout_ms = timeout_ms, connect_timeout_ms
         self._stack = AsyncExitStack()
+        self._creations: dict[str, asyncio.Task[None]] = {}
         self._router: Router | None = None
         self._operations: BatchOperations | None = None
         self._session_option = session
@@ -369,6 +370,18 @@ class Database:
             self._timeout_ms,
             self._open_cache(cache, config.name, config.id),
         )
+
+    def mapping(
+        self, name: str, codec: Codec[V, MaybeV] | None = None
+    ) -> "lazy.TableMapping[V, MaybeV]":
+        """Return a strong table as plain values under str keys. A missing table is created.
+
+        `name`: the table's name.
+        `codec`: converts values to and from bytes, as for `strong`.
+        """
+        from dynamo_client.mapping import TableMapping
+
+        return TableMapping(name, lambda: self._open_or_create_strong(name, codec))
 
     def is_strong(self, name: str) -> bool:
         """Return whether the table must be opened with `strong`. Raises UnknownTable.
@@ -674,6 +687,15 @@ class Database:
     def target(self) -> Ring | None:
         """Return the target ring of the membership change in progress, or None."""
         return self._require_router().view.rings.target
+
+    async def _open_or_create_strong(self, name: str, codec: Codec | None) -> StrongTable:
+        if name not in self.view().by_name:
+            if name not in self._creations:  # concurrent calls share one proposal
+                creation = self.create_table(name, exist_ok=True, conflict_rule="strong")
+                self._creations[name] = task = asyncio.create_task(creation)
+                task.add_done_callback(lambda _: self._creations.pop(name))
+            await asyncio.shield(self._creations[name])
+        return self.strong(name, codec)
 
     async def _has_table(self, name: object, fields: dict[str, Any]) -> bool:
         """Return whether the table exists. Raises SettingsDiffer."""

@@ -14,6 +14,7 @@ CLASSES = (
     "Session",
     "Table",
     "StrongTable",
+    "TableMapping",
     "Transactions",
     "Transaction",
     "TransactionalTable",

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from dynamo_client.documents import Counter, Map, Set
     from dynamo_client.lazy.transactions import LazyTransactions
     from dynamo_client.locks import Lock
+    from dynamo_client.mapping import TableMapping
     from dynamo_client.security import Security
     from dynamo_client.session import Session
     from dynamo_client.streams.changes import Change, Changes
@@ -34,6 +35,7 @@ export_lazily(
         "dynamo_client.documents": "Counter Map Set",
         "dynamo_client.lazy.transactions": "LazyTransactions",
         "dynamo_client.locks": "Lock",
+        "dynamo_client.mapping": "TableMapping",
         "dynamo_client.security": "Security",
         "dynamo_client.session": "Session",
         "dynamo_client.streams.changes": "Change Changes",
@@ -67,6 +69,7 @@ __all__ = [
     "StrongChange",
     "StrongChanges",
     "StrongEntries",
+    "TableMapping",
     "Transaction",
     "Transactions",
 ]

@@ -1,7 +1,6 @@
 """The connection and tables that the Django backends share."""
 
 from collections.abc import Callable
-from datetime import timedelta
 from functools import lru_cache, wraps
 from hashlib import sha256
 from pathlib import PurePath
@@ -63,6 +62,6 @@ def hash_key(key: str) -> str:
     return sha256(key.encode("utf-8", "surrogatepass")).hexdigest()
 
 
-def clamp_ttl(seconds: float) -> timedelta:
+def clamp_ttl(seconds: float) -> float:
     """Return the nearest TTL that the store accepts."""
-    return timedelta(milliseconds=min(max(seconds * 1000, TTL_MS_MIN), TTL_MS_MAX))
+    return min(max(seconds, TTL_MS_MIN / 1000), TTL_MS_MAX / 1000)

@@ -19,6 +19,7 @@ from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.database import Database, connect
 from dynamo_client.errors import Closed
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable, forward
+from dynamo_client.mapping import LazyMapping, TableMapping
 from dynamo_client.merging import Merge
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Table
@@ -133,6 +134,14 @@ class Client:
             return (await self._database_with(name)).strong(name, codec, cache=cache)
 
         return LazyStrongTable(name, codec or self._codec, resolve)
+
+    def mapping(self, name: str, codec: Codec[V, MaybeV] | None = None) -> TableMapping[V, MaybeV]:
+        """Return a strong table as plain values under str keys, without connecting."""
+
+        async def open_table() -> StrongTable:
+            return await (await self._resolve())._open_or_create_strong(name, codec)
+
+        return LazyMapping(name, open_table)
 
     @property
     def transactions(self) -> "lazy.LazyTransactions":

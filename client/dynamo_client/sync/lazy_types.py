@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from dynamo_client.sync.group import Group
     from dynamo_client.sync.iterators import Changes, Entries, StrongChanges, StrongEntries
     from dynamo_client.sync.locks import Lock
+    from dynamo_client.sync.mapping import TableMapping
     from dynamo_client.sync.security import Security
     from dynamo_client.sync.transactions import Transaction, Transactions
     from dynamo_client.transactions.changes import TransactionalChange, TransactionalChanges
@@ -34,6 +35,7 @@ export_lazily(
         "dynamo_client.sync.group": "Group",
         "dynamo_client.sync.iterators": "Changes Entries StrongChanges StrongEntries",
         "dynamo_client.sync.locks": "Lock",
+        "dynamo_client.sync.mapping": "TableMapping",
         "dynamo_client.sync.security": "Security",
         "dynamo_client.sync.transactions": "Transaction Transactions",
         "dynamo_client.transactions.changes": "TransactionalChange TransactionalChanges",
@@ -58,6 +60,7 @@ __all__ = [
     "StrongChange",
     "StrongChanges",
     "StrongEntries",
+    "TableMapping",
     "Transaction",
     "TransactionalChange",
     "TransactionalChanges",

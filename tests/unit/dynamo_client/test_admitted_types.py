@@ -65,7 +65,7 @@ SAMPLES = {
     "index": ["by_name"],
     "indexes": [[INDEX]],
     "expiry": [sync.Field("until", "number")],
-    "level": ["warning"],
+    "level": ["info"],
     "token": ["token", b""],
     "fingerprint readers": [b""],
 }
@@ -212,7 +212,7 @@ def list_refusals(db, kind, call):
             if (kind, call.__name__) == ("database", "alter_table"):
                 arguments["ttl"] = 3600 + next(NUMBERS)
             if call.__name__ == "configure_log":
-                arguments |= {"level": "warning", "slow_ms": 60_000}
+                arguments |= {"level": "info", "slow_ms": 60_000}
             try:
                 with suppress(sync.PreconditionFailed, sync.NotFound):
                     use(call(**arguments | {name: value}))
