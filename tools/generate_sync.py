@@ -50,6 +50,7 @@ TARGETS = (
     ),
     Target("sync/table.py", "table.py", "self._table", ("Table",)),
     Target("sync/strong.py", "strong.py", "self._table", ("StrongTable",), ("with_codec",)),
+    Target("sync/mapping.py", "mapping.py", "mapping", ("TableMapping",), ("keys",)),
     Target("sync/documents.py", "documents.py", "self._part", CRDTS, ("of",)),
     Target("sync/security.py", "security.py", "self._security", ("Security",)),
     Target("sync/transactions.py", "transactions/manager.py", "self._manager", ("Transactions",)),
@@ -157,6 +158,9 @@ def _render_wrapper(function: Function, target: Target) -> str:
         call = f"connection.run({call.removeprefix('self._')})"
     elif is_async and target.delegate == "self._items":
         call = f"self._connector.call(lambda: {call})"
+    elif target.delegate == "mapping":
+        preamble = "connection, mapping = self._binding.resolve()\n"
+        call = f"connection.run({call})"
     elif is_async:  # administration changes state that no reset could repair after an interrupt
         call = f"{'self._connector' if target.classes else 'db'}.wait(lambda: {call})"
     elif class_name in ITERATORS:
@@ -221,6 +225,8 @@ def _unwrap(parameter: ast.arg) -> str:
     name, annotation = parameter.arg, ast.unparse(parameter.annotation or ast.Name(""))
     if annotation.startswith("Iterable["):
         return f"as_list({name!r}, {name})"  # a caller's generator must run in the caller's thread
+    if annotation == "Mapping[str, V]":
+        return f"copy_values({name})"
     if annotation.startswith(CALLBACK_TYPES):
         return f"require_blocking({name!r}, {name})"
     return parameter.arg

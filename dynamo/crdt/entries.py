@@ -22,6 +22,7 @@ from msgspec import DecodeError, Meta
 from msgspec.msgpack import Decoder
 
 from dynamo.errors import InvalidRequest, reraise_interrupt
+from dynamo.util.builtin_types import to_builtin
 from dynamo.util.tuples import new_tuple
 
 DEPTH_MAX = 8
@@ -128,8 +129,9 @@ def encode_change(change: Change) -> bytes:
             kind = None if change.kind is None else int(change.kind)
             data: bytes = _pack((*change.path, _REMOVAL, kind, change.element))
         else:
-            _check_entry(*change)
-            data = _pack((*change.path, int(change.kind), change.content))
+            content = to_builtin(change.content)
+            _check_entry(change.path, change.kind, content)
+            data = _pack((*change.path, int(change.kind), content))
     except (ValueError, TypeError, OverflowError) as error:
         raise InvalidRequest(f"invalid document change: {error}") from None
     return data
@@ -237,7 +239,7 @@ def _check_path(path: Path) -> None:
     if len(path) > DEPTH_MAX:
         raise ValueError(f"a path has {len(path)} names, at most {DEPTH_MAX}")
     for name in path:
-        if type(name) is not str or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
+        if not isinstance(name, str) or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
             raise ValueError(f"a field name must be a string of 1 to {NAME_BYTES_MAX} bytes")
 
 

@@ -107,6 +107,7 @@ if TYPE_CHECKING:
     from dynamo_client.sync.group import Group
     from dynamo_client.sync.iterators import Changes, Entries
     from dynamo_client.sync.locks import Lock
+    from dynamo_client.sync.mapping import TableMapping
     from dynamo_client.sync.security import Security
     from dynamo_client.sync.transactional import Records, TransactionalTable
     from dynamo_client.sync.transactions import Action, Transaction, Transactions
@@ -127,6 +128,7 @@ export_lazily(
         "dynamo_client.sync.group": "Group",
         "dynamo_client.sync.iterators": "Changes Entries",
         "dynamo_client.sync.locks": "Lock",
+        "dynamo_client.sync.mapping": "TableMapping",
         "dynamo_client.sync.security": "Security",
         "dynamo_client.sync.transactional": "Records TransactionalTable",
         "dynamo_client.sync.transactions": "Action Transaction Transactions",
@@ -207,6 +209,7 @@ __all__ = [
     "Table",
     "TableExists",
     "TableInfo",
+    "TableMapping",
     "TableNotReady",
     "TableRegions",
     "TableSpec",
@@ -397,6 +400,18 @@ class Database:
         return StrongTable(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
         )
+
+    def mapping(
+        self, name: str, codec: Codec[V, MaybeV] | None = None
+    ) -> "lazy.TableMapping[V, MaybeV]":
+        """Return a strong table as plain values under str keys. A missing table is created.
+
+        `name`: the table's name.
+        `codec`: converts values to and from bytes, as for `strong`.
+        """
+        from dynamo_client.sync.mapping import TableMapping
+
+        return TableMapping(self._connector, name, codec)
 
     def session(self, token: bytes = b"") -> "Session":
         """Start a session, or resume one from its token.
@@ -669,7 +684,7 @@ class Database:
 class Client(Database):
     """A database that can be created at import time and connects on first use in each process.
 
-    `table` and `strong` do not connect. Any request may raise UnknownTable or what opening a
+    Opening a table does not connect. Any request may raise UnknownTable or what opening a
     connection raises; the next one tries again.
     """
 

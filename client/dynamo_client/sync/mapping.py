@@ -159,7 +159,117 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
 
     # Generated below this line by tools/generate_sync.py; do not edit.
 
-    def contains(self): ...
+    def contains(self, key: str) -> bool:
+        """Return whether a key has a value.
+
+        `key`: the key to look up.
+        """
+        connection, mapping = self._binding.resolve()
+        return connection.run(mapping.contains(key))
+
+    def set(self, key: str, value: V, ttl: Ttl = None) -> None:
+        """Store a value.
+
+        `key`: a string of 1 to 1,024 bytes in UTF-8.
+        `value`: the value, which the codec must be able to encode.
+        `ttl`: seconds, a duration such as `"15m"`, a timedelta, `"never"` or `"keep"`. By default
+          the table's TTL applies, if it has one.
+        """
+        connection, mapping = self._binding.resolve()
+        connection.run(mapping.set(key, value, ttl))
+
+    def add(self, key: str, value: V, ttl: Ttl = None) -> bool:
+        """Store a value only if the key is missing, and return whether it was.
+
+        `key`, `value`, `ttl`: as for `set`.
+        """
+        connection, mapping = self._binding.resolve()
+        return connection.run(mapping.add(key, value, ttl))
+
+    def increment(
+        self,
+        key: str,
+        amount: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Ttl = None,
+    ) -> int:
+        """Add to an integer and return the sum. Raises NotAnInteger or OutOfBounds.
+
+        `key`: the counter's key. A missing one counts as 0.
+        `amount`: the number to add, which may be negative.
+        `minimum`, `maximum`: the bounds that the sum may not cross.
+        `ttl`: the time to live if this call creates the key. An existing key keeps its expiry.
+        """
+        connection, mapping = self._binding.resolve()
+        return connection.run(
+            mapping.increment(key, amount, minimum=minimum, maximum=maximum, ttl=ttl)
+        )
+
+    def pop(self, key: str, default: Any = MISSING) -> V | Any:
+        """Delete a key and return its value. Only one of concurrent callers gets that value.
+
+        `key`: the key to delete.
+        `default`: the result for a missing key. Without it, KeyError is raised.
+        """
+        connection, mapping = self._binding.resolve()
+        return connection.run(mapping.pop(key, default))
+
+    def delete(self, key: str) -> None:
+        """Delete a key if it exists.
+
+        `key`: the key to delete.
+        """
+        connection, mapping = self._binding.resolve()
+        connection.run(mapping.delete(key))
+
+    def expire(self, key: str, ttl: Duration) -> bool:
+        """Give a key a new expiry, earlier or later, and return whether the key exists.
+
+        `key`: the key to change.
+        `ttl`: the time from now: seconds, a duration such as `"15m"`, a timedelta or `"never"`.
+        """
+        connection, mapping = self._binding.resolve()
+        return connection.run(mapping.expire(key, ttl))
+
+    def expires_at(self, key: str) -> datetime | None:
+        """Return when a key expires, or None if it never does. Raises KeyError.
+
+        `key`: the key to look up.
+        """
+        connection, mapping = self._binding.resolve()
+        return connection.run(mapping.expires_at(key))
+
+    def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """Return the keys that exist, with their values.
+
+        `keys`: any number of keys, which are read in batches.
+        """
+        connection, mapping = self._binding.resolve()
+        return connection.run(mapping.get_many(as_list("keys", keys)))
+
+    def set_many(self, values: Mapping[str, V], ttl: Ttl = None) -> None:
+        """Store many values. After an error, some of them may have been stored.
+
+        `values`: any number of values by key, which are written in batches.
+        `ttl`: the time to live of each, as for `set`.
+        """
+        connection, mapping = self._binding.resolve()
+        connection.run(mapping.set_many(copy_values(values), ttl))
+
+    def delete_many(self, keys: Iterable[str]) -> None:
+        """Delete the keys that exist. After an error, some of them may have been deleted.
+
+        `keys`: any number of keys, which are deleted in batches.
+        """
+        connection, mapping = self._binding.resolve()
+        connection.run(mapping.delete_many(as_list("keys", keys)))
+
+    def clear(self) -> None:
+        """Scan the table and delete every key. Keys that are written meanwhile may remain."""
+        connection, mapping = self._binding.resolve()
+        connection.run(mapping.clear())
 
 
 class _Items(ItemsView[str, V]):

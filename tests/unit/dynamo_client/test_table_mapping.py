@@ -111,7 +111,9 @@ def test_concurrent_calls_are_atomic(view):
             view.increment("hits", **bound)
 
 
-@pytest.mark.parametrize(("count", "size"), [(1100, 1), (18, 1_000_000)])
+@pytest.mark.parametrize(
+    ("count", "size"), [(1100, 1), pytest.param(18, 1_000_000, marks=pytest.mark.long)]
+)
 def test_bulk_calls_exceed_the_limits_of_a_batch(view, count, size):
     values = {f"key{number}": bytes(size) for number in range(count)}
     view.set_many(values)

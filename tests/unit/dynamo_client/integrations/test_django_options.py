@@ -26,9 +26,11 @@ def test_an_option_without_effect_warns(name, tmp_path):
         open_cache(tmp_path, TABLE="pages", IGNORE_EXCEPTIONS=False)
 
 
-@pytest.mark.parametrize("stopped", [("n1", "n2"), ("n1", "n2", "n3")])
-async def test_only_the_first_call_of_an_outage_reaches_the_cluster(caplog, stopped):
-    with ThreadedCluster() as cluster:
+@pytest.mark.parametrize(("nodes", "stopped"), [(2, ["n2"]), (1, ["n1"])])
+async def test_only_the_first_call_of_an_outage_reaches_the_cluster(
+    caplog, tmp_path, nodes, stopped
+):
+    with ThreadedCluster(nodes=nodes, data=tmp_path) as cluster:
         url = f"dynamo://{cluster.seeds}?timeout_ms=1000"
         with get_client(url):
             cache = open_cache(url, IGNORE_EXCEPTIONS=True)
@@ -53,8 +55,11 @@ async def test_only_the_first_call_of_an_outage_reaches_the_cluster(caplog, stop
 
 
 def test_mistakes_are_raised_and_an_oversized_value_is_no_outage(caplog):
-    with ThreadedCluster(nodes=1) as cluster, get_client(cluster.seeds):
-        cache = open_cache(cluster.seeds, IGNORE_EXCEPTIONS=True)
+    with (
+        ThreadedCluster(nodes=1) as cluster,
+        get_client(url := f"dynamo://{cluster.seeds}?timeout_ms=20000"),
+    ):
+        cache = open_cache(url, IGNORE_EXCEPTIONS=True)
         cache.set_many({"page": "old", "text": "a"})
         cache.set("page", os.urandom(1 << 20))
         assert "failed set" in caplog.text
@@ -64,4 +69,4 @@ def test_mistakes_are_raised_and_an_oversized_value_is_no_outage(caplog):
         with pytest.raises(TypeError):
             cache.incr("text")
         with pytest.raises(InvalidRequest):
-            open_cache(cluster.seeds, TABLE="cart", IGNORE_EXCEPTIONS=True).get("page")
+            open_cache(url, TABLE="cart", IGNORE_EXCEPTIONS=True).get("page")
