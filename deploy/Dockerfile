@@ -2,20 +2,26 @@
 
 # The fastest version for which lmdb has a wheel. Only amazon.ion has none, and is built below.
 ARG PYTHON_VERSION=3.14
+# Other bases must be Debian or derived from it, and have the same Python at the same path.
+ARG BUILD_BASE=docker.io/library/python:${PYTHON_VERSION}-bookworm
+ARG RUNTIME_BASE=docker.io/library/python:${PYTHON_VERSION}-slim-bookworm
 
-FROM python:${PYTHON_VERSION}-bookworm AS build
+FROM ${BUILD_BASE} AS build
 WORKDIR /src
 COPY . .
 # 0 compiles five times faster and runs slower.
 ARG DYNAMO_OPTIMIZE=3
 # Without `shop` and `stripe` the image is much smaller and runs only the store.
 ARG EXTRAS=node,backup,dynamodb,ion,parquet,xlsx,tracing,shop,stripe
-RUN make wheel
+# A wheel in dist/ to install instead of compiling one.
+ARG WHEEL=
+RUN test -n "$WHEEL" || make wheel
 RUN python3 -m venv /opt/dynamo \
-    && /opt/dynamo/bin/pip install --no-cache-dir -c requirements.lock "$(echo dist/*.whl)[${EXTRAS}]" \
-    && /opt/dynamo/bin/dynamo-node --version | grep 'compiled core'
+    && /opt/dynamo/bin/pip install --no-cache-dir -c requirements.lock "${WHEEL:-$(echo dist/dynamo_kv-*.whl)}[${EXTRAS}]" \
+    && /opt/dynamo/bin/dynamo-node --version >version \
+    && { grep 'compiled core' version || test -n "$WHEEL"; }
 
-FROM python:${PYTHON_VERSION}-slim-bookworm
+FROM ${RUNTIME_BASE}
 RUN apt-get update \
     && apt-get install -y --no-install-recommends curl \
     && rm -rf /var/lib/apt/lists/* \

@@ -1,4 +1,4 @@
-# Every node's configuration. All settings: docs/reference/configuration.md.
+# Every node's configuration, unless secure/cluster.yml replaces it. All settings: docs/reference/configuration.md.
 
 cluster:
   name: compose
@@ -18,6 +18,10 @@ nodes:
 # Created at the first start; afterwards use `dynamo table`.
 tables:
   cart: {n: 3, r: 2, w: 2, conflict_rule: siblings}
+  session: {n: 3, r: 2, w: 2, conflict_rule: lww}
+  catalog: {n: 3, r: 1, w: 2, conflict_rule: lww}
+  document: {n: 3, r: 2, w: 2, conflict_rule: crdt}
+  ledger: {n: 3, r: 2, w: 2, conflict_rule: strong}
 
 security:
   # Connections through a published port do not come from the container's own host.

@@ -8,7 +8,8 @@ name: dynamo
 
 x-dynamo: &dynamo
   image: dynamo-kv:0.6.0.dev0
-  build: {context: ../.., dockerfile: deploy/Dockerfile}
+  # n1 builds it. For an image from a registry, remove every `pull_policy`.
+  pull_policy: never
   init: true
   restart: unless-stopped
   stop_grace_period: 1m
@@ -35,6 +36,8 @@ x-monitoring: &monitoring
 services:
   n1:
     <<: *node
+    # Only here: some Docker versions fail if several services build one tag.
+    build: {context: ../.., dockerfile: deploy/Dockerfile}
     hostname: n1
     volumes: ["n1:/var/lib/dynamo"]
     ports: ["127.0.0.1:7400:7400", "127.0.0.1:7500:7500", "127.0.0.1:7600:7600"]

@@ -150,7 +150,11 @@ class Kubernetes:
         return await self.engine.containers[name].run(*command)
 
     async def run_hook(self, objects: dict[tuple[str, str], Document]) -> None:
-        job = objects["Job", "dynamo-scale-down"]["spec"]["template"]["spec"]
+        for name in ("dynamo-check", "dynamo-scale-down"):
+            if job := objects.get(("Job", name)):
+                await self._run_job(job["spec"]["template"]["spec"])
+
+    async def _run_job(self, job: Document) -> None:
         self.client_mounts, self.client_env, command = self._read_pod(job, "hook", {})
         hook = self.engine.create("hook", self.client_mounts, self.client_env)
         try:

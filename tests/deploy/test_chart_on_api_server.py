@@ -188,7 +188,7 @@ async def _check_secure_release(plane: ControlPlane, name: str) -> None:
     plane.kubectl(
         "create", "-n", name, "-f", "-", stdin=plane.helm("get", "hooks", name, "-n", name)
     )
-    await plane.expect(name, "pods", 3 + 1 + 2 * WORKLOADS)
+    await plane.expect(name, "pods", 3 + 2 + 2 * WORKLOADS)
     deploy(autoscaling={"mode": "keda", "schedules": [SCHEDULE]}, rollout={"strategy": "canary"})
     await plane.expect(name, "scaledobjects", WORKLOADS)
     deploy(rollout={"strategy": "blueGreen"})

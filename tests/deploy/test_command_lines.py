@@ -28,6 +28,9 @@ from deploy_files import (
 from typer.core import TyperCommand, TyperGroup
 from typer.main import get_command
 
+from dynamo_client.cli.commands.doctor import STOP_STATUSES
+
+HOOKS = CHART / "files/hooks.py"
 APPLICATIONS = {
     "dynamo": "dynamo_client.cli",
     "dynamo-node": "dynamo_node.cli.commands",
@@ -138,6 +141,14 @@ class TestChart:
         releases = [[*render_chart(values).values()] for values in (PLAIN, SECURE, EVERYTHING)]
         check_all([*find_commands(releases, {})], [*(CHART / "templates").rglob("*.yaml")])
 
+    @pytest.mark.parametrize(("revision", "is_checked"), [(None, True), (1, False), (2, True)])
+    def test_a_repair_skips_only_its_own_check(
+        self, revision: int | None, is_checked: bool
+    ) -> None:
+        objects = render_chart({"repairRevision": revision})
+        assert (("Job", "dynamo-check") in objects) == is_checked
+        assert ("Job", "dynamo-scale-down") in objects
+
 
 class TestCompose:
     pytestmark = needs_outside_ci("docker-compose")
@@ -161,22 +172,34 @@ def test_the_commands_of_the_units_parse() -> None:
     check_all([Command(*read_unit(unit.name)) for unit in units], units)
 
 
-def test_the_commands_of_the_scale_down_hook_parse(monkeypatch: pytest.MonkeyPatch) -> None:
+def run_hook(hook: str, replicas: int, doctor_status: int = 0) -> list[Command]:
+    """Run one of the chart's hooks on a fake cluster of two, and return its commands."""
     members, commands = ["dynamo-0", "dynamo-1"], []
 
     def run(words: list[str], **_: object) -> subprocess.CompletedProcess[str]:
         commands.append(Command(words, {}))
         if "leave" in words:
             members.pop()
-        return subprocess.CompletedProcess(words, 0, json.dumps({"nodes": members}))
+        status = doctor_status if {"doctor", "dynamo-1"} <= {*words} else 0
+        return subprocess.CompletedProcess(words, status, json.dumps({"nodes": members}))
 
-    script = CHART / "files/scale_down.py"
-    with monkeypatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch:
         patch.setattr(subprocess, "run", run)
         patch.setattr(socket, "getaddrinfo", lambda *_: [])
-        patch.setattr(sys, "argv", [script.name, "dynamo", "1", "service"])
-        runpy.run_path(str(script), run_name="__main__")
-    check_all(commands, [script])
+        patch.setattr(sys, "argv", [HOOKS.name, hook, "dynamo", str(replicas), "service"])
+        runpy.run_path(str(HOOKS), run_name="__main__")
+    return commands
+
+
+def test_the_commands_of_the_hooks_parse() -> None:
+    check_all([*run_hook("check", 1), *run_hook("scale-down", 1)], [HOOKS])
+
+
+def test_an_upgrade_is_refused_only_if_a_remaining_pod_is_unsafe_to_stop() -> None:
+    with pytest.raises(SystemExit, match=r"dynamo-1.*repairRevision"):
+        run_hook("check", 2, STOP_STATUSES["unsafe"])
+    run_hook("check", 1, STOP_STATUSES["unsafe"])
+    run_hook("check", 2, STOP_STATUSES["caution"])
 
 
 @pytest.mark.parametrize(

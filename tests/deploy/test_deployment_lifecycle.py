@@ -167,6 +167,17 @@ async def test_a_pod_waits_until_it_is_safe_to_stop(engine: Engine) -> None:
     await eventually(may_stop, "dynamo-1 may stop")
 
 
+async def test_only_a_repair_may_upgrade_while_a_pod_is_down(engine: Engine) -> None:
+    site = Kubernetes(engine, TABLES, {})
+    await site.scale(3)
+    await until_members(site, 3)
+    await site.run_hook(render_chart(TABLES))
+    await engine.remove("dynamo-2")
+    with pytest.raises(AssertionError, match=r"dynamo-2 \(no response\)"):
+        await site.run_hook(render_chart(TABLES))
+    await site.run_hook(render_chart(TABLES | {"repairRevision": 1}))
+
+
 async def test_helm_chart_without_tables_for_an_existing_cluster(engine: Engine) -> None:
     site = Kubernetes(engine, {}, {})
     await site.scale(3)

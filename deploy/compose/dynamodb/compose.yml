@@ -7,7 +7,7 @@
 services:
   dynamodb:
     image: dynamo-kv:0.6.0.dev0
-    build: {context: ../.., dockerfile: deploy/Dockerfile}
+    pull_policy: never
     init: true
     restart: unless-stopped
     stop_grace_period: 1m

@@ -13,6 +13,7 @@ x-node: &node
     DYNAMO_TLS_CERT: /var/lib/dynamo-secrets/certs/client.root.crt
 
 services:
+  # Every node of ../compose.yml needs a line here, and one in secure/cluster.yml.
   n1: *node
   n2: *node
   n3: *node
@@ -29,7 +30,7 @@ services:
   # no role.
   secrets:
     image: dynamo-kv:0.6.0.dev0
-    build: {context: ../.., dockerfile: deploy/Dockerfile}
+    pull_policy: never
     network_mode: none
     healthcheck: {disable: true}
     configs: [{source: cluster, target: /etc/dynamo/cluster.yml}]

@@ -30,6 +30,8 @@ console: {}
 
 # How long a pod that is to stop waits until that is safe (`dynamo doctor --can-stop`). 0 turns the check off.
 safeStopWaitSeconds: 600
+# An upgrade is refused while a pod cannot be stopped safely, except the one that creates this revision of the release.
+repairRevision: 0
 
 storage:
   size: 10Gi
@@ -51,7 +53,7 @@ placement:
 # The chart only refers to Secrets, so that no key is stored in a Helm release.
 tls:
   secretName: "" # ca.crt, tls.crt and tls.key of a node certificate for `*`; empty: no TLS
-  adminSecretName: "" # the same files of an administrator's certificate, for the scale-down hook
+  adminSecretName: "" # the same files of an administrator's certificate, for the upgrade hooks
   mode: required # optional while migrating
 authorization: disabled # permissive or required; needs TLS
 encryption:

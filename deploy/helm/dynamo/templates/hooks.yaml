@@ -1,12 +1,22 @@
 {{- $name := include "dynamo.name" . }}
-# Runs before the StatefulSet changes, while the pods to be removed can still hand over their data.
+{{- $isRepair := eq (int .Values.repairRevision) (int .Release.Revision) }}
+{{- range $hook := ternary (list "scale-down") (list "check" "scale-down") $isRepair }}
+{{- with $ }}
+---
+# Runs before the StatefulSet changes, while all its pods are still in place.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-scale-down
+  name: {{ $name }}-{{ $hook }}
   labels: {{- include "dynamo.labels" . | nindent 4 }}
   annotations:
+    {{- if eq $hook "check" }}
+    # A rollback is not checked: it repairs a failed upgrade, and takes no values that could say so.
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    {{- else }}
     helm.sh/hook: pre-upgrade,pre-rollback
+    {{- end }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 2
@@ -14,18 +24,19 @@ spec:
     metadata:
       labels:
         {{- include "dynamo.labels" . | nindent 8 }}
-        app.kubernetes.io/component: scale-down
+        app.kubernetes.io/component: {{ $hook }}
     spec:
       {{- include "dynamo.pod" . | nindent 6 }}
       restartPolicy: Never
       containers:
-        - name: scale-down
+        - name: {{ $hook }}
           {{- include "dynamo.container" . | nindent 10 }}
           command:
             - python
             - -c
             - |
-              {{- .Files.Get "files/scale_down.py" | nindent 14 }}
+              {{- .Files.Get "files/hooks.py" | nindent 14 }}
+            - {{ $hook }}
             - {{ $name }}
             - {{ int .Values.replicas | quote }}
             - {{ $name }}.{{ include "dynamo.domain" . }}
@@ -42,8 +53,10 @@ spec:
       volumes:
         - name: tls
           secret:
-            secretName: {{ required "TLS needs tls.adminSecretName, for the scale-down hook" .Values.tls.adminSecretName | quote }}
+            secretName: {{ required "TLS needs tls.adminSecretName, for the upgrade hooks" .Values.tls.adminSecretName | quote }}
             defaultMode: 0440
             # Argo CD runs this hook before a first install too, when the Secret may not exist yet.
             optional: true
       {{- end }}
+{{- end }}
+{{- end }}
