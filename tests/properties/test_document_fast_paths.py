@@ -148,6 +148,7 @@ def run_steps(cluster: DiskCluster, rng: Random, ttl_ms: int, fault_rate: float)
 @settings(max_examples=scale_examples(32), deadline=None)
 @given(st.integers(0, 1 << 32), st.sampled_from([0, TTL_MS]), st.sampled_from([0.05, 0.3]))
 @example(1, 0, 0.0)
+@example(2, 0, 0.15)
 @example(1, TTL_MS, 0.0)
 def test_changes_give_the_same_bytes(seed: int, ttl_ms: int, fault_rate: float) -> None:
     cluster, counts = start_cluster(), Counter[str]()

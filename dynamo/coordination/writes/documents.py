@@ -322,9 +322,7 @@ def _plan_fold(
         entries = [value for value in entries if value.operation not in expired]
     since = Dot(write.actor, _knows_since(record.history, write.actor, forgotten_up_to))
     own = select_own(entries, since)
-    rows = decode_rows([value.payload or b"" for value in own])
-    amounts = {value.counter: row[-1] for value, row in zip(own, rows, strict=True)}
-    if abs(total := sum(amounts.values())) > INTEGER_MAX:
+    if abs(total := _sum_amounts(own)) > INTEGER_MAX:
         encode_change(increment._replace(content=total))  # raises InvalidRequest
     if awaits_regions(write, shipped):
         # Half of a context's bytes are left for what the other regions add meanwhile.
@@ -336,11 +334,16 @@ def _plan_fold(
     folded = select_folded(
         entries, record.history, write.actor, forgotten_up_to, confirmed, shipped
     )
-    total = sum([amounts[value.counter] for value in folded])
+    total = _sum_amounts(folded)
     if len(folded) < 2 or abs(total) > INTEGER_MAX:
         return None
     indexes = tuple(map(record.values.index, folded))
     return ChangeEffect(indexes, encode_change(Entry(increment.path, COUNTER, total)))
+
+
+def _sum_amounts(entries: list[Value]) -> int:
+    total: int = sum([row[-1] for row in decode_rows([each.payload or b"" for each in entries])])
+    return total
 
 
 def _may_replace(write: Value, old: Value) -> bool:
