@@ -529,8 +529,9 @@ class Table(Generic[V, Current]):
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
         pairs = as_key_pairs(keys)
-        handle = self._handle._replace(blocking_repair=blocking_repair)
-        time_limit = self._time_limit(timeout_ms)
+        handle, time_limit = self._handle, self._time_limit(timeout_ms)
+        if blocking_repair is not False:
+            handle = handle._replace(blocking_repair=blocking_repair)
         if self._cached is not None and r is None and blocking_repair is False:
             found = await self._cached.get_batch(
                 pairs, time_limit.timeout_ms, self._load, self._decode_cached
