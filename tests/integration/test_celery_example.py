@@ -10,7 +10,7 @@ from cluster_process import Program, until
 from dynamo_client import sync
 from dynamo_node import ThreadedCluster
 
-pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("patient_nodes")]
+pytestmark = [pytest.mark.integration]
 
 EXAMPLE = Path(__file__).parents[2] / "docs/examples/celery/tasks.py"
 WORKER = """

@@ -16,7 +16,6 @@ pytestmark = [
     pytest.mark.integration,
     pytest.mark.external,
     pytest.mark.long,
-    pytest.mark.usefixtures("patient_nodes"),
     pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server"),
 ]
 RECIPE = str(Path(__file__).parents[2] / "docs/examples/copy_from_redis.py")

@@ -101,4 +101,6 @@ def test_it_is_neither_translated_nor_ignored(clients, name, kind, stride):
             break
         if raised is not error:
             lost.append(f"{place}: {raised!r}")
+    error = raised = None
+    gc.collect()  # coroutines that were interrupted before they began warn here, not later
     assert not lost, "\n".join(lost)

@@ -30,7 +30,7 @@ def test_an_option_without_effect_warns(name, tmp_path):
 async def test_only_the_first_call_of_an_outage_reaches_the_cluster(
     caplog, tmp_path, nodes, stopped
 ):
-    with ThreadedCluster(nodes=nodes, data=tmp_path) as cluster:
+    with ThreadedCluster(nodes=nodes, path=tmp_path) as cluster:
         url = f"dynamo://{cluster.seeds}?timeout_ms=1000"
         with get_client(url):
             cache = open_cache(url, IGNORE_EXCEPTIONS=True)
