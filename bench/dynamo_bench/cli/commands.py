@@ -53,6 +53,7 @@ from dynamo_bench.performance.suites import batches as batches_suite
 from dynamo_bench.performance.suites import (
     bulk_jobs,
     catch_up,
+    contention,
     release_load,
     scale,
     strong_catch_up,
@@ -457,11 +458,28 @@ def strong(
             "that of an lww table.",
         ),
     ] = False,
+    contenders: Annotated[
+        int | None,
+        typer.Option(
+            min=2,
+            max=256,
+            help="Instead, compare one blocking process with this many, in update, lock and "
+            "transact on one item.",
+        ),
+    ] = None,
 ) -> None:
     """Compare strong tables with sibling tables, and measure a contended key.
 
     With --release, compare only strong puts, with that release's.
     """
+    if contenders:
+        if cpu or release or value_bytes != 1024:
+            problem = "cannot be combined with --cpu, --release or --value-bytes"
+            raise typer.BadParameter(problem, param_hint="--contenders")
+        cases = uvloop.run(contention.measure(contenders, rounds, seconds, directory))
+        report = {"processes": contenders, "cases": [case._asdict() for case in cases]}
+        output.show_result(as_json, report, contention.build_table(cases, contenders))
+        return
     if cpu:
         if release:
             raise typer.BadParameter("cannot be combined with --cpu", param_hint="--release")
