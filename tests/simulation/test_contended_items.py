@@ -39,10 +39,9 @@ class Crowd:
 
     async def add_one(self, db: Database, work: Callable[[], Awaitable[Any]] | None = None) -> None:
         async def compute(number: int | None) -> int:
-            self.attempts += 1
             if work is not None:
                 await work()
-            return (number or 0) + 1
+            return self._count(number)
 
         async def transact(transaction: Any) -> int:
             table = db.transactions.table("stock")
@@ -54,12 +53,18 @@ class Crowd:
             result = (await db.strong("ledger").update("k", compute)).value
         elif self._kind == "transact":
             result = await db.transact(transact)
+        elif self._kind == "transactional update":
+            result = (await db.transactions.table("stock").update("k", self._count)).new
         else:
             async with db.strong("ledger").lock("k"):
                 result = self._guarded = await compute(self._guarded)
         self.results.append(result)
         self.order.append(db)
         self.waits_ms.append(self.sim.world.now - began_ms)
+
+    def _count(self, number: int | None) -> int:
+        self.attempts += 1
+        return (number or 0) + 1
 
     async def run(self, clients: list[Database], calls: int, work_ms: float = 0) -> float:
         """Return the virtual time per call. The counts start again."""
@@ -75,7 +80,7 @@ class Crowd:
 
 def simulate(kind: str, scenario: Callable[[Crowd], Awaitable[None]]) -> None:
     async def run(sim: Simulation, db: Database) -> None:
-        if kind == "transact":
+        if kind.startswith("transact"):
             await db.transactions.create_table("stock")
         async with AsyncExitStack() as stack:
             await scenario(crowd := Crowd(sim, kind, stack))
@@ -94,6 +99,25 @@ def test_32_clients_take_turns(kind: str) -> None:
         assert crowd.attempts <= 3 * 32 + 32 + 10, "about one conflict for each client"
         assert max(crowd.waits_ms) < 2 * 32 * alone_ms
         assert len(Counter(crowd.order[:40])) == 32
+
+    simulate(kind, scenario)
+
+
+def test_the_engines_of_a_transactional_table_take_turns() -> None:
+    async def scenario(crowd: Crowd) -> None:
+        clients = await crowd.connect(12)
+        await crowd.run(clients, 4)
+        await crowd.run(clients, 4)
+        assert crowd.attempts <= 1.2 * 12 * 4
+
+    simulate("transactional update", scenario)
+
+
+@pytest.mark.parametrize("kind", ["update", "transact"])
+def test_turns_grow_with_slow_attempts(kind: str) -> None:
+    async def scenario(crowd: Crowd) -> None:
+        await crowd.run(await crowd.connect(3), 4, work_ms=170)
+        assert crowd.attempts <= 3 * 4 + 3
 
     simulate(kind, scenario)
 

@@ -41,7 +41,7 @@ class Attempts:
         register = _name_register(item)
         if self._contender is None or self._contender.item != register:
             self.finish()
-            self._contender = Contender(self._history, register)
+            self._contender = Contender(self._history, register, self._began_ms)
         return await self._contender.wait_after_conflict(self._deadline_ms)
 
     def finish(self, written: Iterable[ItemName] = ()) -> None:
@@ -51,7 +51,8 @@ class Attempts:
             contender.finish()
         if self._history is not None:
             for item in map(_name_register, written):
-                self._history.record(item, self._began_ms, has_queued=False, is_contended=False)
+                if contender is None or item != contender.item:
+                    self._history.record(item, self._began_ms, has_queued=False, is_contended=False)
 
 
 def _name_register(item: ItemName) -> ItemName:

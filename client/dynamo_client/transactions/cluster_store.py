@@ -30,6 +30,7 @@ from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._requests import admin
 from dynamo_client._requests.batch.operations import BatchOperations, Write
 from dynamo_client._requests.batch.strong_puts import RegisterWrite
+from dynamo_client._requests.contention.contender import Contender
 from dynamo_client._requests.operations import TableHandle, TimeLimit
 from dynamo_client.codecs import RAW
 from dynamo_client.strong import Conflict, StrongTable
@@ -159,6 +160,11 @@ class ClusterStore(RetryingStore):
             else None
             for each in await self._operations.read_registers(id, keys, deadline_ms, allow_stale)
         ]
+
+    def contend(self, slot: Slot) -> Contender | None:
+        if (table := self._router.view.tables.get(TableId(slot.table))) is None:
+            return None
+        return Contender(self._operations.contention, (table.name, slot.key, slot.sort_key))
 
     async def get_row(self, slot: Slot, deadline_ms: float) -> bytes | None:
         handle, limit = _open_rows(slot.table), TimeLimit(0.0, deadline_ms)

@@ -86,7 +86,7 @@ class Items:
     ) -> Written:
         """Change an item. Raises UpdateRejected."""
         step = partial(edits.write, self._store, fn=fn, is_expiry=is_expiry)
-        written: Written = await self._run(item, step, deadline_ms)
+        written: Written = await self._run(item, step, deadline_ms, may_queue=not is_expiry)
         if self._catalog.find(item.table.ref) is not item.table:
             await self._catch_up(item, deadline_ms)
         return written
@@ -155,11 +155,13 @@ class Items:
             raise _LOG_IS_BEHIND.error()
         return bool(envelope.marks or envelope.outbox)
 
-    async def _run(self, item: ItemLocation, step: Step[T], deadline_ms: float) -> T:
+    async def _run(
+        self, item: ItemLocation, step: Step[T], deadline_ms: float, *, may_queue: bool = False
+    ) -> T:
         backoff = None
         while True:
             try:
-                return await self._registers.submit(item, step, deadline_ms)
+                return await self._registers.submit(item, step, deadline_ms, may_queue=may_queue)
             except edits.UpdateRejected as rejected:
                 if await edits.is_outdated(self._store, rejected):
                     continue

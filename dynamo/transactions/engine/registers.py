@@ -25,7 +25,7 @@ from dynamo.transactions.engine.edits import (
 )
 from dynamo.transactions.engine.indexes import IndexWriter, compare_rows
 from dynamo.transactions.storage.envelope import Envelope, decode_envelope, encode_envelope
-from dynamo.transactions.storage.port import ABSENT, Slot, Store, Stored, Swap
+from dynamo.transactions.storage.port import ABSENT, Slot, Store, Stored, Swap, Turns
 from dynamo.util.tuples import new_tuple
 
 T = TypeVar("T")
@@ -86,6 +86,7 @@ class _Request(NamedTuple):
     deadline_ms: float
     is_cleanup: bool
     future: "asyncio.Future[Any]"
+    may_queue: bool
 
 
 _Outcome = tuple[Any, Exception | None]
@@ -105,16 +106,28 @@ class Registers:
         """Called after each write that leaves marks or outbox entries."""
 
     def submit(
-        self, item: ItemLocation, step: Step[T], deadline_ms: float, *, is_cleanup: bool = False
+        self,
+        item: ItemLocation,
+        step: Step[T],
+        deadline_ms: float,
+        *,
+        is_cleanup: bool = False,
+        may_queue: bool = False,
     ) -> "asyncio.Future[T]":
-        """Queue a step. It may also fail with DynamoError, or EnvelopeFull unless `is_cleanup`."""
+        """Queue a step. It may also fail with DynamoError, or EnvelopeFull unless `is_cleanup`.
+
+        With `may_queue` it takes turns with other engines. A transaction's steps must not, because
+        it holds intents, and its caller may have the turn already.
+        """
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         waiting = self._waiting.get(item.slot)
         if waiting is None:
             waiting = self._waiting[item.slot] = []
             self._background.start(self._serve(item.slot, waiting))
         if len(waiting) < WAITING_MAX:
-            waiting.append(new_tuple(_Request, (item, step, deadline_ms, is_cleanup, future)))
+            waiting.append(
+                new_tuple(_Request, (item, step, deadline_ms, is_cleanup, future, may_queue))
+            )
         else:
             future.set_exception(_TOO_MANY.error())
         return future
@@ -268,6 +281,15 @@ class Registers:
             del self._waiting[slot]
 
     async def _write(self, batch: list[_Request]) -> list[_Outcome]:
+        may_queue = all(request.may_queue for request in batch)
+        turns = self._store.contend(batch[0].item.slot) if may_queue else None
+        try:
+            return await self._write_in_turn(batch, turns)
+        finally:
+            if turns is not None:
+                turns.finish()
+
+    async def _write_in_turn(self, batch: list[_Request], turns: Turns | None) -> list[_Outcome]:
         store, item, deadline_ms = self._store, batch[0].item, batch[0].deadline_ms
         for request in batch[1:]:
             deadline_ms = max(deadline_ms, request.deadline_ms)
@@ -278,6 +300,8 @@ class Registers:
         is_unknown, is_fresh = stored is None, False
         if stored is None and item.table.expects_inserts:
             stored = ABSENT
+        if turns and turns.should_queue and await turns.queue(deadline_ms) and turns.has_waited:
+            stored = None
         while True:
             if stored is None:
                 stored, is_fresh = await store.read(item.slot, deadline_ms), True
@@ -303,7 +327,7 @@ class Registers:
             is_fresh = True
             if backoff is None:
                 backoff = Backoff(store, deadline_ms)
-            elif await backoff.wait():
+            elif await (turns.wait_after_conflict(deadline_ms) if turns else backoff.wait()):
                 stored = None
             else:
                 raise _TOO_LATE.error()

@@ -83,6 +83,23 @@ class Page(NamedTuple):
     cursor: bytes | None
 
 
+class Turns(Protocol):
+    """One write's place among the engines that contend for a register. It only saves conflicts."""
+
+    should_queue: bool
+    has_waited: bool
+    """Whether the latest turn followed another engine's."""
+
+    async def queue(self, deadline_ms: float) -> bool:
+        """Wait for a turn; return whether it has begun."""
+
+    async def wait_after_conflict(self, deadline_ms: float) -> bool:
+        """Wait for the next attempt; return False if too little time is left for one."""
+
+    def finish(self) -> None:
+        """Leave the queue."""
+
+
 class Store(Protocol):
     random: Random
     register_bytes: int
@@ -199,6 +216,10 @@ class Store(Protocol):
         With `allow_stale`, a result may be a content that the register had a few seconds ago.
         """
         return [None] * len(slots)
+
+    def contend(self, slot: Slot) -> Turns | None:
+        """Begin a write that may have to queue. With None, it retries after a backoff."""
+        return None
 
     async def swap(
         self, slot: Slot, payload: bytes | None, version: int, deadline_ms: float

@@ -26,8 +26,10 @@ from dynamo_client._requests.contention.turn_call import TurnCall
 from dynamo_client.errors import Closed
 
 TURN_MS, TURN_REQUESTS = 100.0, 4
-"""A turn lasts at most this long, plus the usual time of so many requests. Raising them lets a
-stopped client delay the others for longer; lowering them makes slow functions conflict."""
+SLOW_ATTEMPT_MS_MAX = 300.0
+"""A turn lasts at most TURN_MS, plus the usual time of TURN_REQUESTS or, up to this limit, twice
+the client's previous attempt. Raising them lets a stopped client delay the others for longer;
+lowering them makes slow functions and slow nodes cause conflicts."""
 CONTENDED_MS = 1000.0
 """How long after a conflict or a wait an item's calls queue before their first attempt. Raising it
 adds a round trip to more uncontended calls; lowering it causes more conflicts."""
@@ -50,6 +52,7 @@ class _Usage(NamedTuple):
     streak_began_ms: float = -inf
     ended_ms: float = -inf
     contended_until_ms: float = -inf
+    attempt_ms: float = 0.0
 
 
 _UNUSED = _Usage()
@@ -73,16 +76,20 @@ class ContentionHistory:
             and now_ms - usage.streak_began_ms > STREAK_MS + STREAK_ROUND_TRIPS * calls.distance_ms
         )
 
+    def get_attempt_ms(self, item: ItemName) -> float:
+        """Return how long the item's latest attempt took, or 0."""
+        return self._recent.get(item, _UNUSED).attempt_ms
+
     def record(
         self, item: ItemName, began_ms: float, *, has_queued: bool, is_contended: bool
     ) -> None:
-        """Note that a call ends now."""
+        """Note that a call ends now. Its last attempt started at `began_ms`."""
         now_ms = self.router.calls.now_ms()
-        streak_began_ms, ended_ms, until_ms = self._recent.pop(item, _UNUSED)
+        streak_began_ms, ended_ms, until_ms, _ = self._recent.pop(item, _UNUSED)
         if has_queued or began_ms - ended_ms >= STREAK_GAP_MS:
             streak_began_ms = began_ms
         until_ms = now_ms + CONTENDED_MS if is_contended else until_ms
-        self._recent[item] = _Usage(streak_began_ms, now_ms, until_ms)
+        self._recent[item] = _Usage(streak_began_ms, now_ms, until_ms, now_ms - began_ms)
         if len(self._recent) > RECENT_ITEMS_MAX:
             self._recent.popitem(last=False)
 
@@ -90,12 +97,14 @@ class ContentionHistory:
 class Contender:
     """One call's attempts at an item. It must end with `finish`."""
 
-    def __init__(self, history: ContentionHistory, item: ItemName) -> None:
+    def __init__(self, history: ContentionHistory, item: ItemName, began_ms: float = 0.0) -> None:
+        """`began_ms` is when the first attempt started, if that was earlier."""
         self.item, self._history, self._calls = item, history, history.router.calls
         self.should_queue = history.should_queue(item)
         self.has_waited = False
         """Whether the latest turn followed another client's."""
-        self._began_ms, self._turn_ends_ms = self._calls.now_ms(), -inf
+        self._began_ms, self._turn_ends_ms = began_ms or self._calls.now_ms(), -inf
+        self._attempt_began_ms, self._attempt_ms = self._began_ms, history.get_attempt_ms(item)
         self._call: TurnCall | None = None
         self._has_queued = self._is_contended = False
         self._backoff = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
@@ -110,7 +119,7 @@ class Contender:
         self._has_queued, calls = True, self._calls
         self._call = call = self._build_call(wait_ms)
         state = None if call is None else await calls.run(call, calls.now_ms(), ahead=True)
-        self.has_waited = state == GRANTED_AFTER_WAIT
+        self.has_waited, self._attempt_began_ms = state == GRANTED_AFTER_WAIT, calls.now_ms()
         if call is None or type(state) is not int:
             self._leave()
             return False
@@ -139,7 +148,9 @@ class Contender:
         return True
 
     def note_conflict(self) -> None:
-        self._is_contended = True
+        """Record that an attempt has just lost to another client."""
+        now_ms, self._is_contended = self._calls.now_ms(), True
+        self._attempt_ms, self._attempt_began_ms = now_ms - self._attempt_began_ms, now_ms
 
     def extend_turn(self, pause_ms: float) -> None:
         """Keep the turn during a pause, and for one attempt after it."""
@@ -152,7 +163,10 @@ class Contender:
         """Pass the turn on, or give up the place in the queue."""
         self._leave()
         self._history.record(
-            self.item, self._began_ms, has_queued=self._has_queued, is_contended=self._is_contended
+            self.item,
+            self._attempt_began_ms,
+            has_queued=self._has_queued,
+            is_contended=self._is_contended,
         )
 
     def _leave(self) -> None:
@@ -181,6 +195,7 @@ class Contender:
         peer = pick_available(router.coordinators(table, partition), (), now_ms, to_write=True)
         if peer is None or peer.link is None or peer.link.version < PROTOCOL_14:
             return None
-        hold_ms = TURN_MS + TURN_REQUESTS * self._calls.median_ms + router.allow_for_wan_ms(table)
+        usual_ms = TURN_REQUESTS * self._calls.median_ms + router.allow_for_wan_ms(table)
+        hold_ms = TURN_MS + max(usual_ms, min(2 * self._attempt_ms, SLOW_ATTEMPT_MS_MAX))
         item = table.id, key, sort_key
         return TurnCall(router, peer, item, hold_ms=int(hold_ms), deadline_ms=now_ms + wait_ms)
