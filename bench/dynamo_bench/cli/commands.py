@@ -476,9 +476,9 @@ def strong(
         if cpu or release or value_bytes != 1024:
             problem = "cannot be combined with --cpu, --release or --value-bytes"
             raise typer.BadParameter(problem, param_hint="--contenders")
-        cases = uvloop.run(contention.measure(contenders, rounds, seconds, directory))
-        report = {"processes": contenders, "cases": [case._asdict() for case in cases]}
-        output.show_result(as_json, report, contention.build_table(cases, contenders))
+        contended = uvloop.run(contention.measure(contenders, rounds, seconds, directory))
+        report = {"processes": contenders, "cases": [row._asdict() for row in contended]}
+        output.show_result(as_json, report, contention.build_table(contended, contenders))
         return
     if cpu:
         if release:
