@@ -224,10 +224,11 @@ class Lock:
 
     async def _wait_and_take(self, contender: Contender) -> None:
         """Only the first waiter in the queue polls. Without a queue, all do."""
-        deadline_ms, backoff = self._now_ms() + self._wait_ms, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        is_contended, polling_since_ms = False, self._now_ms()
+        deadline_ms, backoff = polling_since_ms + self._wait_ms, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
         if contender.should_queue:
             await contender.wait_for_turn(self._wait_ms)
-        is_contended, polling_since_ms = False, self._now_ms()
+            polling_since_ms = self._now_ms()
         while True:
             try:
                 return await self._attempt(is_contended)
@@ -260,7 +261,9 @@ class Lock:
         await self._resolve_put()
         if not self._token:
             await self._put(is_contended)
-        if self._left_ms() < self._lease_ms / 2 and not await self._renew(self._lease_ms / 2):
+        if self._left_ms() >= self._lease_ms / 2:
+            return
+        if not await self._renew(self._lease_ms / 2):
             self._token = 0
             await self._put(is_contended)
         if self._left_ms() <= 0:
