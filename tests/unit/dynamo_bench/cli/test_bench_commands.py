@@ -55,6 +55,16 @@ async def test_strong_compares_the_cpu_time_of_table_kinds(tmp_path: Path) -> No
 
 
 @pytest.mark.long
+async def test_strong_measures_contending_processes(tmp_path: Path) -> None:
+    options = ("--contenders", "3", "--rounds", "1", "--seconds", "0.3", "--dir", str(tmp_path))
+    status, document, errors = await bench("strong", *options)
+    assert status == 0, errors
+    rates = {each["case"]: each["contended_per_s"] for each in document["cases"]}
+    assert rates.keys() >= {"strong update", "lock", "transact"}
+    assert min(rates.values()) > 0
+
+
+@pytest.mark.long
 async def test_peers_measures_a_strong_table(tmp_path: Path) -> None:
     options = ("--workloads", "put,get", "--rounds", "1", "--seconds", "0.2", "--keys", "200")
     status, document, errors = await bench(
