@@ -27,7 +27,7 @@ ReadPage = Callable[[KeyRange, int], Coroutine[Any, Any, QueryResponse]]
 class Entries(Generic[V]):
     """An asynchronous iterator for one consumer. It can be resumed after an error."""
 
-    _entry_type: type[Entry[V]] = Entry
+    _entry_type: type[Entry[Any]] = Entry
 
     def __init__(
         self, read: ReadPage, decode: Decode, scan: RangeScan, limit: object, is_wide: bool = False
