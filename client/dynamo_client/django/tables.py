@@ -14,7 +14,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 DIRECTORY_TIMEOUT_MS = 5000
-"""Long enough for another process to take over an embedded store."""
+"""Long enough for the node of a shared store to restart."""
 CACHED_LOCATIONS = 16
 """A test suite may use a new cluster for each test. The clients of earlier ones are then closed."""
 

@@ -31,18 +31,16 @@ OPEN_WAIT_S = 120.0
 RESTART_PAUSE_S = 1.0
 """How long a client waits before it replaces a node that has failed."""
 OUTPUT_LINES = 5
-_ERRORS: dict[str, type[DynamoError]] = {
-    each.__name__: each
-    for each in (
-        CorruptData,
-        DirectoryInUse,
-        DiskFull,
-        InvalidRequest,
-        StorageFailed,
-        KeyUnavailable,
-        *KeyUnavailable.__subclasses__(),
-    )
-}
+_ERROR_TYPES: list[type[DynamoError]] = [
+    CorruptData,
+    DirectoryInUse,
+    DiskFull,
+    InvalidRequest,
+    StorageFailed,
+    KeyUnavailable,
+    *KeyUnavailable.__subclasses__(),
+]
+_ERRORS = {each.__name__: each for each in _ERROR_TYPES}
 
 
 class SharedAttachment:
