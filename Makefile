@@ -12,7 +12,8 @@ RUNNABLE := $(VENV)/.runnable
 LOWEST := build/lowest
 # The newest supported Python, which production is advised to use, has an environment of its own.
 NEWEST_PYTHON ?= python3.14
-ON_NEWEST := --no-print-directory PYTHON=$(NEWEST_PYTHON) VENV=build/newest BUILDS=.compiled/newest
+NEWEST := build/newest
+ON_NEWEST := --no-print-directory VENV=$(NEWEST) BUILDS=.compiled/newest
 # Builds with the compiled core, by optimization level: 3 is shipped and benchmarked; 0 builds
 # five times faster and is tested.
 BUILDS := .compiled
@@ -20,7 +21,7 @@ SHIPPED := $(BUILDS)/3
 TESTED := $(BUILDS)/0
 COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/unit/dynamo_ddb tests/guarantees/scenarios \
     $(addprefix tests/,properties/test_kernel_fuzz.py guarantees/durability/test_killed_processes.py guarantees/known_outcomes/test_outcome_resolution.py)
-CLIENT_TESTED := tests/unit/dynamo_client tests/unit/dynamo/test_compiled_core.py
+CLIENT_TESTED := tests/unit/dynamo_client tests/unit/dynamo/test_compiled_core.py tests/integration/test_suspended_client.py
 LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
     $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)
 # Tests of modules that are not compiled.
@@ -123,15 +124,24 @@ test-lowest:
 	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) hypothesis localstripe pytest-xdist
 	$(LOWEST)/bin/pytest -q -m 'not long' -n 2 -W ignore::DeprecationWarning $(LOWEST_TESTED)
 
+# amazon.ion has no wheel for this Python, and these tests do not need it.
+$(NEWEST)/.prepared: EXTRA := dev
+$(NEWEST)/.prepared: pyproject.toml requirements.lock
+	[ -x $(NEWEST)/bin/pip ] || $(NEWEST_PYTHON) -m venv $(NEWEST)
+	$(NEWEST)/bin/pip install --quiet --disable-pip-version-check uv
+	echo amazon.ion >$(NEWEST)/excluded.txt
+	$(NEWEST)/bin/uv pip install --quiet --python $(NEWEST) --excludes $(NEWEST)/excluded.txt $(LOCKED)
+	@touch $(NEWEST)/.installed $@
+
 # The quick tests on the newest Python. The architecture tests only read the source.
-test-newest:
+test-newest: $(NEWEST)/.prepared
 	@$(MAKE) $(ON_NEWEST) quick
 
 quick: $(INSTALLED)
 	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'not (slow or long or integration)' $(filter-out tests/architecture,$(FAST))
 
 # The client's tests on the build that production runs. Warnings are errors, in child processes too.
-test-newest-compiled:
+test-newest-compiled: $(NEWEST)/.prepared
 	@$(MAKE) $(ON_NEWEST) compiled-client
 
 compiled-client: $(TESTED)/.built

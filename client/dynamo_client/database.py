@@ -13,6 +13,7 @@ import os
 import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
+from math import ceil
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
@@ -46,6 +47,7 @@ from dynamo_client._cluster.connections import ConnectionPool
 from dynamo_client._cluster.discovery import catch_up, fetch_first_view, wait_for_dials
 from dynamo_client._cluster.failover import RegionMonitor
 from dynamo_client._cluster.regions import Regions, parse_regions
+from dynamo_client._cluster.resumption import Resumption
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.seeds import EMBEDDED, Seed, parse_seeds, split_seeds
 from dynamo_client._cluster.table_lookup import TableLookup
@@ -82,7 +84,7 @@ def connect(
     timeout_ms: float = 1000,
     codec: Codec = MSGPACK,
     cluster: str | bytes | None = None,
-    connect_timeout_ms: int = 3000,
+    connect_timeout_ms: float = 3000,
     session: bool | bytes = False,
     tls: Tls | Literal[False] | None = None,
     access_key: str | AccessKey | None = None,
@@ -141,7 +143,7 @@ def connect(
         timeout_ms=timeout_ms,
         codec=codec,
         cluster=_parse_fingerprint(cluster),
-        connect_timeout_ms=connect_timeout_ms,
+        connect_timeout_ms=ceil(as_timeout_ms(connect_timeout_ms, "connect_timeout_ms")),
         session=session,
         tls=files,
         access_key=_parse_access_key(access_key, has_tls=files is not None),
@@ -866,6 +868,8 @@ class Database:
         view = await fetch_first_view(self._seeds, links, calls, clock, self._connect_timeout_ms)
         router = Router(calls, links, clock, view, Regions(self._regions))
         self._stack.push_async_callback(router.close)
+        if links.embedded is None or links.is_shared:  # an exclusive store pauses with its client
+            self._stack.push_async_callback(Resumption(router).close)
         freshness = asyncio.get_running_loop().create_task(router.keep_fresh(), name="freshness")
         self._stack.push_async_callback(_cancel_and_wait, freshness)
         monitor = RegionMonitor(router)
@@ -881,7 +885,9 @@ class Database:
         self, kind: int, timeout_ms: float | None, *body: object
     ) -> dict[str, Any]:
         """Return each member's response to a status-like request, by node name."""
-        view, timeout_ms = self.view(), self._choose_timeout_ms(timeout_ms)
+        timeout_ms = self._choose_timeout_ms(timeout_ms)
+        await self._router_for_request().calls.wait_until_resumed(timeout_ms)
+        view = self.view()
         names = [node for node in view.rings.members if node in view.addresses]
         responses = await asyncio.gather(
             *(self._node_status(name, kind, timeout_ms, body) for name in names)

@@ -202,12 +202,14 @@ class ChangeStream(Generic[Position]):
         self._backfill = None if rest is None else backfill._replace(scan=rest)
 
     async def _retry(self, request: Callable[[], Awaitable[T]]) -> T:
-        deadline_ms = self._scheduler.now_ms() + self._retry_ms
+        """The time counts from the first failure, whose cause may be a pause of this process."""
+        deadline_ms: float | None = None
         backoff = Backoff(BACKOFF_MS_MIN, BACKOFF_MS_MAX)
         while True:
             try:
                 return await request()
             except Unavailable as error:
+                deadline_ms = deadline_ms or self._scheduler.now_ms() + self._retry_ms
                 is_late = self._scheduler.now_ms() + backoff.pause_ms >= deadline_ms
                 if is_late or not self._may_retry(error.failure):
                     raise

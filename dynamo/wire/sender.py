@@ -40,6 +40,7 @@ class Sender(asyncio.Protocol):
         "bytes_out",
         "frames_out",
         "messages_out",
+        "missed_ms",
         "reason",
         "rewrite",
     )
@@ -56,6 +57,8 @@ class Sender(asyncio.Protocol):
         self._packed_bytes = self._plain_bytes = 0
         self._flushing = False
         self.bytes_out = self.frames_out = self.messages_out = 0
+        self.missed_ms = 0.0
+        """How long the monotonic clock has stood still. Without it, frames would seem that old."""
         self.address = ""
         """The peer's `host:port`, for display."""
         self.reason: str | None = None
@@ -92,7 +95,9 @@ class Sender(asyncio.Protocol):
         if self._state != OPEN or self._outbox or self.rewrite or transport.get_write_buffer_size():
             return False
         try:
-            frame = b"".join(self._encoder.frames((message,), False, stamp_of(now_ms)))
+            frame = b"".join(
+                self._encoder.frames((message,), False, stamp_of(now_ms + self.missed_ms))
+            )
         except PACK_ERRORS:
             return False
         transport.write(frame)
@@ -165,7 +170,7 @@ class Sender(asyncio.Protocol):
             return
         if (rewrite := self.rewrite) is not None:
             outbox = [each if isinstance(each, bytes) else rewrite(each) for each in outbox]
-        stamp = stamp_of(time.monotonic() * 1000)
+        stamp = stamp_of(time.monotonic() * 1000 + self.missed_ms)
         try:
             buffers = self._encoder.frames(outbox, some_packed, stamp)
         except PACK_ERRORS:

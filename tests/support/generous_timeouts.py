@@ -12,7 +12,7 @@ import pytest
 from dynamo.config import PRESETS
 from dynamo.health import reports
 from dynamo_client import Database, connect, security, sync
-from dynamo_client._cluster import calls
+from dynamo_client._cluster import calls, resumption
 from dynamo_client.cli import app
 from dynamo_node.api import service
 from dynamo_node.api.grpc import calls as grpc_calls
@@ -39,6 +39,7 @@ def raise_default_timeouts(patch: pytest.MonkeyPatch) -> None:
         for method in (database.create_table, database.alter_table, database.drop_table):
             _raise_default(patch, method, "timeout_ms")
     _raise_default(patch, Database.change_members, "timeout_ms")
+    patch.setattr(resumption, "LONG_PAUSE_MS", TIMEOUT_MS)
     patch.setattr(security, "TIMEOUT_MS", TIMEOUT_MS)
     patch.setattr(app.info, "context_settings", {"default_map": {"timeout_ms": TIMEOUT_MS}})
     patch.setattr(cluster, "PRESETS", {**PRESETS, "test": TIMING})

@@ -229,6 +229,20 @@ class ConnectionPool:
         for link in list(self._set.dialed):
             link.abort("a request was interrupted")
 
+    def forget_failures(self) -> None:
+        """After a pause, dial without a backoff: unlinked members now, and others when lost."""
+        for node, peer in self.peers.items():
+            peer.linked_since_s = -inf
+            if peer.link is None and peer.reason and self.is_kept(node):
+                peer.reason = ""
+                self._undecided.add(node)
+                self._restart_redial(peer)
+
+    def advance_stamps(self, missed_ms: float) -> None:
+        """Add time that the monotonic clock has missed to the send times of the current links."""
+        for link in self._set.dialed:
+            link.missed_ms += missed_ms
+
     def is_kept(self, node: NodeId) -> bool:
         """Whether `keep` was called for the node."""
         return node in self._redial_tasks

@@ -126,6 +126,7 @@ class RegionMonitor:
                 async with asyncio.timeout(PROBE_S - PROBE_S_MIN):
                     await wanted.wait()
             wanted.clear()
+            await self._calls.wait_until_resumed(LOST_AFTER_MS)
             await self._check()
 
     async def _check(self, *, is_first: bool = False) -> None:
@@ -140,6 +141,10 @@ class RegionMonitor:
         watched = [current, *better, *homes]
         healthy = await self._probe_all([*watched, *awaited])
         failing, now_ms = self._failing_since_ms, self._calls.now_ms()
+        since_ms = min(failing.values(), default=began_ms)
+        if not is_first and self._calls.pauses.has_paused_since(since_ms, now_ms):
+            failing.clear()  # the client was absent, which says nothing about the regions
+            return
         down = {
             name
             for name in watched

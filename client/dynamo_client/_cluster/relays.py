@@ -32,6 +32,7 @@ class Relays:
 
         An open relay is preferred, because a node ties a snapshot to the connection that began it.
         """
+        await self._calls.wait_until_resumed(timeout_ms)
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_ms / 1000), self._opening[peer.node]:
                 await self._connect(peer)

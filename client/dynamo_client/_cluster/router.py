@@ -19,6 +19,7 @@ from dynamo.wire import Hello
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import NODES_COMPARED, ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
+from dynamo_client._cluster.pauses import TICK_MS
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.rediscovery import rediscover
 from dynamo_client._cluster.regions import Regions
@@ -153,6 +154,7 @@ class Router:
 
         `pick` returns the best node except the given ones; by default `pick_any` does.
         """
+        await self.calls.wait_until_resumed()
         pick = pick or self.pick_any
         tried: list[NodeId] = []
         fit: asyncio.Future[Peer] = asyncio.get_running_loop().create_future()
@@ -291,6 +293,7 @@ class Router:
         """Resample the nodes' clocks after a possible pause, within half of the time left."""
         calls = self.calls
         until_ms = (calls.now_ms() + deadline_ms) / 2
+        await calls.wait_until_resumed(deadline_ms - calls.now_ms())
         while self.clock.jumped_ms is not None and calls.now_ms() < until_ms:
             if calls.failure is not None or not self.may_reach_any():
                 return
@@ -310,14 +313,17 @@ class Router:
         """Periodically refresh the view and decay latency estimates, until cancelled."""
         while True:
             for _ in range(int(REFRESH_S)):
-                await asyncio.sleep(1.0)
+                await asyncio.sleep(TICK_MS / 1000)
+                self.calls.pauses.check(self.calls.now_ms())
                 for peer in self.links.peers.values():
                     peer.decay_latency()
                 if self.clock.may_have_paused(self.calls.now_ms()):
                     self._resume_clock()
-            await self.refresh()
-            if self.clock.is_in_doubt:
-                self.recheck_clock()
+            self.refresh().add_done_callback(self._recheck_doubtful_clock)  # ticks must not wait
+
+    def _recheck_doubtful_clock(self, refresh: "asyncio.Task[None]") -> None:
+        if self.clock.is_in_doubt and not refresh.cancelled():
+            self.recheck_clock()
 
     async def close(self) -> None:
         """Stop refreshing and probing."""
@@ -343,7 +349,8 @@ class Router:
             )
             with suppress(DynamoError):
                 if isinstance(
-                    response := await calls.run(call, sent_ms, ahead=True), ClusterResponse
+                    response := await calls.run(call, sent_ms, ahead=True, may_hold=False),
+                    ClusterResponse,
                 ):
                     sample = response.wall_ms, sent_ms, calls.now_ms(), _has_confirmed_time(peer)
                     samples.append((peer.node, *sample))
@@ -351,6 +358,8 @@ class Router:
         linked = {node_of(p.node): p for p in self.links.peers.values() if p.link is not None}
         await asyncio.gather(*map(ask, [*linked.values()][:NODES_COMPARED]))
         self.clock.may_have_paused(calls.now_ms())
+        if calls.pauses.has_paused_since(sent_ms, calls.now_ms()):
+            return
         if samples and self.clock.jumped_ms == jumped_ms:  # otherwise they may predate a pause
             self.clock.jumped_ms = None
             for sample in samples:
@@ -467,11 +476,12 @@ async def fetch_view(calls: Calls, clock: ClusterClock, peer: Peer, timeout_ms: 
     """Fetch a node's cluster view and sample its clock. Raises DynamoError."""
     sent_ms = calls.now_ms()
     call = DirectCall(calls, peer, CLUSTER_REQUEST, CLUSTER_RESPONSE, sent_ms + timeout_ms)
-    response = await calls.run(call, sent_ms, ahead=True)
+    response = await calls.run(call, sent_ms, ahead=True, may_hold=False)
     if isinstance(response, Failure):
         raise response.error()
     assert isinstance(response, ClusterResponse), "expected a ClusterResponse"
-    clock.learn(peer.node, response.wall_ms, sent_ms, calls.now_ms(), _has_confirmed_time(peer))
+    if not calls.pauses.has_paused_since(sent_ms, calls.now_ms()):
+        clock.learn(peer.node, response.wall_ms, sent_ms, calls.now_ms(), _has_confirmed_time(peer))
     view = parse_view(response)
     region = view.ring.region_of(peer.node)
     return view if region is None else view._replace(region=region.name)

@@ -59,6 +59,7 @@ class TableLookup:
     async def refresh(self) -> bool:
         """Adopt the newest view that any responsive node has; return whether a majority replied."""
         links = self._router.links
+        await self._router.calls.wait_until_resumed()
         if links.is_shared:  # A takeover may interrupt the first attempt.
             if await self._ask([*links.peers.values()]):
                 return True
@@ -90,14 +91,19 @@ class TableLookup:
         router = self._router
         links = [link for link in self._responsive_links().values() if link.address]
         started_ms = time.monotonic() * 1000  # uvloop's clock stands still while it is blocked
-        if not router.is_behind:
+        addresses: list[tuple[str, int]] = []
+        if router.calls.pauses.check(router.calls.now_ms()) and router.links.embedded is None:
+            # The announcement may have been lost with the links.
+            routes = [peer.route or peer.address for peer in router.list_local_peers()]
+            addresses = [route for route in routes if route is not None]
+        elif not router.is_behind:
             if not (links := _find_readable(links)):
                 return True
             if (self._repaid_ms - started_ms) * STALL_SHARE > STALL_BURST_MS:
                 return False
-        if not links:
+        if not (addresses := addresses or [split_address(link.address) for link in links]):
             return False
-        seeds = tuple(Seed(*split_address(link.address)) for link in links)
+        seeds = tuple(Seed(*address) for address in addresses)
         before, is_current = router.view, False
         # RuntimeError: no thread could be started.
         with suppress(DynamoError, OSError, RuntimeError), ThreadPoolExecutor(1) as pool:

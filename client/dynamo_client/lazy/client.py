@@ -34,7 +34,7 @@ class ClientOptions(TypedDict, total=False):
     timeout_ms: float
     codec: Codec
     cluster: str | bytes | None
-    connect_timeout_ms: int
+    connect_timeout_ms: float
     tracing: bool
     tls: Tls | Literal[False] | None
     access_key: str | AccessKey | None

@@ -244,12 +244,12 @@ class Group(Generic[T]):
     async def _take_next(self, deadline_ms: float) -> T | None:
         is_late = False
         while True:
-            if (began_ms := _clock_ms()) >= self._next_heartbeat_ms:
+            if _clock_ms() >= self._next_heartbeat_ms:
                 try:
                     await self._heartbeat()
                     self._report_loss()
                 except Unavailable:
-                    self._failing_since_ms = min(self._failing_since_ms, began_ms)
+                    self._failing_since_ms = min(self._failing_since_ms, _clock_ms())
                     if _clock_ms() - self._failing_since_ms >= RETRY_MS:
                         self._failing_since_ms = inf
                         raise

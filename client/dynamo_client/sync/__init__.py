@@ -245,7 +245,7 @@ def connect(
     timeout_ms: float = 1000,
     codec: Codec = MSGPACK,
     cluster: str | bytes | None = None,
-    connect_timeout_ms: int = 3000,
+    connect_timeout_ms: float = 3000,
     session: bool | bytes = False,
     tls: Tls | Literal[False] | None = None,
     access_key: str | AccessKey | None = None,

@@ -228,12 +228,13 @@ class TransactionalChanges(ChangeSource[TransactionalChange[V]]):
 
     async def _retry(self, request: Callable[[], Awaitable[T]], *transient: type[Exception]) -> T:
         clock = asyncio.get_running_loop().time
-        deadline_s = clock() + self._patience_s
+        deadline_s = 0.0  # set at the first failure, whose cause may be a pause of this process
         transient += Unavailable, TransactionConflict
         while True:
             try:
                 return await request()
             except transient:
+                deadline_s = deadline_s or clock() + self._patience_s
                 if clock() >= deadline_s:
                     raise
             await asyncio.sleep(LAST_PAUSE_S)

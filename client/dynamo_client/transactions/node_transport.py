@@ -50,6 +50,7 @@ class NodeTransport:
         if calls.now_ms() >= self._identified_until_ms:
             calls.require_usable()
             await calls.sleep(0)  # leaves a blocked caller, whose Ctrl-C could keep the lock held
+            await calls.wait_until_resumed(IDENTITY_TIMEOUT_MS)
             async with self._identifying:
                 if calls.now_ms() >= self._identified_until_ms:
                     await self._identify()
@@ -71,6 +72,7 @@ class NodeTransport:
             raise ValueTooLarge(f"the request has {len(body)} bytes; use smaller or fewer values")
         if isinstance(request, requests.Flush):
             return await self._flush(body, deadline_ms)
+        await calls.wait_until_resumed(deadline_ms - calls.now_ms())
         tried: list[NodeId] = []
         backoff = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
         while True:
