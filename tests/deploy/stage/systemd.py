@@ -1,6 +1,5 @@
 """Follow the guide for systemd, on three hosts that systemd-nspawn boots."""
 
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from stage.guide import ROOT, read_block
@@ -30,7 +29,7 @@ def run_units() -> None:
     except Exception:
         run("cat /tmp/background.log")
         for host in HOSTS:
-            run(f"ssh {host} journalctl --lines 30 --unit 'dynamo*'")
+            run(f"ssh {host} journalctl --lines 30 --unit 'dynamo*' || true")
         raise
 
 
@@ -61,12 +60,13 @@ def _boot(host: str) -> None:
 
 
 def _install() -> None:
-    """The gateway starts while a host is missing, so it has to wait for the cluster."""
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(_install_node, ("n1", "n2")))
+    """The gateway starts while two hosts are missing, so it has to wait for the cluster."""
+    _install_node("n1")
     _run_on("n1", FURTHER_UNITS)
     wait_until("ssh n1 journalctl --unit dynamo-ddb | grep 'waiting for the cluster'")
-    _install_node("n3")
+    for host in ("n2", "n3"):
+        run(f"ssh n1 tar -cC /opt dynamo | ssh {host} tar -xC /opt")  # saves pip most of its work
+        _install_node(host)
     _wait_for_health()
     run("ssh n1 systemctl enable --now dynamo-backup")
     wait_until(f"dynamo backup list {BACKUPS} | grep restorable")
