@@ -312,7 +312,7 @@ async def _lock(case: Case) -> Any:
     return await case.read() == []
 
 
-@operation("counter(key)", Use("crdt"), "yes", _UPDATE, _UPDATE)
+@operation("counter(key)", Use("crdt"), "yes", Use("increment"), _UPDATE)
 async def _counter(case: Case) -> Any:
     await settle(case.table.counter(case.key).add(VALUE))
     return await case.read() == [VALUE]

@@ -11,10 +11,10 @@ from dynamo.model.placements import count_in, intersect
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import node_of
-from dynamo.operations.slots import Slots
 from dynamo.ring.hashing import PARTITIONS_MAX
 from dynamo.ring.ring import Region
 from dynamo.strong.home import rank_by_home
+from dynamo.strong.slots import Slots
 from dynamo.wire import Hello
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import NODES_COMPARED, ClusterClock

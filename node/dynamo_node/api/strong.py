@@ -20,11 +20,11 @@ from dynamo.messages.strong import (
 )
 from dynamo.operations.bulk_pacer import WRITE_SLICE_MIN, SliceSize, weigh
 from dynamo.operations.scheduler import ASYNCIO
-from dynamo.operations.slots import Slots
 from dynamo.records.operation_token import OperationToken, encode_operation
 from dynamo.strong.increments import ID_IS_SPENT, TTL_WITHOUT_CREATION, validate_increment
 from dynamo.strong.integers import ENCODINGS, describe_non_integer
 from dynamo.strong.register import ANY_VERSION, NEVER, Verdict
+from dynamo.strong.slots import Slots
 from dynamo_node.api.batches import ResponseBudget, check_item_count, check_writes
 from dynamo_node.api.operation_ids import WriteId
 from dynamo_node.api.service import IS_BATCH_ITEM, ApiService, encode_ttl, start_countdown

@@ -69,7 +69,7 @@ STREAMS: tuple[Bound, ...] = (
     ),
     Bound(
         "a caller's idle slots for increments",
-        ("dynamo.operations.slots:IDLE_SLOTS_MAX",),
+        ("dynamo.strong.slots:IDLE_SLOTS_MAX",),
         "further slots are not used again",
         "",
         "unit/dynamo/strong/test_increment_receipts.py::test_idle_slots_are_bounded",

@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from dynamo.messages.events import Reinstate
 from dynamo.messages.strong import Increment
 from dynamo.model.hlc import LOGICAL_BITS
-from dynamo.operations.slots import IDLE_SLOTS_MAX, Slots
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import RetryWindow, operation_id
 from dynamo.strong.increments import decide_increment
@@ -27,6 +26,7 @@ from dynamo.strong.register import (
     encode_register,
 )
 from dynamo.strong.reinstatement import is_unwritten, reinstate
+from dynamo.strong.slots import IDLE_SLOTS_MAX, Slots
 
 WINDOW = RetryWindow(12, 10_000)
 
