@@ -9,7 +9,7 @@ from cluster_process import ClusterProcess, run
 
 from dynamo_client import connect
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long, pytest.mark.exclusive]
 
 SELLERS = """
 import multiprocessing, os, signal, sys
