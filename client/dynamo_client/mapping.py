@@ -10,7 +10,6 @@ from typing import Any, Generic, TypeVar, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, UnknownTable, ValueTooLarge
-from dynamo.messages.batch import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from dynamo.model.keep import KEEP
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
@@ -21,6 +20,10 @@ from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.strong import Conflict, StrongTable, StrongWrite
 
 T = TypeVar("T")
+
+BATCH_ITEMS, BATCH_BYTES = 200, 4 << 20
+"""Each batch of a bulk call has the connection's timeout. Raising them saves round trips; lowering
+them makes a timeout less likely on a busy cluster."""
 
 MISSING: Any = object()
 """Stands for no value, because None can be one."""
@@ -161,7 +164,8 @@ class TableMapping(Generic[V, MaybeV]):
         unwanted = _check_keys(keys)
 
         async def delete(table: StrongTable) -> None:
-            _raise_first_error(await table.batch_delete(unwanted))
+            for start in range(0, len(unwanted), BATCH_ITEMS):
+                _raise_first_error(await table.batch_delete(unwanted[start : start + BATCH_ITEMS]))
 
         await self._run(delete)
 
@@ -171,7 +175,7 @@ class TableMapping(Generic[V, MaybeV]):
         async for entry in await self._run(start_scan):
             if key := find_key(entry):
                 keys.append(key)
-            if len(keys) == BATCH_ITEMS_MAX:
+            if len(keys) == BATCH_ITEMS:
                 await self.delete_many(keys)
                 keys.clear()
         await self.delete_many(keys)
@@ -282,8 +286,8 @@ async def _expire(table: StrongTable[bytes], key: str, ttl: Duration) -> bool:
 
 async def _get_many(table: StrongTable, keys: list[str]) -> dict[str, Any]:
     found = {}
-    for start in range(0, len(keys), BATCH_ITEMS_MAX):
-        batch = keys[start : start + BATCH_ITEMS_MAX]
+    for start in range(0, len(keys), BATCH_ITEMS):
+        batch = keys[start : start + BATCH_ITEMS]
         for key, item in zip(batch, await table.batch_get(batch), strict=True):
             if isinstance(item, DynamoError):
                 if not isinstance(item, ValueTooLarge):
@@ -308,7 +312,7 @@ def _split_writes(writes: list[StrongWrite[bytes]]) -> Iterator[list[StrongWrite
     start = size = 0
     for at, write in enumerate(writes):
         size += len(write.value)
-        if at - start == BATCH_ITEMS_MAX or size > BATCH_BYTES_MAX:
+        if at - start == BATCH_ITEMS or (size > BATCH_BYTES and at > start):
             yield writes[start:at]
             start, size = at, len(write.value)
     yield writes[start:]

@@ -11,6 +11,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
+from itertools import count
 from math import inf
 from pathlib import PurePath
 from typing import Any, NamedTuple, TypeVar
@@ -35,6 +36,7 @@ OPTIONS = ("IGNORE_EXCEPTIONS", "TABLE")
 READABLE_KEY_LENGTH = 250
 """Longer keys are hashed. 250 characters always fit the store's 1 KiB."""
 CONTENTION_TIMEOUT_S = 5.0
+INCR_RESTARTS = 3
 
 _INTEGER_HEADER = pickle.LONG1 + b"\x08"
 _INTEGER_OFFSET = 10
@@ -50,6 +52,10 @@ class _Entry(NamedTuple):
     @property
     def is_live(self) -> bool:
         return self.expires_at_s is None or self.expires_at_s > time.time()
+
+
+class _Converted(Exception):
+    """Another worker has stored a fixed-width integer, whose increments would starve an update."""
 
 
 _CODEC: Codec[_Entry] = Codec("msgpack", msgpack.Encoder().encode, msgpack.Decoder(_Entry).decode)
@@ -237,23 +243,33 @@ def _delete(mapping: TableMapping[_Entry], key: str) -> bool:
     return entry.is_live
 
 
-def _incr(mapping: TableMapping[_Entry], key: str, delta: Any) -> Any:
+def _incr(
+    mapping: TableMapping[_Entry], key: str, delta: Any, restarts: int = INCR_RESTARTS
+) -> Any:
     """Return the sum. Raises NotFound."""
     applied = mapping._run(
         lambda table: table._increment_field(key, delta, _INTEGER_OFFSET, _INTEGER_MARKER)
     )
     if applied is None:
-        return _incr_by_update(mapping, key, delta)
+        try:
+            return _incr_by_update(mapping, key, delta, may_restart=restarts > 0)
+        except _Converted:
+            return _incr(mapping, key, delta, restarts - 1)
     number, payload = applied
     if payload is not None and not _CODEC.decode(payload).is_live:
         raise NotFound(key)
     return number
 
 
-def _incr_by_update(mapping: TableMapping[_Entry], key: str, delta: Any) -> Any:
+def _incr_by_update(
+    mapping: TableMapping[_Entry], key: str, delta: Any, *, may_restart: bool
+) -> Any:
     """Handle other numbers than 64-bit integers, and workers or nodes of earlier releases."""
+    attempts = count()
 
     def add(old: _Entry | None) -> _Entry | None:
+        if next(attempts) and may_restart and old and old.pickled.startswith(_INTEGER_HEADER):
+            raise _Converted
         return old and _build_entry(old.expires_at_s or inf, pickle.loads(old.pickled) + delta)
 
     try:
