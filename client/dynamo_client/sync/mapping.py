@@ -43,7 +43,7 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
 
         self.name, self._binding = name, PerConnection(connector, create)
 
-    @overload
+    @overload  # type: ignore[override]
     def get(self, key: str, default: None = None) -> MaybeV: ...
     @overload
     def get(self, key: str, default: object) -> V | Any: ...
@@ -101,7 +101,8 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         return _Values(self)
 
     def __getitem__(self, key: str) -> V:
-        if (value := self.get(key, MISSING)) is MISSING:
+        value: V = self.get(key, MISSING)
+        if value is MISSING:
             raise KeyError(key)
         return value
 
@@ -288,4 +289,4 @@ class _Values(ValuesView[V]):
         return (value for _, value in self._mapping._scan_items())
 
     def __contains__(self, value: object) -> bool:
-        return value in iter(self)
+        return any(each == value for each in self)
