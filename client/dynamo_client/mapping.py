@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar, overload
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, UnknownTable, ValueTooLarge
 from dynamo.model.keep import KEEP
+from dynamo.model.keys import partition_of_key
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
 from dynamo_client.codecs import RAW, decode_value, encode_value
@@ -24,6 +25,10 @@ T = TypeVar("T")
 BATCH_ITEMS, BATCH_BYTES = 200, 4 << 20
 """Each batch of a bulk call has the connection's timeout. Raising them saves round trips; lowering
 them makes a timeout less likely on a busy cluster."""
+
+SPARSE_ITEMS = 16
+"""Up to this many items per partition, a scan reads several partitions at once. Larger pages may
+be shortened by pacing, and the pages behind them would then be discarded."""
 
 MISSING: Any = object()
 """Stands for no value, because None can be one."""
@@ -246,7 +251,10 @@ def find_key(entry: Entry) -> str | None:
 async def start_scan(table: StrongTable) -> StrongEntries[bytes]:
     """Fetch the first page, which reveals a dropped table. Values stay encoded."""
     entries = table.with_codec(RAW).scan()
-    await entries.more()
+    was_wide, entries._is_wide = entries._is_wide, True
+    if await entries.more() and not was_wide:
+        partitions_read = partition_of_key(entries._buffer[-1][0]) + 1
+        entries._is_wide = len(entries._buffer) <= SPARSE_ITEMS * partitions_read
     return entries
 
 
