@@ -150,6 +150,10 @@ class SessionOperations:
             except _RegionChanged:
                 continue
 
+    def check_w(self, id: TableId, w: object) -> None:
+        """Raise InvalidQuorum unless the table can be written with this W."""
+        self._operations.check_w(id, w)
+
     def check_keys(
         self, id: TableId, keys: Sequence[tuple[object, object]]
     ) -> list[tuple[bytes, bytes]]:

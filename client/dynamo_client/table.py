@@ -600,6 +600,7 @@ class Table(Generic[V, Current]):
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
         timeout_ms = as_timeout_ms(self._time_limit(timeout_ms).timeout_ms)
+        self._operations.check_w(self._handle.table, w)  # missing items need no write
         items = self._operations.check_keys(self._handle.table, as_key_pairs(keys))
         return await delete_in_parts(items, partial(self._delete_batch, w, timeout_ms))
 

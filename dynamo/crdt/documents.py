@@ -29,7 +29,7 @@ class LiveEntry(Protocol):
 Decode = Callable[[bytes], Any]
 """Decodes a set element or register value."""
 _DecodedEntry = tuple[LiveEntry, Row]
-_COUNTER, _SET, _REGISTER, _FLAG, _MAX, _MIN = map(int, Kind)
+_COUNTER, _SET, _REGISTER, _FLAG, _MAXIMUM, _MINIMUM = map(int, Kind)
 
 
 def select_entries(
@@ -119,8 +119,8 @@ def _combine(entries: list[_DecodedEntry], kind: int, decode: Decode) -> Any:
         return set(map(decode, contents))
     if kind == _FLAG:
         return bool(contents)
-    if kind == _MAX:
+    if kind == _MAXIMUM:
         return max(contents, default=None)
-    if kind == _MIN:
+    if kind == _MINIMUM:
         return min(contents, default=None)
     raise InvalidRequest(f"a document entry has the unknown kind {kind!r}; upgrade this program")

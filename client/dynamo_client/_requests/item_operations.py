@@ -39,6 +39,9 @@ class ItemOperations(Protocol):
     ) -> Coroutine[Any, Any, bytes]:
         """Write an item and return its new context."""
 
+    def check_w(self, id: TableId, w: object) -> None:
+        """Raise InvalidQuorum unless the table can be written with this W."""
+
     def check_keys(
         self, id: TableId, keys: Sequence[tuple[object, object]]
     ) -> list[tuple[bytes, bytes]]:

@@ -1,7 +1,7 @@
 """Parse the `ttl` argument, and convert the expiry that a node reports."""
 
 from datetime import UTC, datetime, timedelta
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.errors import InvalidRequest
 from dynamo.messages.ttl import FOREVER_MS, NOT_REPORTED
@@ -49,10 +49,11 @@ def parse_ttl_ms(ttl: object) -> int:
         return FOREVER_MS
     if ttl == KEEP:
         raise InvalidRequest(f"ttl=`{KEEP}` is for put and update; give a duration here")
+    given: Any = ttl  # mypyc converts the narrowed `ttl` to a float, which a huge int overflows
     if is_number(ttl):
-        if not TTL_MS_MIN <= ttl * 1000 <= TTL_MS_MAX:
+        if not TTL_MS_MIN <= given * 1000 <= TTL_MS_MAX:
             raise InvalidRequest(
-                f"ttl must be from 1 to {TTL_MS_MAX // 1000:,} seconds or `{NEVER}`, not {ttl!r}"
+                f"ttl must be from 1 to {TTL_MS_MAX // 1000:,} seconds or `{NEVER}`, not {given!r}"
             )
         return round(ttl * 1000)
     if isinstance(ttl, timedelta):

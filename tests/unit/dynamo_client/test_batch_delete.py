@@ -126,6 +126,13 @@ async def test_every_key_is_checked_before_the_first_part(db: Database, name: st
     assert await list_present(table) == []
 
 
+@pytest.mark.parametrize("w", [0, 99, "all"])
+async def test_an_invalid_w_is_refused_even_for_missing_items(db: Database, w: Any) -> None:
+    for table in db.table("cart"), db.session().table("cart"):
+        with pytest.raises(InvalidRequest, match="W="):
+            await table.batch_delete(KEYS, w=w)
+
+
 async def test_an_outage_ends_the_call_after_one_part() -> None:
     error = OutcomeUnknown(Failure(Code.DEADLINE_EXCEEDED, "late", unknown=True), "id")
 

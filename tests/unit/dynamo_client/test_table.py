@@ -285,7 +285,7 @@ async def test_put_sets_a_ttl_and_touch_extends_it(db: Database, cluster: FakeCl
 
 
 @pytest.mark.parametrize(
-    "ttl", ["0s", "soon", "1w", 0, 0.5, True, 1e99, float("nan"), -1, b"30d", "999999999d"]
+    "ttl", ["0s", "soon", "1w", 0, 0.5, True, 1e99, 10**309, float("nan"), -1, b"30d", "999999999d"]
 )
 async def test_invalid_ttl_is_rejected(db: Database, ttl: object) -> None:
     with pytest.raises(InvalidRequest, match="ttl must be"):

@@ -107,6 +107,10 @@ class BatchOperations(Operations):
         self._decided = DecidedBallots()
         self.strong_puts = PutCoalescer(router)
 
+    def check_w(self, id: TableId, w: object) -> None:
+        """Raise InvalidQuorum unless the table can be written with this W."""
+        as_quorum("W", w, self._router.view.table_by_id(id))
+
     def check_keys(
         self, id: TableId, keys: Sequence[tuple[object, object]]
     ) -> list[tuple[bytes, bytes]]:
