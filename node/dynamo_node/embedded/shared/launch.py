@@ -1,6 +1,8 @@
 """Start the process of a shared store's node, with this process's code."""
 
+import json
 import os
+import re
 import socket
 import sys
 from contextlib import suppress
@@ -11,6 +13,15 @@ from subprocess import Popen
 from dynamo.errors import InvalidRequest
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo_node.local.cluster_directory import LOCK
+
+_PATH_VARIABLE = "_DYNAMO_SYS_PATH"
+"""A JSON list, because PYTHONPATH cannot hold a directory with a colon, as in a timestamp."""
+_PROGRAM = (
+    f"import json, os, runpy, sys; sys.path[:0] = json.loads(os.environ.pop({_PATH_VARIABLE!r})); "
+    f"runpy.run_module({__package__!r}, run_name='__main__')"
+)
+_INTERPRETER_NAME = re.compile(r"python[\d.]*[dtw]*(-dbg|\.exe)?", re.IGNORECASE)
+"""A frozen application that was taken for Python would start copies of itself without end."""
 
 
 def launch_node(directory: Path, partitions: int, control: socket.socket) -> Popen[bytes]:
@@ -27,14 +38,15 @@ def launch_node(directory: Path, partitions: int, control: socket.socket) -> Pop
     paths = [os.path.dirname(socket.__file__)]
     for path in sys.path:
         with suppress(FileNotFoundError):  # A deploy has deleted the working directory.
-            paths.append(os.path.abspath(path))
-    options = "-BPm" if sys.dont_write_bytecode else "-Pm"
+            if isinstance(path, str):  # Imports ignore any other entry.
+                paths.append(os.path.abspath(path))
+    options = "-BPc" if sys.dont_write_bytecode else "-Pc"
     return Popen(
-        [find_python(), options, str(__package__), directory / LOCK, str(partitions)],
+        [find_python(), options, _PROGRAM, directory / LOCK, str(partitions)],
         stdin=control.fileno(),
         stdout=control.fileno(),
         stderr=control.fileno(),
-        env=environment | {"PYTHONPATH": os.pathsep.join(paths)},
+        env=environment | {"PYTHONPATH": paths[0], _PATH_VARIABLE: json.dumps(paths)},
         start_new_session=True,
     )
 
@@ -43,7 +55,7 @@ def find_python() -> Path:
     """Under uWSGI or mod_wsgi, `sys.executable` is the server or some other Python."""
     name = f"bin/python{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
     for path in Path(sys.prefix, name), Path(sys.executable or ""), Path(sys.base_prefix, name):
-        if path.name.lower().startswith("python") and os.access(path, os.X_OK):
+        if _INTERPRETER_NAME.fullmatch(path.name) and os.access(path, os.X_OK):
             return path
     raise InvalidRequest(
         f"a shared store needs a Python interpreter, but {sys.prefix} has no {name} and "

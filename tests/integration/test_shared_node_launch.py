@@ -1,0 +1,42 @@
+"""The interpreter and the import path that a shared store's node gets from its application."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from dynamo.errors import InvalidRequest, StorageFailed
+from dynamo_client import sync
+from dynamo_node import Embedded
+from dynamo_node.embedded.shared.launch import find_python
+
+pytestmark = [pytest.mark.slow, pytest.mark.integration]
+
+
+@pytest.mark.parametrize("ignored", [[], [None, b"/bytes"]])
+def test_the_node_imports_from_the_applications_path(
+    ignored: list[object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    release = tmp_path / "release-12:30"
+    release.mkdir()
+    (release / "dynamo_node.py").write_text("raise SystemExit('the vendored copy')")
+    monkeypatch.setattr(sys, "path", [str(release), *sys.path, *ignored])
+    store = Embedded(tmp_path / "data", shared=True)
+    with pytest.raises(StorageFailed, match="the vendored copy"), sync.connect(store):
+        pass
+
+
+def test_a_frozen_application_is_not_taken_for_an_interpreter(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def find_as(name: str) -> str:
+        (tmp_path / name).touch(0o700)
+        monkeypatch.setattr(sys, "executable", str(tmp_path / name))
+        return find_python().name
+
+    for prefix in "prefix", "base_prefix":
+        monkeypatch.setattr(sys, prefix, str(tmp_path))
+    for name in "Python", "python3", "python3.14t":
+        assert find_as(name) == name
+    with pytest.raises(InvalidRequest, match="needs a Python interpreter"):
+        find_as("python-notes")
