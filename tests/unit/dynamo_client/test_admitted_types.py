@@ -238,4 +238,4 @@ def test_an_enum_stands_for_its_value(db):
     db.transactions.create_table(as_enum("named"))
     db.transactions.table(as_enum("named")).put(as_enum("key"), 1)
     db.mapping(as_enum("mapped")).set_many({as_enum("key"): 1})
-    assert db.transactions.table("named").get("key").value == db.mapping("mapped")["key"] == 1
+    assert db.transactions.table("named").get("key") == db.mapping("mapped")["key"] == 1
