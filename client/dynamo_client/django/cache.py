@@ -25,6 +25,7 @@ from dynamo.errors import DynamoError, InvalidRequest, Unavailable, ValueTooLarg
 from dynamo.model.keep import KEEP
 from dynamo.operations.overload import is_disk_full
 from dynamo_client._requests.ttl import Ttl
+from dynamo_client.codecs import decode_value
 from dynamo_client.django.outages import CircuitBreaker
 from dynamo_client.django.tables import CACHED_LOCATIONS, clamp_ttl, get_client, hash_key
 from dynamo_client.sync import Codec, IgnoredSetting, NotFound, TableMapping
@@ -229,6 +230,12 @@ def _set_many(mapping: TableMapping[_Entry], entries: dict[str, _Entry], ttl: Tt
 
 def _add(mapping: TableMapping[_Entry], key: str, entry: _Entry, ttl: Ttl) -> _Entry | None:
     """Unlike `TableMapping.add`, this replaces an expired entry that the store still has."""
+    # Rate limiters call `add` before each `incr`. As updates, those reads would queue for turns.
+    stored = mapping.get(key)
+    if stored is None and mapping.add(key, entry, ttl):
+        return entry
+    if stored is not None and stored.is_live:
+        return None
     return _change(mapping, key, lambda old: None if old else entry, ttl)
 
 
@@ -237,10 +244,8 @@ def _touch(mapping: TableMapping[_Entry], key: str, expires_at_s: float, ttl: Tt
 
 
 def _delete(mapping: TableMapping[_Entry], key: str) -> bool:
-    if (entry := mapping.get(key)) is None:
-        return False
-    mapping.delete(key)
-    return entry.is_live
+    payload = mapping._remove(key)
+    return payload is not None and decode_value(_CODEC, payload).is_live
 
 
 def _incr(

@@ -20,13 +20,16 @@ from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.ttl import Duration, Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client._runtime.loop_thread import LoopThread
-from dynamo_client.codecs import Codec, decode_value
+from dynamo_client.codecs import RAW, Codec, decode_value
 from dynamo_client.mapping import MISSING, check_key, copy_values, find_key, start_scan
 from dynamo_client.strong import Conflict, StrongTable
 from dynamo_client.sync.calls import run_update_in_steps
 from dynamo_client.sync.iterators import StrongEntries
 
 T = TypeVar("T")
+
+CONDITIONAL_DELETES = 3
+"""After so many conflicts a delete has no condition, so that a busy counter cannot starve it."""
 
 
 class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
@@ -110,9 +113,8 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         self.set(key, value)
 
     def __delitem__(self, key: str) -> None:
-        if not self.contains(key):
+        if self._remove(key) is None:
             raise KeyError(key)
-        self.delete(key)
 
     def __contains__(self, key: object) -> bool:
         return isinstance(key, str) and self.contains(key)
@@ -144,6 +146,24 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         """Run a call of the asyncio table."""
         connection, mapping = self._binding.resolve()
         return connection.run(mapping._run(call))
+
+    def _remove(self, key: str) -> bytes | None:
+        """Delete a key and return its payload, or None if it was missing or another caller won."""
+
+        async def remove(table: StrongTable[bytes]) -> bytes | None:
+            item, conflicts = await table.get(check_key(key)), 0
+            while item:
+                version = item.version if conflicts < CONDITIONAL_DELETES else None
+                try:
+                    await table.delete(key, if_version=version)
+                except Conflict as conflict:
+                    item, conflicts = conflict.item, conflicts + 1
+                else:
+                    payload: bytes | None = item.value
+                    return payload
+            return None
+
+        return self._run(lambda table: remove(table.with_codec(RAW)))
 
     def _modify(self, key: str, fn: Callable[[Any], Any], ttl: Ttl, timeout_ms_min: float) -> None:
         """Run `StrongTable.update`, with `fn` in the calling thread."""
