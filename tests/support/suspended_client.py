@@ -82,7 +82,9 @@ def run(stack: ExitStack, seeds: str) -> None:
     stack.callback(lambda: loop.run_until_complete(db.__aexit__(None, None, None)))
     calls["asyncio"] = lambda: loop.run_until_complete(db.strong("ledger").put("asyncio", 1))
 
-    watch = open_database().table("session").watch(patience_ms=2500)
+    # Less than the pause, unless several nodes in one loaded process must accept every link again.
+    patience_ms = 30_000 if "," in seeds else 2500
+    watch = open_database().table("session").watch(patience_ms=patience_ms)
     watch.begin()
     seen = pool.submit(any, (change.key == b"changed" for change in watch))
     calls["watch"] = partial(seen.result, 60)
