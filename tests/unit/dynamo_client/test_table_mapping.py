@@ -59,10 +59,10 @@ def apply(mapping, name, *arguments):
 @given(steps=st.lists(STEPS, min_size=15, max_size=30))
 def test_it_behaves_like_a_dict(db, steps):
     view, model = db.mapping("model"), {}
-    view.clear()
+    view.delete_many(list("abé"))
     for step in steps:
         assert apply(view, *step) == apply(model, *step)
-    assert view == model
+    assert view.get_many(list("abé")) == model
 
 
 def test_scans_cover_only_the_items_that_have_a_str_key(db, view):
@@ -72,6 +72,7 @@ def test_scans_cover_only_the_items_that_have_a_str_key(db, view):
     table.put("a", 3, sort_key="sorted")
     table.put(b"\xff", 4)
     assert (len(view), set(view), set(view.values())) == (2, {"a", "b"}, {1, 2})
+    assert view == {"a": 1, "b": 2}
     assert 2 in view.values()
     assert view.popitem() in {("a", 1), ("b", 2)}
     assert view
