@@ -16,7 +16,7 @@ import msgpack
 
 from dynamo_bench.performance.other_stores.adapter import TIMEOUT_S, import_client
 from dynamo_bench.performance.other_stores.redis import REPLICAS, NotReplicated
-from dynamo_client.sync import Client, Write
+from dynamo_client.sync import Client, DynamoError, Item, Write
 
 VALUE = os.urandom(1024)
 PAGE, ORDERS, CART_SIZES, TTL_S = 24, 20, (20, 200), 1800
@@ -107,7 +107,7 @@ class EverydayCalls:
                 lambda: msgpack.unpackb(self._write("GETEX", self._draw_key(), "EX", TTL_S)),
             ),
             f"batch_get of {PAGE}": Pair(
-                lambda: [item.value for item in catalog.batch_get(self._draw_page())],
+                lambda: [_get_value(item) for item in catalog.batch_get(self._draw_page())],
                 lambda: [msgpack.unpackb(each) for each in redis.mget(self._draw_page())],
             ),
             f"query of {ORDERS}": Pair(
@@ -177,6 +177,12 @@ class EverydayCalls:
 
 def _merge_carts(carts: list[dict[str, int]]) -> dict[str, int]:
     return {sku: count for cart in carts for sku, count in cart.items()}
+
+
+def _get_value(item: Item[Any] | DynamoError) -> object:
+    if isinstance(item, DynamoError):
+        raise item
+    return item.value
 
 
 def _hold(lock: AbstractContextManager[object]) -> None:
