@@ -296,10 +296,6 @@ def test_a_process_that_cannot_start_is_explained(
     monkeypatch.syspath_prepend(tmp_path)
     with pytest.raises(StorageFailed, match="half installed"), sync.connect(store):
         pass
-    for name in "prefix", "base_prefix", "executable":
-        monkeypatch.setattr(sys, name, str(tmp_path / "server"))
-    with pytest.raises(InvalidRequest, match="needs a Python interpreter"), sync.connect(store):
-        pass
 
 
 @pytest.mark.parametrize("has_proc", [True, False])

@@ -184,8 +184,9 @@ class SharedAttachment:
                     case control.OUTPUT:
                         output.append(notice["text"])
         finally:
-            launcher.kill()  # It has exited, unless this task was cancelled early.
-            launcher.wait()
+            if launcher is not None:
+                launcher.kill()  # It has exited, unless this task was cancelled early.
+                launcher.wait()
         cause = "\n".join(output) or "it was killed"
         raise failure or StorageFailed(f"the process for {self.directory} did not start: {cause}")
 

@@ -10,7 +10,6 @@ from hashlib import sha256
 from pathlib import Path
 from subprocess import Popen
 
-from dynamo.errors import InvalidRequest
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo_node.local.cluster_directory import LOCK
 
@@ -24,11 +23,16 @@ _INTERPRETER_NAME = re.compile(r"python[\d.]*[dtw]*(-dbg|\.exe)?", re.IGNORECASE
 """A frozen application that was taken for Python would start copies of itself without end."""
 
 
-def launch_node(directory: Path, partitions: int, control: socket.socket) -> Popen[bytes]:
-    """Return a process that forks the node and exits. Raises InvalidRequest, OSError.
+def launch_node(directory: Path, partitions: int, control: socket.socket) -> Popen[bytes] | None:
+    """Return a process that forks the node and exits, or None if it has exited. Raises OSError.
 
     The node gets no other descriptor, and no signal from the terminal or to this process group.
     """
+    if (python := find_python()) is None:
+        from dynamo_node.embedded.shared.forking import fork_node  # imports the whole node
+
+        fork_node(directory / LOCK, partitions, control)
+        return None
     environment = {
         name: value
         for name, value in os.environ.items()
@@ -42,7 +46,7 @@ def launch_node(directory: Path, partitions: int, control: socket.socket) -> Pop
                 paths.append(os.path.abspath(path))
     options = "-BPc" if sys.dont_write_bytecode else "-Pc"
     return Popen(
-        [find_python(), options, _PROGRAM, directory / LOCK, str(partitions)],
+        [python, options, _PROGRAM, directory / LOCK, str(partitions)],
         stdin=control.fileno(),
         stdout=control.fileno(),
         stderr=control.fileno(),
@@ -51,16 +55,13 @@ def launch_node(directory: Path, partitions: int, control: socket.socket) -> Pop
     )
 
 
-def find_python() -> Path:
+def find_python() -> Path | None:
     """Under uWSGI or mod_wsgi, `sys.executable` is the server or some other Python."""
     name = f"bin/python{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
     for path in Path(sys.prefix, name), Path(sys.executable or ""), Path(sys.base_prefix, name):
         if _INTERPRETER_NAME.fullmatch(path.name) and os.access(path, os.X_OK):
             return path
-    raise InvalidRequest(
-        f"a shared store needs a Python interpreter, but {sys.prefix} has no {name} and "
-        f"sys.executable is {sys.executable!r}; set that to one, or omit shared=True"
-    )
+    return None
 
 
 def _compute_identity() -> bytes:
