@@ -4,6 +4,7 @@ The breaker is open exactly while its probe thread runs. A forked child has no s
 starts with a closed breaker.
 """
 
+import atexit
 import logging
 import threading
 import time
@@ -18,6 +19,10 @@ IDLE_S = 60.0
 """Probing ends this long after the last call. The next call then tries the cluster itself."""
 
 logger = logging.getLogger("dynamo_client.django")
+
+_exiting = threading.Event()
+"""Ends the probes, which would otherwise reconnect while the interpreter shuts down."""
+atexit.register(_exiting.set)
 
 
 class CircuitBreaker:
@@ -51,7 +56,8 @@ class CircuitBreaker:
 
     def _run(self) -> None:
         while self._is_unavailable() and time.monotonic() - self._last_call_s < IDLE_S:
-            time.sleep(PROBE_INTERVAL_S)
+            if _exiting.wait(PROBE_INTERVAL_S):
+                return
         logger.warning(
             "Resuming calls to the cache %s; %d were skipped", self._table, self._skipped_calls
         )
