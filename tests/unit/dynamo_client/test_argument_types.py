@@ -87,7 +87,8 @@ async def use(result: Any) -> Any:
 
 
 async def find_compiler_errors(methods: dict[str, Any], usual: dict[str, Any]) -> list[str]:
-    found, called = [], 0
+    found, called, in_callbacks = [], 0, []
+    asyncio.get_running_loop().set_exception_handler(lambda _, event: in_callbacks.append(event))
     for name, method in methods.items():
         for description, call in vary(method, usual):
             try:
@@ -96,6 +97,8 @@ async def find_compiler_errors(methods: dict[str, Any], usual: dict[str, Any]) -
                 called += 1
             except Exception as error:
                 outcome = "".join(format_exception(error, limit=0))
+            while in_callbacks:
+                outcome += repr(in_callbacks.pop().get("exception"))
             if COMPILER_ERROR.search(outcome):
                 found.append(f"{name}({description}): {outcome}")
     assert called
