@@ -3,15 +3,15 @@
 import asyncio
 
 import pytest
+from compiled_build import patches_core
 
 from dynamo.kernel.catch_up import CatchUpMonitor
 from dynamo.kernel.replica_service import ReplicaService
 from dynamo.messages.kv import REPLICA_RECORD, ReplicaRecord
-from dynamo.util.build import BUILD
 from dynamo_client.sync import connect
 from dynamo_node import LocalCluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(BUILD == "compiled", reason="patches the core")]
+pytestmark = [pytest.mark.slow, patches_core]
 
 
 async def test_not_even_the_first_get_uses_such_a_node(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
+from compiled_build import patches_core
 
 from dynamo.operations.bulk_pacer import SliceSize
 from dynamo_client import RAW, Database, connect, sync
@@ -14,7 +15,7 @@ from dynamo_node.api.service import ApiService, ItemWrite, ReadOptions, WriteOpt
 from dynamo_node.api.streams import TableStream
 from dynamo_node.api.strong import ItemName, StrongService, StrongWrite
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, patches_core]
 
 KEYS = [b"key-%03d" % number for number in range(300)]
 ITEMS = [(key, key) for key in KEYS]

@@ -13,6 +13,7 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
+from compiled_build import patches_core
 from mutations.request_rules import expect_detection
 
 from dynamo.errors import Code, Failure
@@ -339,6 +340,7 @@ async def test_callers_share_a_read_that_is_not_kept(
 
 
 @each_kind
+@patches_core
 def test_a_late_write_is_seen_once_its_outcome_is_known(
     db: sync.Database, kind: str, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -356,6 +358,7 @@ def test_a_late_write_is_seen_once_its_outcome_is_known(
 
 
 @pytest.mark.parametrize("is_transactional", [False, True])
+@patches_core
 def test_a_drop_through_another_connection_is_seen(
     cluster: ThreadedCluster, db: sync.Database, is_transactional: bool
 ) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from compiled_build import patches_core
 from doctor_checks import Doctor
 from generous_timeouts import TIMING
 from served_console import serve_console
@@ -56,6 +57,7 @@ def is_complete(report: dict[str, Any]) -> bool:
     return report["checks"]["copies"] == "ok"
 
 
+@patches_core
 async def test_a_running_node_that_misses_writes(
     cluster: LocalCluster, db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:

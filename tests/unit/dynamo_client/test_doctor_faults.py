@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from backup_checks import flip_bit
+from compiled_build import patches_core
 from doctor_checks import Doctor
 from recovery_simulation import archiving
 from served_console import serve_console
@@ -231,6 +232,7 @@ async def test_a_table_with_recovery_on_that_nothing_archives(tmp_path: Path) ->
         assert not any("archives cards, orders" in each["problem"] for each in report["findings"])
 
 
+@patches_core
 async def test_a_wrong_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     async with LocalCluster(config=configure()) as cluster:
         node, handle = cluster.node("n2"), cluster.node("n2")._handle

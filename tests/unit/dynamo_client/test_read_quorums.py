@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from compiled_build import patches_core
 from fake_cluster import FakeCluster, fake_cluster, linked, noticed
 from mutations.request_rules import expect_detection
 from read_paths import READ_PATHS, ReadPath, get_concurrently
@@ -154,6 +155,7 @@ async def test_every_path(tmp_path: Path, name: str, situation: Situation, way: 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", READ_PATHS)
 @pytest.mark.parametrize("name", TABLES)
+@patches_core
 async def test_each_path_is_really_taken(
     tmp_path: Path, name: str, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -263,6 +265,7 @@ async def test_gets_of_moving_partitions_are_not_grouped() -> None:
         (["caches ignore a new epoch"], "ledger", drop_table, "cached blocking"),
     ],
 )
+@patches_core
 async def test_the_table_detects_a_mutation(
     tmp_path: Path, mutations: list[str], name: str, situation: Situation, way: str
 ) -> None:
@@ -271,6 +274,7 @@ async def test_the_table_detects_a_mutation(
 
 
 @pytest.mark.slow
+@patches_core
 async def test_the_other_tests_detect_their_mutations(tmp_path: Path) -> None:
     with expect_detection("gets are grouped during a move"):
         await test_gets_of_moving_partitions_are_not_grouped()

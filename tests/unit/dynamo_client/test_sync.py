@@ -195,7 +195,15 @@ def test_exports_match_the_asyncio_client() -> None:
     for name in sync.__all__:
         own = ("Changes", "Database", "Entries", "Group", "Session", "StrongTable", "Table")
         transactional = ("Action", "Records", "Transaction", "TransactionalTable", "Transactions")
-        if name not in ("connect", "Client", "Lock", "Security", *own, *transactional):
+        if name not in (
+            "connect",
+            "Client",
+            "Lock",
+            "Security",
+            "TableMapping",
+            *own,
+            *transactional,
+        ):
             assert getattr(sync, name) is getattr(dynamo_client, name)
 
 

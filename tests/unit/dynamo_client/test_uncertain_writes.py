@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from compiled_build import patches_core
 from fake_cluster import FakeNode, Raw, fake_cluster, linked, lost_answer, refuse, reply
 from mutations.request_rules import expect_detection
 
@@ -85,6 +86,7 @@ async def test_an_acknowledged_write_is_unknown_if_its_rewrite_is_refused() -> N
     "mutation",
     ["a failover forgets an attempt", "a single retry forgets its batch", "retries are not marked"],
 )
+@patches_core
 async def test_mutation_is_detected(mutation: str) -> None:
     with expect_detection(mutation):
         await test_a_refused_retry_leaves_the_outcome_unknown(put_in_batch, REFUSALS[0])

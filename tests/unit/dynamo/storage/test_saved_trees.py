@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from compiled_build import patches_core
 from test_engine_model import WEIGHTS, History
 
 from dynamo.config import TableConfig
@@ -24,9 +25,6 @@ RINGS = [
     for size in (3, 4)
 ]
 TREE_WEIGHTS = {"put": 12, "kill": 4, "grow": 10, "new_epoch": 4, "audit": 6, "recover": 1}
-patches_core = pytest.mark.skipif(
-    not forest.__file__.endswith(".py"), reason="compiled modules cannot be patched"
-)
 
 
 class TreeHistory(History):

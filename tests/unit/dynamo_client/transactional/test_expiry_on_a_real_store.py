@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from compiled_build import patches_core
 from doctor_checks import Doctor
 
 from dynamo.transactions.storage import layout
@@ -104,6 +105,7 @@ async def test_short_runs_remove_the_rows_of_a_dropped_index_a_page_at_a_time(
 
 
 @pytest.mark.skipif(not identify_host_boot(), reason="needs the id of the machine's boot")
+@patches_core
 async def test_a_clock_that_went_wrong_between_runs_hides_items_and_deletes_none(
     tmp_path, monkeypatch
 ):
