@@ -24,6 +24,7 @@ from dynamo.messages.membership import (
     AdminRequest,
     AdminResponse,
 )
+from dynamo.messages.permissions import Scope
 from dynamo.messages.registry import SPECS, parse
 from dynamo.messages.snapshot import BeginSnapshot, RestoreAccess
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG, Restore, Restores
@@ -126,8 +127,10 @@ class RestoreFence(Component):
                 return None
             name = message.fields[0] if message.action in TABLE_COMMANDS and message.fields else ""
             return whole or self._restores.find(name)
-        permission = SPECS[message.kind].permission
-        for id in find_targets(permission.scope, message) if permission else ():
+        if (permission := SPECS[message.kind].permission) is None:
+            return None
+        scope = Scope.ITEM if permission.scope is Scope.QUEUE else permission.scope
+        for id in find_targets(scope, message):
             table = self._tables.get(id)
             if restore := whole or self._restores.find(table.name if table else ""):
                 return restore
