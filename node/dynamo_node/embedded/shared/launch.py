@@ -38,6 +38,9 @@ def launch_node(directory: Path, partitions: int, control: socket.socket) -> Pop
         for name, value in os.environ.items()
         if not (sys.flags.ignore_environment and name.startswith("PYTHON"))
     }
+    # PYTHONPATH may supply `sitecustomize`. A relative entry is fatal in a deleted directory.
+    inherited = environment.get("PYTHONPATH", "").split(os.pathsep)
+    environment["PYTHONPATH"] = os.pathsep.join(filter(os.path.isabs, inherited))
     # The standard library is first, so that no file of the application replaces a part of it.
     paths = [os.path.dirname(socket.__file__)]
     for path in sys.path:
@@ -50,7 +53,7 @@ def launch_node(directory: Path, partitions: int, control: socket.socket) -> Pop
         stdin=control.fileno(),
         stdout=control.fileno(),
         stderr=control.fileno(),
-        env=environment | {"PYTHONPATH": paths[0], _PATH_VARIABLE: json.dumps(paths)},
+        env=environment | {_PATH_VARIABLE: json.dumps(paths)},
         start_new_session=True,
     )
 
