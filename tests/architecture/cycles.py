@@ -18,6 +18,7 @@ ANNOTATION_IMPORTS = {
     ("dynamo_client._runtime.lazy_types", "dynamo_client.transactions.manager"),
     ("dynamo_client._runtime.lazy_types", "dynamo_client.transactions.optimistic"),
     ("dynamo_client.sync.lazy_types", "dynamo_client.sync.iterators"),
+    ("dynamo_client.sync.lazy_types", "dynamo_client.sync.mapping"),
     ("dynamo_client.sync.lazy_types", "dynamo_client.sync.transactions"),
     ("dynamo_shop.gateway.route", "dynamo_shop.gateway.visit"),
 }
