@@ -26,7 +26,7 @@ MUTATIONS = {
         # Only an unconfirmed fold depends on this guard; the lower bound makes those frequent.
         ((documents, "_knows_since", lambda *_: 0), (counters, "PENDING_MAX", 1)),
         _CRASHES,
-        seed=1,
+        seed=6,
     ),
     "increment folded before duplicates are ruled out": Mutation(
         "Two coordinators each add a hedged increment to their sum, and the total is wrong.",
