@@ -86,9 +86,9 @@ test: tidy
 test-rest: tidy
 	@$(MAKE) --no-print-directory -j 2 foreground background
 
-# The other process tests, with the compiled core's build and tests beside them.
+# The other process tests.
 test-system: compiler
-	@$(MAKE) --no-print-directory -j 2 processes test-compiled-if-possible
+	@$(MAKE) --no-print-directory processes
 
 # A ring change, workers, a continuous backup and a rolling upgrade from RELEASE, on real processes.
 test-operations: $(INSTALLED)
@@ -98,9 +98,9 @@ test-operations: $(INSTALLED)
 test-fast: tidy
 	$(BIN)/pytest -q -m 'not (slow or long or integration)' -n 2 --dist worksteal $(FAST)
 
-# Adds the long tests (more seeds, the larger process tests) and all Hypothesis examples.
+# Adds the compiled core, the long tests (more seeds, the larger process tests) and all Hypothesis examples.
 test-all: export ALL_EXAMPLES = 1
-test-all: test test-rest test-system test-long
+test-all: test test-rest test-system test-compiled-if-possible test-long
 
 # The exclusive tests run even if another one has failed.
 test-long: $(INSTALLED)
