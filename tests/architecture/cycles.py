@@ -14,6 +14,7 @@ ANNOTATION_IMPORTS = {
     ("dynamo.rpc.nghttp2.connection", "dynamo.rpc.listener"),
     ("dynamo_client._runtime.lazy_types", "dynamo_client.lazy.transactions"),
     ("dynamo_client._runtime.lazy_types", "dynamo_client.locks"),
+    ("dynamo_client._runtime.lazy_types", "dynamo_client.mapping"),
     ("dynamo_client._runtime.lazy_types", "dynamo_client.session"),
     ("dynamo_client._runtime.lazy_types", "dynamo_client.transactions.manager"),
     ("dynamo_client._runtime.lazy_types", "dynamo_client.transactions.optimistic"),
