@@ -38,7 +38,7 @@ class Excerpt(NamedTuple):
     whole: Columns
     shown: list[int]
     """The ascending positions of the excerpt's values in the whole document."""
-    bystander: OperationId
+    unchanged_entry: OperationId
     """A shown entry that the change leaves in place. The hidden ones share its expiry."""
 
     def encode_whole(self, changed: Record) -> bytes:
@@ -49,7 +49,7 @@ class Excerpt(NamedTuple):
             del values[at]
         for value in shown_values:
             insort(values, value)
-        if expiry_ms := expiries.get(self.bystander):
+        if expiry_ms := expiries.get(self.unchanged_entry):
             ids = dict(self.whole.record.expiries)
             for value in self.record.values:
                 del ids[value.operation]
