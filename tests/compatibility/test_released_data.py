@@ -293,14 +293,21 @@ def test_the_shop_continues_its_invoices_and_refunds(
     with RestClient(upgraded, "ann") as ann, RestClient(upgraded, "staff") as staff:
         ann.log_in()
         staff.log_in()
-        invoices = [ann(f"POST /api/orders/{rest[name]}/invoice") for name in ("invoiced", "owed")]
-        # An order that has shipped since the upgrade has taken a number too.
-        numbers = [each["invoice_number"] for each in ann("GET /api/orders")["orders"]]
-        for user in ("finished", "unmailed"):
-            order = shop.call("order", "GetOrder", order_id=state["orders"][user])
-            numbers.append(order.invoice_number)
-        numbers = sorted(filter(None, numbers))
-        assert numbers == [f"INV-{number + 1:06}" for number in range(len(numbers))]
+        # Otherwise the timer of "returned" would issue its invoice and credit notes at any moment.
+        names = "invoiced", "owed", "returned"
+        invoices = [ann(f"POST /api/orders/{rest[name]}/invoice") for name in names]
+        numbers = []
+
+        def has_consecutive_invoices() -> bool:
+            """Orders that have shipped since the upgrade take their numbers in the background."""
+            found = [each["invoice_number"] for each in ann("GET /api/orders")["orders"]]
+            for user in ("finished", "unmailed"):
+                order = shop.call("order", "GetOrder", order_id=state["orders"][user])
+                found.append(order.invoice_number)
+            numbers[:] = sorted(filter(None, found))
+            return numbers == [f"INV-{number + 1:06}" for number in range(len(numbers))]
+
+        wait_until(has_consecutive_invoices, "the invoice numbers have no gap")
         assert invoices[0]["number"] == "INV-000001"
         assert invoices[1]["number"] in numbers[1:]
 
