@@ -12,7 +12,7 @@ Invariants: an ejection leaves fewer than half of the members ejected, or only w
 It only orders the members, so no guarantee depends on it. A trusted member is not probed.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from math import inf
 from typing import Final, NamedTuple, Protocol
 
@@ -28,8 +28,14 @@ PROBE_INTERVAL_MS: Final = 50.0
 short stalls fall between them."""
 FAILED_PAUSE_MS: Final = 500.0
 """The pause after a failed probe of an ejected node. It limits the traffic during a long fault."""
+SPARSE_INTERVAL_MS: Final = 1000.0
+SPARSE_PASSES: Final = 5
+"""The pause after a good probe that exceeds the caller's budget, and how many good probes the next
+one counts for. Lowering the pause lets many idle clients load the nodes."""
 PROBE_TIMEOUT_MS: Final = 1000.0
 FAILURES_TO_EJECT: Final = 2
+FAILURES_TO_CONFIRM: Final = 4
+"""Consecutive ones. They span a FAILED_PAUSE_MS, so one burst of requests cannot cause them."""
 PASSES_TO_TRUST: Final = 20
 """Consecutive good probes that end the watch of a node that was not ejected. One failure after so
 many could not eject a node, so it does not keep one ejected either."""
@@ -75,7 +81,9 @@ class _Watch:
 
     def __init__(self) -> None:
         self.due_ms = -inf
-        self.passes = self.consecutive_passes = self.failures = 0
+        self.earliest_ms = inf
+        """During a sparse interval, from when a slow request may end it."""
+        self.passes = self.consecutive_passes = self.failures = self.consecutive_failures = 0
         self.passes_needed = PASSES_TO_TRUST
         self.is_probing = self.has_reference_passed = False
         self.id = self.reference_id = 0
@@ -91,18 +99,26 @@ def compute_slow_ms(usual_ms: float, round_trip_ms: float) -> float:
 class OutlierDetector:
     """Decides which nodes to probe and which to eject. It does no I/O."""
 
-    def __init__(self, candidates: Candidates) -> None:
+    def __init__(
+        self, candidates: Candidates, *, spend_budget: Callable[[], bool] = lambda: True
+    ) -> None:
+        """`spend_budget` returns whether a node that has passed may be probed again soon."""
         self.ejected: set[NodeId] = set()
         """The nodes to try last."""
-        self._candidates = candidates
+        self._candidates, self._spend_budget = candidates, spend_budget
         self._watches: dict[NodeId, _Watch] = {}
         self._returns: dict[NodeId, tuple[float, int]] = {}
         """When each member last returned, and after how many good probes."""
         self._last_id = 0
 
     def watch(self, node: NodeId) -> bool:
-        """Probe a node whose request was slow or failed; return whether that starts now."""
-        if node in self._watches or len(self._watches) - len(self.ejected) >= WATCHED_MAX:
+        """Probe a node whose request was slow or failed; return whether `deadline` has changed."""
+        if (watch := self._watches.get(node)) is not None:
+            if watch.is_probing or watch.earliest_ms == inf:
+                return False
+            watch.due_ms, watch.earliest_ms = watch.earliest_ms, inf
+            return True
+        if len(self._watches) - len(self.ejected) >= WATCHED_MAX:
             return False
         self._watches[node] = _Watch()
         return True
@@ -124,6 +140,11 @@ class OutlierDetector:
             else:
                 self._judge(node, watch, now_ms, has_passed=not watch.has_reference_passed)
         return probes
+
+    def keeps_failing(self, node: NodeId) -> bool:
+        """Return whether a node has passed no probe for longer than a burst lasts."""
+        watch = self._watches.get(node)
+        return watch is not None and watch.consecutive_failures >= FAILURES_TO_CONFIRM
 
     def is_awaited(self, probe: Probe) -> bool:
         """Return whether a probe's result can still affect a verdict."""
@@ -183,11 +204,15 @@ class OutlierDetector:
         watch.id, watch.reference, watch.reference_id = 0, None, 0
         round_trip_ms = self._candidates.get_round_trip_ms(node)
         watch.due_ms = now_ms + max(PROBE_INTERVAL_MS - round_trip_ms, 0.0)
+        was_sparse, watch.earliest_ms = watch.earliest_ms < inf, inf
+        watch.consecutive_failures = 0 if has_passed else watch.consecutive_failures + 1
         if has_passed:
-            watch.passes += 1
+            watch.passes += SPARSE_PASSES if was_sparse else 1
             watch.consecutive_passes += 1
             if watch.passes >= watch.passes_needed:
                 self._trust(node, now_ms)
+            elif not self._spend_budget():
+                watch.earliest_ms, watch.due_ms = watch.due_ms, now_ms + SPARSE_INTERVAL_MS
             return
         is_isolated, watch.consecutive_passes = watch.consecutive_passes >= PASSES_TO_TRUST, 0
         if is_isolated:

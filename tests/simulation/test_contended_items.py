@@ -14,6 +14,7 @@ from dynamo.model.types import TableId
 from dynamo.protocol import PROTOCOL_13
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, LockHeld, connect
+from dynamo_client._cluster import slow_nodes
 from dynamo_client._requests.contention import contender
 
 pytestmark = pytest.mark.slow
@@ -78,6 +79,12 @@ class Crowd:
         return (self.sim.world.now - began_ms) / (calls * len(clients))
 
 
+def find_first_owner(db: Database, kind: str) -> Any:
+    table = db.view().table("tx.stock" if kind == "transact" else "ledger")
+    partition = db._operations.place(table.id, "k", b"").partition
+    return db._operations.router.coordinators(table, partition)[0]
+
+
 def simulate(kind: str, scenario: Callable[[Crowd], Awaitable[None]]) -> None:
     async def run(sim: Simulation, db: Database) -> None:
         if kind.startswith("transact"):
@@ -101,6 +108,42 @@ def test_32_clients_take_turns(kind: str) -> None:
         assert len(Counter(crowd.order[:40])) == 32
 
     simulate(kind, scenario)
+
+
+@pytest.mark.parametrize("kind", ["update", "transact"])
+@pytest.mark.parametrize("has_stalled", [False, True])
+def test_clients_that_have_ejected_the_node_share_its_queue_until_turns_stall(
+    kind: str, has_stalled: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(crowd: Crowd) -> None:
+        clients = await crowd.connect(4)
+        await crowd.run(clients, 8, work_ms=20)
+        first = find_first_owner(clients[0], kind)
+        first.is_ejected = True
+        for _ in range(slow_nodes.STALLED_TURNS_TO_LEAVE * has_stalled):
+            await crowd.run(clients[:1], 1, work_ms=410)
+        began_ms = clients[0]._operations.router.calls.now_ms()
+        await crowd.run(clients, 4, work_ms=20)
+        assert (first.turn_until_ms > began_ms) != has_stalled
+        assert has_stalled or crowd.attempts == 4 * 4
+
+    monkeypatch.setattr(slow_nodes.SlowNodeMonitor, "watch", lambda *_: None)
+    simulate(kind, scenario)
+
+
+@pytest.mark.parametrize(("requests", "probes"), [(0, 1), (30, 4), (200, 7)])
+def test_a_client_probes_a_healthy_node_in_proportion_to_its_requests(requests, probes) -> None:
+    async def scenario(crowd: Crowd) -> None:
+        (db,) = await crowd.connect(1)
+        for _ in range(requests):
+            await db.strong("ledger").get("k")
+        router = db._operations.router
+        before = router.calls.count_started()
+        router.slow_nodes.watch(find_first_owner(db, "update"))
+        await crowd.sim.passing(900)
+        assert router.calls.count_started() - before == probes
+
+    simulate("update", scenario)
 
 
 def test_the_engines_of_a_transactional_table_take_turns() -> None:
@@ -175,10 +218,7 @@ def test_waiters_leave_a_node_that_hangs(kind: str) -> None:
         running = asyncio.create_task(crowd.run(clients, 5))
         while len(crowd.results) < 10 and not running.done():
             await crowd.sim.passing(1)
-        operations = clients[0]._operations
-        table = clients[0].view().table("tx.stock" if kind == "transact" else "ledger")
-        partition = operations.place(table.id, "k", b"").partition
-        node = operations.router.coordinators(table, partition)[0].node
+        node = find_first_owner(clients[0], kind).node
         for other in {"c1", *crowd.sim.cluster.machines} - {node}:
             crowd.sim.cluster.network.silence(node, other)
             crowd.sim.cluster.network.silence(other, node)

@@ -60,7 +60,9 @@ class Peer:
         "route",
         "rtt_ms",
         "score",
+        "stalled_turns",
         "suspect_after_ms",
+        "turn_until_ms",
         "waiting_since_ms",
         "watched_link",
     )
@@ -91,6 +93,10 @@ class Peer:
         self.watched_link: Link | None = None
         self.fit_until_ms = -inf
         """Until when it may get a write that cannot be repeated, without a probe."""
+        self.turn_until_ms = -inf
+        """The end of this client's turn in one of its queues. Until then an ejection is ignored."""
+        self.stalled_turns = 0
+        """Since its ejection: the turns that ran out, and the heartbeats that it missed."""
         self.on_slow: Callable[[Peer, float], None] = lambda peer, took_ms: None
         """Called with the latency of each read that took more than SLOW_MS_MIN."""
 

@@ -507,7 +507,7 @@ def pick_available(
                 rejecting = rejecting or peer
             elif peer.is_silent(now_ms):
                 silent = silent or peer
-            elif peer.is_ejected:
+            elif peer.is_ejected and now_ms >= peer.turn_until_ms:
                 ejected = ejected or peer
             else:
                 return peer

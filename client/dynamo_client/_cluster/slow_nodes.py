@@ -20,6 +20,12 @@ from dynamo_client._requests.single import DirectCall
 
 log = logging.getLogger("dynamo_client")
 
+PROBE_SHARE, PROBE_BURST = 0.1, 6.0
+"""The budget of good probes, per request and in store. Raising them lets the probes of many
+processes cause the delays that keep them probing; lowering them finds a lossy node later."""
+STALLED_TURNS_TO_LEAVE = 2
+"""Raising it keeps contenders longer at a lossy node; lowering it lets a burst divide them."""
+
 
 class ProbeListener(NamedTuple):
     """Receives a probe's response. A blocked caller recognizes the type, and runs it itself."""
@@ -38,7 +44,8 @@ class SlowNodeMonitor:
         """A node is unfit while it is behind the epoch that `get_epoch` returns."""
         self._calls, self._peers, self._get_epoch = calls, links.peers, get_epoch
         self._loop = asyncio.get_running_loop()
-        self._detector = OutlierDetector(self)
+        self._detector = OutlierDetector(self, spend_budget=self._spend_budget)
+        self._budget, self._counted_calls = 0.0, 0
         self._timer: asyncio.Handle | None = None
         self._probes: dict[Probe, DirectCall] = {}
         self._checks: dict[Peer, list[Callable[[Peer, bool], object]]] = {}
@@ -55,6 +62,12 @@ class SlowNodeMonitor:
             self.close()
             self._timer = self._loop.call_soon(self._advance)
 
+    def has_lasting_fault(self, peer: Peer) -> bool:
+        """Return whether other clients have probably ejected the node too."""
+        return peer.is_ejected and (
+            peer.stalled_turns >= STALLED_TURNS_TO_LEAVE or self._detector.keeps_failing(peer.node)
+        )
+
     def close(self) -> None:
         """Cancel the timer."""
         if self._timer is not None:
@@ -67,6 +80,7 @@ class SlowNodeMonitor:
         kinds = (FITNESS_PROBE, FITNESS_REPORT) if is_new else (CLUSTER_REQUEST, CLUSTER_RESPONSE)
         call = DirectCall(calls, peer, *kinds, now_ms + PROBE_TIMEOUT_MS + peer.rtt_ms, waits=True)
         calls.begin(call, now_ms, ahead=True)
+        self._counted_calls += 1
         assert isinstance(call.future, asyncio.Future), "the client runs on asyncio"
         call.future.add_done_callback(ProbeListener(then, self._get_epoch()).report)
         return call
@@ -112,6 +126,12 @@ class SlowNodeMonitor:
     def get_usual_ms(self) -> float:
         return self._calls.median_ms
 
+    def _spend_budget(self) -> bool:
+        started = self._calls.count_started()
+        budget = min(self._budget + PROBE_SHARE * (started - self._counted_calls), PROBE_BURST)
+        self._budget, self._counted_calls = budget - (budget >= 1), started
+        return budget >= 1
+
     def _advance(self) -> None:
         self.close()
         if self._calls.failure is not None:
@@ -124,7 +144,7 @@ class SlowNodeMonitor:
                 call.on_timer(now_ms)  # or the probes of a frozen node would overlap
         for node, peer in self._peers.items():
             if peer.is_ejected != (node in self._detector.ejected):
-                peer.is_ejected = not peer.is_ejected
+                peer.is_ejected, peer.stalled_turns = not peer.is_ejected, 0
                 log.info("%s is slow; avoiding it" if peer.is_ejected else "%s has recovered", node)
         if (due_ms := self._detector.deadline()) is not None:
             self._timer = self._loop.call_at((due_ms + TIMER_RESOLUTION_MS) / 1000, self._advance)

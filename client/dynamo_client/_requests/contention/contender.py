@@ -12,15 +12,17 @@ continuously therefore takes a turn at intervals, to learn whether others are wa
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Sequence
 from math import inf
 from typing import NamedTuple, TypeAlias
 
-from dynamo.messages.turns import GRANTED_AFTER_WAIT
+from dynamo.messages.turns import GRANTED_AFTER_WAIT, HEARTBEAT_MS
 from dynamo.operations.backoff import Backoff
 from dynamo.protocol import PROTOCOL_14
 from dynamo.ring import partition_of, token_of
 from dynamo_client._cluster.calls import OPEN_MAX
 from dynamo_client._cluster.connections import JITTER
+from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._requests.contention.turn_call import TurnCall
 from dynamo_client.errors import Closed
@@ -40,6 +42,10 @@ STREAK_ROUND_TRIPS = 10
 """Added to STREAK_MS in a cluster with regions."""
 RESERVE_SHARE = 0.125
 """The end of its timeout, in which a call stops waiting and tries out of turn."""
+UNWATCHED_SHARE = 0.4
+"""A call sends no heartbeat for as long as the previous one has waited, up to this share of its
+time. Raising it leaves less time after a node hangs; lowering it costs a long queue more messages.
+"""
 RECENT_ITEMS_MAX = 1024
 PAUSE_MS_MIN, PAUSE_MS_MAX = 2.0, 64.0
 """Bounds of the backoff after a conflict that no queue has prevented."""
@@ -53,6 +59,7 @@ class _Usage(NamedTuple):
     ended_ms: float = -inf
     contended_until_ms: float = -inf
     attempt_ms: float = 0.0
+    waited_ms: float = 0.0
 
 
 _UNUSED = _Usage()
@@ -71,25 +78,39 @@ class ContentionHistory:
             return False
         calls = self.router.calls
         now_ms = calls.now_ms()
-        return now_ms < usage.contended_until_ms or (
+        return self.is_contended(item) or (
             now_ms - usage.ended_ms < STREAK_GAP_MS
             and now_ms - usage.streak_began_ms > STREAK_MS + STREAK_ROUND_TRIPS * calls.distance_ms
         )
+
+    def is_contended(self, item: ItemName) -> bool:
+        """Return whether a call has recently met another client at the item."""
+        return self.router.calls.now_ms() < self._recent.get(item, _UNUSED).contended_until_ms
 
     def get_attempt_ms(self, item: ItemName) -> float:
         """Return how long the item's latest attempt took, or 0."""
         return self._recent.get(item, _UNUSED).attempt_ms
 
+    def get_waited_ms(self, item: ItemName) -> float:
+        """Return how long the item's latest call waited before its last attempt, or 0."""
+        return self._recent.get(item, _UNUSED).waited_ms
+
     def record(
-        self, item: ItemName, began_ms: float, *, has_queued: bool, is_contended: bool
+        self,
+        item: ItemName,
+        began_ms: float,
+        *,
+        has_queued: bool,
+        is_contended: bool,
+        waited_ms: float = 0.0,
     ) -> None:
         """Note that a call ends now. Its last attempt started at `began_ms`."""
         now_ms = self.router.calls.now_ms()
-        streak_began_ms, ended_ms, until_ms, _ = self._recent.pop(item, _UNUSED)
+        streak_began_ms, ended_ms, until_ms, _, _ = self._recent.pop(item, _UNUSED)
         if has_queued or began_ms - ended_ms >= STREAK_GAP_MS:
             streak_began_ms = began_ms
         until_ms = now_ms + CONTENDED_MS if is_contended else until_ms
-        self._recent[item] = _Usage(streak_began_ms, now_ms, until_ms, now_ms - began_ms)
+        self._recent[item] = _Usage(streak_began_ms, now_ms, until_ms, now_ms - began_ms, waited_ms)
         if len(self._recent) > RECENT_ITEMS_MAX:
             self._recent.popitem(last=False)
 
@@ -167,6 +188,7 @@ class Contender:
             self._attempt_began_ms,
             has_queued=self._has_queued,
             is_contended=self._is_contended,
+            waited_ms=self._attempt_began_ms - self._began_ms,
         )
 
     def _leave(self) -> None:
@@ -192,10 +214,33 @@ class Contender:
         if len(self._calls.long_polls) >= OPEN_MAX // 2:  # the attempts need slots too
             return None
         partition = partition_of(token_of(table.id, key), router.view.ring.partitions)
-        peer = pick_available(router.coordinators(table, partition), (), now_ms, to_write=True)
+        owners, peer = router.coordinators(table, partition), None
+        if self._is_contended or self._history.is_contended(self.item):
+            peer = _choose_common_node(router, owners, now_ms)
+        peer = peer or pick_available(owners, (), now_ms, to_write=True)
         if peer is None or peer.link is None or peer.link.version < PROTOCOL_14:
             return None
         usual_ms = TURN_REQUESTS * self._calls.median_ms + router.allow_for_wan_ms(table)
         hold_ms = TURN_MS + max(usual_ms, min(2 * self._attempt_ms, SLOW_ATTEMPT_MS_MAX))
         item = table.id, key, sort_key
-        return TurnCall(router, peer, item, hold_ms=int(hold_ms), deadline_ms=now_ms + wait_ms)
+        waited_ms = self._history.get_waited_ms(self.item)
+        return TurnCall(
+            router,
+            peer,
+            item,
+            hold_ms=int(hold_ms),
+            deadline_ms=now_ms + wait_ms,
+            expected_ms=min(waited_ms, UNWATCHED_SHARE * wait_ms, HEARTBEAT_MS),
+        )
+
+
+def _choose_common_node(router: Router, owners: Sequence[Peer], now_ms: float) -> Peer | None:
+    """All contenders must choose the same node, although their burst makes some of them eject it.
+
+    Otherwise the item would have two queues, and two proposers that reject each other's rounds.
+    """
+    for peer in owners:
+        is_sick = peer.is_silent(now_ms) or router.slow_nodes.has_lasting_fault(peer)
+        if peer.link is not None and not (is_sick or peer.rejects_writes(now_ms)):
+            return peer
+    return None

@@ -1,5 +1,7 @@
 """The state machine of one place in a node's queue for an item."""
 
+from math import inf
+
 from dynamo.errors import ProtocolViolation
 from dynamo.messages.kv import Failed
 from dynamo.messages.registry import parse
@@ -25,18 +27,22 @@ class TurnCall:
         *,
         hold_ms: int,
         deadline_ms: float,
+        expected_ms: float,
     ) -> None:
+        """The first heartbeat is delayed by `expected_ms`, the likely length of the wait."""
         assert peer.link is not None, "only linked nodes are chosen"
         self.id, self.deadline_ms, self.hold_ms = 0, deadline_ms, hold_ms
         self.future: Future = router.calls.future()
         self._router, self._calls, self._peer, self._link = router, router.calls, peer, peer.link
         self._item, self._interval_ms = item, FIRST_HEARTBEAT_MS + peer.rtt_ms
-        self._awaits_heartbeat = False
+        self._awaits_heartbeat, self._expected_ms = False, expected_ms
+        self._ends_ms = inf
 
     def advance(self, now_ms: float) -> None:
         self._calls.long_polls.add(self.id)
         self._link.send((TURN_REQUEST, self.id, *self._item, self.hold_ms))
-        self._calls.wake(self, min(now_ms + self._interval_ms, self.deadline_ms))
+        due_ms, self._expected_ms = now_ms + self._interval_ms + self._expected_ms, 0.0
+        self._calls.wake(self, min(due_ms, self.deadline_ms))
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
         response = parse(message)
@@ -48,6 +54,7 @@ class TurnCall:
             self._awaits_heartbeat = False
             self._interval_ms = min(1.25 * self._interval_ms, HEARTBEAT_MS)
         else:
+            peer.turn_until_ms = self._ends_ms = now_ms + self.hold_ms
             self._calls.finish(self, response.state)
 
     def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
@@ -58,6 +65,7 @@ class TurnCall:
         if now_ms >= self.deadline_ms:
             self._calls.finish(self, None)
         elif self._awaits_heartbeat:
+            self._peer.stalled_turns += 1
             self._router.slow_nodes.watch(self._peer)
             self._calls.finish(self, None)
         else:
@@ -69,5 +77,9 @@ class TurnCall:
 
     def limit_turn(self, hold_ms: int) -> None:
         """Let the turn end this long from now. With 0, leave the queue."""
+        if self._ends_ms < inf:
+            now_ms = self._calls.now_ms()
+            self._peer.stalled_turns += now_ms > self._ends_ms
+            self._peer.turn_until_ms = self._ends_ms = now_ms + hold_ms
         if self._link.is_open:
             self._link.send((TURN_UPDATE, self.id, hold_ms))

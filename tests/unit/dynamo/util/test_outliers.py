@@ -19,11 +19,11 @@ Latency = Callable[[float], float]
 class Nodes:
     """Nodes that answer probes, in steps of a millisecond."""
 
-    def __init__(self, count: int = 3) -> None:
+    def __init__(self, count: int = 3, has_budget: bool = True) -> None:
         names = [NodeId(f"n{number + 1}") for number in range(count)]
         self.latency: dict[NodeId, Latency] = dict.fromkeys(names, lambda _: 2.0)
         self.round_trips_ms = dict.fromkeys(names, 0.0)
-        self.detector = OutlierDetector(self)
+        self.detector = OutlierDetector(self, spend_budget=lambda: has_budget)
         self.now_ms = 0.0
         self.probed: list[NodeId] = []
         self._pending: dict[Probe, tuple[float, bool]] = {}
@@ -130,6 +130,35 @@ def test_a_problem_of_every_node_ejects_none(latency: Latency) -> None:
         nodes.latency[node] = latency
         nodes.detector.watch(node)
     assert not nodes.run(5000)
+
+
+def test_without_a_budget_a_healthy_node_is_probed_once_a_second() -> None:
+    nodes = Nodes(has_budget=False)
+    nodes.detector.watch(N2)
+    nodes.run(2500)
+    assert nodes.probed == [N2] * 3
+    nodes.run(2000)
+    assert nodes.detector.deadline() is None
+
+
+def test_without_a_budget_a_fault_is_found_at_once_and_its_end_later() -> None:
+    nodes = Nodes(has_budget=False)
+    nodes.detector.watch(N2)
+    nodes.run(100)
+    assert 7000 < nodes.measure_return_ms(N2) < 10_000
+
+
+def test_only_a_fault_that_outlasts_a_burst_keeps_failing() -> None:
+    nodes = Nodes()
+    nodes.latency[N2] = FAULTS["frozen"]
+    nodes.detector.watch(N2)
+    assert nodes.run(500) == {N2}
+    assert not nodes.detector.keeps_failing(N2)
+    nodes.run(500)
+    assert nodes.detector.keeps_failing(N2)
+    nodes.latency[N2] = lambda _: 2.0
+    nodes.run(600)
+    assert not nodes.detector.keeps_failing(N2)
 
 
 def test_distance_is_no_fault() -> None:
