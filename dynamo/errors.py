@@ -10,6 +10,7 @@ The core passes errors as `Failure` values; clients and API servers turn them in
     peer        ProtocolViolation    no
 """
 
+import sys
 from enum import IntEnum
 from itertools import pairwise
 from typing import NamedTuple
@@ -42,6 +43,8 @@ def reraise_interrupt(error: Exception) -> None:
         for number, frame in pairwise(arguments):
             if isinstance(number, int) and frame is not None and frame is trace.tb_frame.f_back:
                 raise error
+    if isinstance(cause := error.__cause__, Exception) and cause.__cause__ is None:
+        reraise_interrupt(cause)  # msgspec wraps the errors of its hooks
 
 
 def _restore_error(error_type: type[DynamoError], args: tuple[object, ...]) -> DynamoError:
@@ -50,7 +53,19 @@ def _restore_error(error_type: type[DynamoError], args: tuple[object, ...]) -> D
     return error
 
 
-class InvalidRequest(DynamoError):
+class _BadData(DynamoError):
+    """An error that may translate a ValueError or the like, but never that of a signal handler."""
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        caught = sys.exception()
+        if isinstance(caught, Exception) and (trace := caught.__traceback__) is not None:
+            package = trace.tb_frame.f_globals.get("__name__", "").partition(".")[0]
+            if package in ("dynamo", "dynamo_client"):  # the application may be handling its own
+                reraise_interrupt(caught)
+
+
+class InvalidRequest(_BadData):
     """The request is invalid; nothing was changed."""
 
     kind = "invalid request"
@@ -149,7 +164,7 @@ class PermissionDenied(AccessDenied):
     kind = "permission denied"
 
 
-class CorruptData(DynamoError):
+class CorruptData(_BadData):
     """Stored data failed its checksum or cannot be decoded."""
 
     kind = "corrupt data"
@@ -161,7 +176,7 @@ class StorageFailed(DynamoError):
     kind = "storage failed"
 
 
-class ProtocolViolation(DynamoError):
+class ProtocolViolation(_BadData):
     """A peer sent a malformed or unexpected message."""
 
     kind = "protocol violation"
@@ -330,7 +345,7 @@ class CannotEncode(InvalidRequest):
     kind = "cannot encode"
 
 
-class CannotDecode(DynamoError):
+class CannotDecode(_BadData):
     """A stored value was not written with the table's codec."""
 
     kind = "cannot decode"

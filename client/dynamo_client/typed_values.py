@@ -5,7 +5,6 @@ can read them. msgspec converts and validates; it passes Pydantic models to Pyda
 """
 
 import warnings
-from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache, partial
@@ -15,7 +14,7 @@ from uuid import UUID
 import msgspec
 
 from dynamo.codecs.codec import V
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo_client._requests.evolution import Aliases, find_aliases, load_with_text
 from dynamo_client._requests.round_trip import find_loss
 from dynamo_client._requests.unknown_fields import UnknownFields
@@ -44,6 +43,7 @@ def typed(value_type: Any) -> Codec[Any, Any]:
     try:
         converter = _Converter(value_type, name)
     except (TypeError, NameError) as error:
+        reraise_interrupt(error)
         raise InvalidRequest(f"cannot build a codec for {name}: {error}") from None
     return Codec(f"typed({name})", converter.encode, converter.decode)
 
@@ -73,9 +73,12 @@ class _Converter:
     def decode(self, payload: bytes) -> Any:
         try:
             return self._load(MSGPACK.decode(payload))
-        except (ValueError, msgspec.ValidationError):
-            with suppress(ValueError, msgspec.ValidationError):
+        except (ValueError, msgspec.ValidationError) as error:
+            reraise_interrupt(error)
+            try:
                 return load_with_text(MSGPACK.decode(payload), partial(self._load, str_keys=True))
+            except (ValueError, msgspec.ValidationError) as failure:
+                reraise_interrupt(failure)
             raise
 
     def _load(self, plain: Any, *, str_keys: bool = False) -> Any:
@@ -102,8 +105,10 @@ class _Update:
 
     def decode(self, payload: bytes) -> Any:
         value = self._converter.decode(payload)
-        with suppress(TypeError, ValueError):  # the update may replace what cannot be written back
+        try:
             self._unknown.remember(value, MSGPACK.decode(_dump(value)), MSGPACK.decode(payload))
+        except (TypeError, ValueError) as error:
+            reraise_interrupt(error)  # otherwise the update may replace what cannot be written back
         return value
 
     def encode(self, value: Any) -> bytes:
@@ -138,7 +143,8 @@ class _Update:
         extended = MSGPACK.encode(dump)
         try:
             read = self._read_back(extended)
-        except (ValueError, msgspec.ValidationError):
+        except (ValueError, msgspec.ValidationError) as error:
+            reraise_interrupt(error)
             return None
         return extended if expected in (None, read) else None
 
@@ -194,6 +200,7 @@ def _validate(value_type: type, plain: Any, *, by_alias: bool | None) -> Any:
     try:
         return adapter.validate_python(plain, strict=False, by_alias=by_alias, by_name=True)
     except ValueError as error:
+        reraise_interrupt(error)
         from pydantic import ValidationError
 
         if not isinstance(error, ValidationError):

@@ -51,7 +51,8 @@ def parse_typed(name: str, text: str) -> object:
         raise ValueError(f"unknown type {name!r}; use one of {', '.join(FORMATS)}")
     try:
         return FORMATS[name].parse(text)
-    except (ValueError, ArithmeticError):
+    except (ValueError, ArithmeticError) as error:
+        reraise_interrupt(error)
         raise ValueError(f"{text!r} is not a valid {name}") from None
 
 
@@ -69,7 +70,8 @@ def unpack_extension(code: int, data: bytes) -> object:
     try:
         name, _, text = data.decode().partition(":")
         return parse_typed(name, text)
-    except ValueError:
+    except ValueError as error:
+        reraise_interrupt(error)
         return ExtType(code, data)
 
 

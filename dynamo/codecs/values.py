@@ -69,13 +69,15 @@ def _pack(value: Any) -> bytes:
         # Exact built-in types always unpack. The enclosing list takes up the one nesting level
         # that msgpack can write but not read.
         payload = msgpack.Packer(strict_types=True, default=_tuple_to_list).pack([value])
-    except (TypeError, ValueError, OverflowError):
+    except (TypeError, ValueError, OverflowError) as error:
+        reraise_interrupt(error)
         payload = msgpack.packb(value, default=pack_extension)
     else:
         return payload[1:]
     try:
         _unpack(payload)
     except (TypeError, ValueError) as error:
+        reraise_interrupt(error)
         problem = f"it could not be read back ({error!r}); use simpler keys or less nesting"
         raise ValueError(problem) from None
     return payload
@@ -92,7 +94,8 @@ def _unpack(payload: bytes, object_hook: Callable[[Any], Any] | None = None) -> 
         return msgpack.unpackb(
             payload, strict_map_key=False, ext_hook=unpack_extension, object_hook=object_hook
         )
-    except TypeError:  # a tuple key was unpacked as an unhashable list
+    except TypeError as error:  # a tuple key was unpacked as an unhashable list
+        reraise_interrupt(error)
         return msgpack.unpackb(
             payload, strict_map_key=False, ext_hook=unpack_extension, object_pairs_hook=_build_dict
         )

@@ -14,6 +14,8 @@ from threading import local
 from types import BuiltinFunctionType
 from typing import Any
 
+from dynamo.errors import reraise_interrupt
+
 
 class _Skipped(local):
     ns = 0
@@ -114,6 +116,7 @@ def _bypass_time_machine(name: str) -> Any:
     """Return the real reading while time-machine travels, and otherwise None."""
     hatch = getattr(sys.modules.get("time_machine"), "escape_hatch", None)
     try:
-        return None if hatch is None else getattr(hatch.time, name)()
-    except ValueError:
+        return None if hatch is None or not hatch.is_travelling() else getattr(hatch.time, name)()
+    except ValueError as error:
+        reraise_interrupt(error)
         return None

@@ -98,7 +98,8 @@ class Sender(asyncio.Protocol):
             frame = b"".join(
                 self._encoder.frames((message,), False, stamp_of(now_ms + self.missed_ms))
             )
-        except PACK_ERRORS:
+        except PACK_ERRORS as error:
+            reraise_interrupt(error)
             return False
         transport.write(frame)
         self.bytes_out += len(frame)
@@ -173,7 +174,8 @@ class Sender(asyncio.Protocol):
         stamp = stamp_of(time.monotonic() * 1000 + self.missed_ms)
         try:
             buffers = self._encoder.frames(outbox, some_packed, stamp)
-        except PACK_ERRORS:
+        except PACK_ERRORS as error:
+            reraise_interrupt(error)
             outbox = self._pack_valid(outbox)
             buffers = self._encoder.frames(outbox, True, stamp)
         size = sum(map(len, buffers))

@@ -1,12 +1,12 @@
 """Reads values that an earlier version of a type wrote: under other names, or as other types."""
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
 
 from dynamo.codecs.extension_types import FORMATS
+from dynamo.errors import reraise_interrupt
 
 MAPPING_KEYS = 32
 """A map with more keys is taken for a mapping, whose values share one type. Raising it makes the
@@ -44,9 +44,11 @@ def load_with_text(stored: Any, load: Callable[[Any], Any]) -> Any:
     places: set[_Place] = set()
     value, kept = load(_convert(stored, (), set(), places)), set[_Place]()
     for place in sorted(places, key=repr):
-        with suppress(ValueError, msgspec.ValidationError):
+        try:
             value = load(_convert(stored, (), kept | {place}, set()))
             kept.add(place)
+        except (ValueError, msgspec.ValidationError) as failure:
+            reraise_interrupt(failure)
     return value
 
 

@@ -5,12 +5,13 @@ Only lost content counts. A tuple that returns as a list, or an int as a float, 
 
 import dataclasses
 from collections.abc import Iterator
-from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any
 from uuid import UUID
+
+from dynamo.errors import reraise_interrupt
 
 _SCALARS = (str, bytes, int, float, Decimal, date, time, timedelta, UUID, Enum)
 
@@ -18,9 +19,11 @@ _SCALARS = (str, bytes, int, float, Decimal, date, time, timedelta, UUID, Enum)
 def find_loss(written: Any, read: Any, name: str) -> str | None:
     """Describe the first loss, if any. The text has names of types and fields, but no data."""
     # Not every value can be compared: arrays, tensors and signalling NaNs raise.
-    with suppress(ArithmeticError, AttributeError, RuntimeError, TypeError, ValueError):
+    try:
         if written != read:
             return next(_list_losses(written, read, name), None)
+    except (ArithmeticError, AttributeError, RuntimeError, TypeError, ValueError) as failure:
+        reraise_interrupt(failure)
     return None
 
 

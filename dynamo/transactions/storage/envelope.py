@@ -6,7 +6,6 @@ An *image* is an encoded value. A register is deleted once its envelope is empty
 import sys
 import zlib
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TypeVar
 
@@ -16,7 +15,7 @@ from msgspec.structs import replace
 
 from dynamo.codecs.extension_types import unpack_extension
 from dynamo.codecs.values import MSGPACK, PREEMPTIBLE_MSGPACK, decode_value, encode_value
-from dynamo.errors import CannotDecode, ValueTooLarge
+from dynamo.errors import CannotDecode, ValueTooLarge, reraise_interrupt
 from dynamo.process import offload
 from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.storage.packed_items import pack_item, unpack_item
@@ -217,8 +216,8 @@ def decode_image(image: bytes | None) -> Any:
         if _TIMESTAMP_CODE not in image:
             try:
                 return _decode_plain(image)
-            except (msgspec.DecodeError, RecursionError, TypeError, ValueError):
-                pass
+            except (msgspec.DecodeError, RecursionError, TypeError, ValueError) as error:
+                reraise_interrupt(error)
         return decode_value(MSGPACK, image)
     offload.charge(sys.maxsize)  # only large values are compressed
     return decode_value(PREEMPTIBLE_MSGPACK, _expand(image))
@@ -229,8 +228,10 @@ def decode_images(images: Sequence[bytes | None]) -> list[Any]:
     plain = [image for image in images if image and _TIMESTAMP_CODE not in image]
     if len(plain) == len(images):
         offload.charge(sum(map(len, plain)))
-        with suppress(msgspec.DecodeError, RecursionError, TypeError, ValueError):
+        try:
             return [*map(_decode_plain, plain)]  # a compressed image is no MessagePack
+        except (msgspec.DecodeError, RecursionError, TypeError, ValueError) as error:
+            reraise_interrupt(error)
     return [*map(decode_image, images)]
 
 

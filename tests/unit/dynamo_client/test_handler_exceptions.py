@@ -26,6 +26,10 @@ class TimeLimit(Exception):
     pass
 
 
+class LikeBadData(ValueError, TypeError):
+    pass
+
+
 @dataclass
 class Order:
     placed: datetime
@@ -87,7 +91,7 @@ def interrupt(point, error, call, *arguments):
 
 
 @pytest.mark.parametrize("stride", [41, pytest.param(3, marks=pytest.mark.long)])
-@pytest.mark.parametrize("kind", [TimeLimit, TimeoutError])
+@pytest.mark.parametrize("kind", [TimeLimit, TimeoutError, LikeBadData])
 @pytest.mark.parametrize("name", CALLS)
 def test_it_is_neither_translated_nor_ignored(clients, name, kind, stride):
     (call, *arguments), lost = CALLS[name](*clients), []
@@ -104,3 +108,14 @@ def test_it_is_neither_translated_nor_ignored(clients, name, kind, stride):
     error = raised = None
     gc.collect()  # coroutines that were interrupted before they began warn here, not later
     assert not lost, "\n".join(lost)
+
+
+def test_bad_data_is_reported_while_the_application_handles_an_interrupt(clients):
+    def handle(number, frame):
+        raise TimeLimit
+
+    try:
+        handle(signal.SIGALRM, sys._getframe())
+    except TimeLimit:
+        with pytest.raises(sync.KeyTooLarge):
+            clients[0].strong("ledger").get("")
