@@ -10,7 +10,6 @@ The core passes errors as `Failure` values; clients and API servers turn them in
     peer        ProtocolViolation    no
 """
 
-import sys
 from enum import IntEnum
 from itertools import pairwise
 from typing import NamedTuple
@@ -43,7 +42,7 @@ def reraise_interrupt(error: Exception) -> None:
         for number, frame in pairwise(arguments):
             if isinstance(number, int) and frame is not None and frame is trace.tb_frame.f_back:
                 raise error
-    if isinstance(cause := error.__cause__, Exception) and cause.__cause__ is None:
+    if type(error).__module__ == "msgspec" and isinstance(cause := error.__cause__, Exception):
         reraise_interrupt(cause)  # msgspec wraps the errors of its hooks
 
 
@@ -53,12 +52,20 @@ def _restore_error(error_type: type[DynamoError], args: tuple[object, ...]) -> D
     return error
 
 
+def _find_handled_error() -> BaseException | None:
+    """Return the exception of the enclosing `except` block, if there is one."""
+    try:
+        raise LookupError
+    except LookupError as probe:
+        return probe.__context__
+
+
 class _BadData(DynamoError):
     """An error that may translate a ValueError or the like, but never that of a signal handler."""
 
     def __init__(self, *args: object) -> None:
         super().__init__(*args)
-        caught = sys.exception()
+        caught = _find_handled_error()
         if isinstance(caught, Exception) and (trace := caught.__traceback__) is not None:
             package = trace.tb_frame.f_globals.get("__name__", "").partition(".")[0]
             if package in ("dynamo", "dynamo_client"):  # the application may be handling its own
@@ -337,6 +344,10 @@ class Closed(InvalidRequest):
     """The database is not open, or belongs to another process or event loop."""
 
     kind = "closed"
+
+    def __init__(self, *args: object) -> None:
+        """Never raises, because the cleanup after an interrupt builds this error."""
+        Exception.__init__(self, *args)
 
 
 class CannotEncode(InvalidRequest):

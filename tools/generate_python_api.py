@@ -192,10 +192,14 @@ def _render_function(node: Function, owner: str = "") -> str:
     return f"```py\n{decorators}{signature}\n```\n\n{_read_docstring(node)}"
 
 
+def _list_public_ancestors(error: type) -> list[str]:
+    return [base.__name__ for base in error.__mro__[::-1] if not base.__name__.startswith("_")]
+
+
 def _render_errors(errors: list[type]) -> str:
     rows = []
-    for error in sorted(errors, key=lambda each: [base.__name__ for base in each.__mro__[::-1]]):
-        bases = ", ".join(f"`{base.__name__}`" for base in error.__bases__)
+    for error in sorted(errors, key=_list_public_ancestors):
+        bases = ", ".join(f"`{_list_public_ancestors(base)[-1]}`" for base in error.__bases__)
         text = _read_docstring(_find_definition(error))
         rows.append(_format_row(f"`{error.__name__}`", bases, text))
     return "| Error | Derives from | Meaning |\n|---|---|---|\n" + "".join(rows)

@@ -28,7 +28,7 @@ from zlib import crc32
 
 import msgpack
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.model import workers
 from dynamo.model.types import Actor, NodeId
 
@@ -197,8 +197,8 @@ def decode_cursor(data: bytes) -> Cursor:
         values = (epoch, whole, gone, *(value for each in positions for value in each.values()))
         if all(type(name) is str for name in names) and all(map(_is_number, values)):
             return Cursor(numbers, epoch, whole, gone, region, standbys, gone_nodes)
-    except (ValueError, TypeError, AttributeError):  # wrong shape or types
-        pass
+    except (ValueError, TypeError, AttributeError) as error:  # wrong shape or types
+        reraise_interrupt(error)
     raise InvalidRequest(_INVALID_CURSOR)
 
 

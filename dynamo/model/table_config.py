@@ -11,6 +11,7 @@ from typing import Any, Literal, get_args
 
 import msgpack
 
+from dynamo.errors import reraise_interrupt
 from dynamo.limits import (
     ConfigError,
     check_boolean,
@@ -217,6 +218,7 @@ class TableConfig:
         try:
             duration_ms(ttl)
         except ValueError as error:
+            reraise_interrupt(error)
             raise ConfigError(path, str(error)) from None
 
     @cached_property

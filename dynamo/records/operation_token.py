@@ -10,7 +10,7 @@ import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from typing import NamedTuple
 
-from dynamo.errors import InvalidRequest, KeyTooLarge
+from dynamo.errors import InvalidRequest, KeyTooLarge, reraise_interrupt
 from dynamo.model.types import OperationId, TableId
 
 OPERATION_BYTES = 20
@@ -50,8 +50,8 @@ def decode_operation(text: str) -> OperationToken:
         token = _parse_token(text)
         if encode_operation(*token) == text:
             return token
-    except (ValueError, struct.error):
-        pass
+    except (ValueError, struct.error) as error:
+        reraise_interrupt(error)
     raise InvalidRequest(
         f"{text[:40]!r} is not an operation id; "
         "to look up an idempotency key, call gRPC GetOutcome with its table and key"

@@ -1,13 +1,12 @@
 """When an item expires, according to the field that its table names."""
 
 import re
-from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from math import ceil
 from typing import Any
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.records.expiry_times import NEVER
 from dynamo.transactions.field_types import parse_extended, to_integer
 from dynamo.transactions.schema import Field, TableSpec, extract_field, parse_number
@@ -60,9 +59,11 @@ def check_expiry(field: Field, value: Any, now_ms: int) -> None:
 
 def _parse_time_ms(field: Field, value: Any, now_s: int) -> int | None:
     if (part := extract_field(value, field)) is not None:
-        with suppress(InvalidRequest, ArithmeticError, ValueError):
+        try:
             if now_s - EXPIRY_HORIZON_S < (time_s := _parse_time_s(field, part)) < _NEVER_S:
                 return ceil(time_s * 1000)
+        except (InvalidRequest, ArithmeticError, ValueError) as error:
+            reraise_interrupt(error)
     return None
 
 

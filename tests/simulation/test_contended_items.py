@@ -122,9 +122,11 @@ def test_clients_that_have_ejected_the_node_share_its_queue_until_turns_stall(
         first.is_ejected = True
         for _ in range(slow_nodes.STALLED_TURNS_TO_LEAVE * has_stalled):
             await crowd.run(clients[:1], 1, work_ms=410)
-        began_ms = clients[0]._operations.router.calls.now_ms()
+        written = []
+        monkeypatch.setattr(type(first), "record_write_success", lambda peer: written.append(peer))
         await crowd.run(clients, 4, work_ms=20)
-        assert (first.turn_until_ms > began_ms) != has_stalled
+        assert (first in written) != has_stalled
+        assert not first.turns
         assert has_stalled or crowd.attempts == 4 * 4
 
     monkeypatch.setattr(slow_nodes.SlowNodeMonitor, "watch", lambda *_: None)

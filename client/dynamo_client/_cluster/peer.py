@@ -11,7 +11,7 @@ from math import inf
 from typing import Any, Final
 
 from dynamo.messages.catch_up import CATCH_UP_WATCH
-from dynamo.model.types import NodeId, TableId
+from dynamo.model.types import NodeId, PartitionId, TableId
 from dynamo.protocol import PROTOCOL_12, PROTOCOL_13
 from dynamo.util.outliers import SLOW_MS_MIN
 from dynamo.wire import Link
@@ -62,7 +62,7 @@ class Peer:
         "score",
         "stalled_turns",
         "suspect_after_ms",
-        "turn_until_ms",
+        "turns",
         "waiting_since_ms",
         "watched_link",
     )
@@ -93,8 +93,8 @@ class Peer:
         self.watched_link: Link | None = None
         self.fit_until_ms = -inf
         """Until when it may get a write that cannot be repeated, without a probe."""
-        self.turn_until_ms = -inf
-        """The end of this client's turn in one of its queues. Until then an ejection is ignored."""
+        self.turns: dict[int, tuple[PartitionId, float]] = {}
+        """By call id, the partition and the end of each turn that this client has at the node."""
         self.stalled_turns = 0
         """Since its ejection: the turns that ran out, and the heartbeats that it missed."""
         self.on_slow: Callable[[Peer, float], None] = lambda peer, took_ms: None
@@ -178,6 +178,10 @@ class Peer:
             self.latency_ms = max(self.latency_ms * LATENCY_DECAY, LATENCY_MS_MIN, self.rtt_ms)
             self.score = (self.in_flight + 1) * self.latency_ms
         self.has_new_sample = False
+
+    def has_turn(self, partition: PartitionId | None, now_ms: float) -> bool:
+        """Return whether a partition's writes must come here even if the node is ejected."""
+        return any(at == partition and now_ms < ends_ms for at, ends_ms in self.turns.values())
 
     def is_suspect(self, now_ms: float) -> bool:
         """Return whether to try the node last, because it is ejected or silent."""

@@ -493,12 +493,17 @@ def _has_confirmed_time(peer: Peer) -> bool:
 
 
 def pick_available(
-    peers: Sequence[Peer], tried: Sequence[NodeId], now_ms: float, *, to_write: bool
+    peers: Sequence[Peer],
+    tried: Sequence[NodeId],
+    now_ms: float,
+    *,
+    to_write: bool,
+    partition: PartitionId | None = None,
 ) -> Peer | None:
     """Return the first untried peer with a link and a free slot, or None.
 
     Ejected peers come after the others, then silent ones, and if `to_write` is set, peers that
-    reject writes last.
+    reject writes last. A write passes its `partition` to follow the client's turn in a queue.
     """
     ejected = silent = rejecting = None
     for peer in peers:
@@ -507,7 +512,7 @@ def pick_available(
                 rejecting = rejecting or peer
             elif peer.is_silent(now_ms):
                 silent = silent or peer
-            elif peer.is_ejected and now_ms >= peer.turn_until_ms:
+            elif peer.is_ejected and not peer.has_turn(partition, now_ms):
                 ejected = ejected or peer
             else:
                 return peer

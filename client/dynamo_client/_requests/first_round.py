@@ -124,7 +124,8 @@ class FirstRound:
         left_ms = deadline_ms - now_ms
         if router.regions.nodes is not None or left_ms < MARGIN_MS + 1:
             return NOT_SENT
-        peer = pick_available(router.owners(partition, table.serving), (), now_ms, to_write=True)
+        owners = router.owners(partition, table.serving)
+        peer = pick_available(owners, (), now_ms, to_write=True, partition=partition)
         if peer is None or peer.link is None:
             return NOT_SENT
         if once and now_ms >= peer.fit_until_ms:

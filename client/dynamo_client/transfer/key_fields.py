@@ -1,11 +1,10 @@
 """Read a key from a user's own record: a field, a dotted path, or an id of MongoDB's JSON."""
 
 from base64 import b64decode
-from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.inputs.records import Record, find_field, list_fields
 from dynamo_client.transfer.rows import parse_key
 
@@ -54,6 +53,8 @@ def unwrap_id(value: Any) -> Any:
         case [(tag, inner)] if tag in _MONGODB_TAGS:
             return unwrap_id(inner)
         case [("$binary", {"base64": str() as text, "subType": "04" | "4"})]:
-            with suppress(ValueError):
+            try:
                 return str(UUID(bytes=b64decode(text, validate=True)))
+            except ValueError as error:
+                reraise_interrupt(error)
     return value

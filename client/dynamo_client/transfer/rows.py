@@ -13,13 +13,12 @@ import json
 import reprlib
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.inputs.json_files import parse_json
 from dynamo.inputs.records import Record, list_fields
 from dynamo.inputs.sizes import TOO_MANY_ELEMENTS, is_dense_json
@@ -201,10 +200,12 @@ def _parse_expiries(field: object, siblings: int) -> tuple[int, ...]:
 def _parse_expiry(value: object) -> int:
     if value == "never":
         return NEVER
-    with suppress(ValueError):
+    try:
         moment = datetime.fromisoformat(str(value))
         if moment.tzinfo is not None:
             return (moment - _EPOCH) // _MILLISECOND
+    except ValueError as error:
+        reraise_interrupt(error)
     expected = "a time with a zone, such as 2030-01-31T12:00:00Z, or `never`"
     raise InvalidRequest(f"`expires_at` is {reprlib.repr(value)}; expected {expected}")
 

@@ -16,6 +16,8 @@ from typing import Any
 
 import msgpack
 
+from dynamo.errors import reraise_interrupt
+
 _KINDS = ("S", "N", "B", "SS", "NS", "BS", "M", "L", "NULL")
 _FALSE, _TRUE = len(_KINDS), len(_KINDS) + 1
 _TAGS = {kind: tag for tag, kind in enumerate(_KINDS)}
@@ -31,7 +33,8 @@ def pack_item(value: Any) -> bytes | None:
     try:
         writer.write_map(value)
         columns = [*map(msgpack.packb, writer.numbers), *map(bytes, writer.contents)]
-    except (AttributeError, LookupError, RecursionError, TypeError, ValueError):
+    except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
+        reraise_interrupt(error)
         return None
     packed: bytes = msgpack.packb([*map(_compress, columns)])
     return packed

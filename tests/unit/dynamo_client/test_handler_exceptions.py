@@ -119,3 +119,17 @@ def test_bad_data_is_reported_while_the_application_handles_an_interrupt(clients
     except TimeLimit:
         with pytest.raises(sync.KeyTooLarge):
             clients[0].strong("ledger").get("")
+
+
+def test_the_applications_own_translation_of_an_interrupt_is_kept(clients):
+    def handle(number, frame):
+        raise TimeLimit
+
+    def give_up(transaction):
+        try:
+            handle(signal.SIGALRM, sys._getframe())
+        except TimeLimit as error:
+            raise LookupError from error
+
+    with pytest.raises(LookupError):
+        clients[0].transact(give_up)

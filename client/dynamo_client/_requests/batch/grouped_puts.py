@@ -64,7 +64,7 @@ class PutCoalescer:
             return None
         place, now_ms = write.place, calls.now_ms()
         owners = self._router.coordinators(place.table, place.partition)
-        peer = pick_available(owners, (), now_ms, to_write=True)
+        peer = pick_available(owners, (), now_ms, to_write=True, partition=place.partition)
         if peer is None or not _may_group(peer, write.payload):
             return None
         name = place.table.id, peer

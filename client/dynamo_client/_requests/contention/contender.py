@@ -228,6 +228,7 @@ class Contender:
             router,
             peer,
             item,
+            partition=partition,
             hold_ms=int(hold_ms),
             deadline_ms=now_ms + wait_ms,
             expected_ms=min(waited_ms, UNWATCHED_SHARE * wait_ms, HEARTBEAT_MS),

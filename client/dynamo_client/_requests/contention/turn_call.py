@@ -1,12 +1,10 @@
 """The state machine of one place in a node's queue for an item."""
 
-from math import inf
-
 from dynamo.errors import ProtocolViolation
 from dynamo.messages.kv import Failed
 from dynamo.messages.registry import parse
 from dynamo.messages.turns import HEARTBEAT_MS, QUEUED, TURN_REQUEST, TURN_UPDATE, TurnResponse
-from dynamo.model.types import TableId
+from dynamo.model.types import PartitionId, TableId
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
@@ -25,6 +23,7 @@ class TurnCall:
         peer: Peer,
         item: tuple[TableId, bytes, bytes],
         *,
+        partition: PartitionId,
         hold_ms: int,
         deadline_ms: float,
         expected_ms: float,
@@ -36,7 +35,7 @@ class TurnCall:
         self._router, self._calls, self._peer, self._link = router, router.calls, peer, peer.link
         self._item, self._interval_ms = item, FIRST_HEARTBEAT_MS + peer.rtt_ms
         self._awaits_heartbeat, self._expected_ms = False, expected_ms
-        self._ends_ms = inf
+        self._partition = partition
 
     def advance(self, now_ms: float) -> None:
         self._calls.long_polls.add(self.id)
@@ -54,7 +53,7 @@ class TurnCall:
             self._awaits_heartbeat = False
             self._interval_ms = min(1.25 * self._interval_ms, HEARTBEAT_MS)
         else:
-            peer.turn_until_ms = self._ends_ms = now_ms + self.hold_ms
+            peer.turns[self.id] = self._partition, now_ms + self.hold_ms
             self._calls.finish(self, response.state)
 
     def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
@@ -77,9 +76,10 @@ class TurnCall:
 
     def limit_turn(self, hold_ms: int) -> None:
         """Let the turn end this long from now. With 0, leave the queue."""
-        if self._ends_ms < inf:
-            now_ms = self._calls.now_ms()
-            self._peer.stalled_turns += now_ms > self._ends_ms
-            self._peer.turn_until_ms = self._ends_ms = now_ms + hold_ms
+        if (turn := self._peer.turns.pop(self.id, None)) is not None:
+            now_ms, (partition, ends_ms) = self._calls.now_ms(), turn
+            self._peer.stalled_turns += now_ms > ends_ms
+            if hold_ms:
+                self._peer.turns[self.id] = partition, now_ms + hold_ms
         if self._link.is_open:
             self._link.send((TURN_UPDATE, self.id, hold_ms))
