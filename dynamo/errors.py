@@ -63,6 +63,8 @@ def _find_handled_error() -> BaseException | None:
 class _BadData(DynamoError):
     """An error that may translate a ValueError or the like, but never that of a signal handler."""
 
+    kind = "bad data"
+
     def __init__(self, *args: object) -> None:
         super().__init__(*args)
         caught = _find_handled_error()
