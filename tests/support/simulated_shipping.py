@@ -91,7 +91,7 @@ class ShippingSimulation(RegionSimulation):
         put = Put(PUT, calls.next_id(), 1000, 0, table.id, key, b"", None, payload, operation, w)
         response = asyncio.get_running_loop().create_future()
         calls.call(node, put, response.set_result, 2000.0)
-        return await response
+        return await asyncio.shield(response)  # it may arrive while a failed run is cancelled
 
     async def put(self, node: str, table: TableConfig, key: bytes, *rest: bytes) -> None:
         response = await self.send_put(node, table, key, *rest)
