@@ -142,6 +142,10 @@ class ChaosRun:
         return maximum, min(LOAD_SHARE * maximum, RATE_MAX)
 
     async def _run_load_and_faults(self, clients: ClientProcesses, rate: float) -> None:
+        until = time.monotonic() + HEALTHY_TIMEOUT_S
+        # A node loads its HTTP server at the first request, which may therefore time out.
+        while await sample_counters(self._nodes) is None and time.monotonic() < until:
+            await asyncio.sleep(POLL_S)
         self._begin = time.monotonic() + LEAD_S
         async with asyncio.TaskGroup() as group:
             group.create_task(self._load(clients, rate))
