@@ -29,7 +29,8 @@ from dynamo.process.ports import find_base_port
 from dynamo_node.config.renderer import render
 
 LIFE_S = 150
-DEADLINE_S = 30.0
+DEADLINE_S = 90.0
+"""It only ends a hang. On a slow machine, growing a secured cluster takes half a minute."""
 STOP_S = 20.0
 GRAIN_S = 0.02
 PORT_BLOCKS = range(32_400, 21_000, -300)
