@@ -10,6 +10,10 @@ from dynamo.testing.runner.strong_scenario import StrongResult, StrongScenario
 
 STRONG = strong.MUTATIONS | collection.MUTATIONS
 MUTATIONS = catalog.MUTATIONS | STRONG
+NAMES = [
+    pytest.param(name, marks=pytest.mark.long) if at % 8 else name
+    for at, name in enumerate(MUTATIONS)
+]
 SEARCH_SEEDS = 200
 LIMIT_MS = 40_000.0
 """Twice the virtual time of a healthy run."""
@@ -23,7 +27,7 @@ def run_scenario(name: str, seed: int) -> RunResult | StrongResult:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", MUTATIONS)
+@pytest.mark.parametrize("name", NAMES)
 def test_mutation_is_detected(name: str) -> None:
     mutation = MUTATIONS[name]
     with apply_mutation(mutation):
