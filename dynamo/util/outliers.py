@@ -35,7 +35,7 @@ one counts for. Lowering the pause lets many idle clients load the nodes."""
 PROBE_TIMEOUT_MS: Final = 1000.0
 FAILURES_TO_EJECT: Final = 2
 FAILURES_TO_CONFIRM: Final = 4
-"""Consecutive ones. They span a FAILED_PAUSE_MS, so one burst of requests cannot cause them."""
+"""Consecutive failed probes that show a lasting fault. They take longer than FAILED_PAUSE_MS."""
 PASSES_TO_TRUST: Final = 20
 """Consecutive good probes that end the watch of a node that was not ejected. One failure after so
 many could not eject a node, so it does not keep one ejected either."""

@@ -21,8 +21,8 @@ from dynamo_client._requests.single import DirectCall
 log = logging.getLogger("dynamo_client")
 
 PROBE_SHARE, PROBE_BURST = 0.1, 6.0
-"""The budget of good probes, per request and in store. Raising them lets the probes of many
-processes cause the delays that keep them probing; lowering them finds a lossy node later."""
+"""The successful probes that each request earns, and the most that a client saves. Raising them
+lets the probes of many processes overload the nodes; lowering them finds a lossy node later."""
 STALLED_TURNS_TO_LEAVE = 2
 """Raising it keeps contenders longer at a lossy node; lowering it lets a burst divide them."""
 
