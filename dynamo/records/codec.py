@@ -14,6 +14,7 @@ The mark is an 8-byte hash of the record's logical version, equal exactly for eq
 has a fixed offset, so Merkle trees need not decode records (dynamo.records.fingerprint).
 """
 
+from collections import deque
 from typing import Final
 
 import mmh3
@@ -50,6 +51,12 @@ VIEWED_FROM_BYTES: Final = 16 << 10
 STAMP_MAX: Final = 1 << 63
 CONTEXT_BYTES_MAX: Final = 64 << 10
 """Larger than any valid context; longer input is rejected before decoding."""
+CACHED_RECORDS: Final = 8
+"""Recently decoded records that are kept. A counter has hundreds of values while an owner is away,
+and a node would decode each of its versions several times."""
+CACHED_FROM_VALUES: Final = 64
+CACHED_BELOW_BYTES: Final = 128 << 10
+_CACHED_FROM_BYTES: Final = CACHED_FROM_VALUES * OPERATION_BYTES
 
 _MALFORMED_CONTEXT: Final = "the context is malformed or was altered; read the item for a new one"
 
@@ -57,6 +64,7 @@ _digest: Final = mmh3.mmh3_x64_128_digest
 _tag: Final = mmh3.mmh3_32_digest
 _pack: Final = Encoder().encode
 _unpack: Final = msgpack.unpackb
+_decoded: Final[deque[tuple[bytes, Record]]] = deque(maxlen=CACHED_RECORDS)
 
 
 def encode_record(record: Record) -> bytes:
@@ -105,6 +113,10 @@ def hash_version(fields: tuple[object, ...]) -> bytes:
 
 def decode_record(data: bytes) -> Record:
     """Decode and validate a record. Raises CorruptData."""
+    if _decoded and len(data) > _CACHED_FROM_BYTES:
+        for known, record in _decoded.copy():  # other threads may add to it
+            if known == data:
+                return record
     body = data[DIGEST_BYTES:] if len(data) < VIEWED_FROM_BYTES else memoryview(data)[DIGEST_BYTES:]
     retried: tuple[OperationId, ...] = ()
     expiries: Expiries = NO_EXPIRIES
@@ -133,7 +145,10 @@ def decode_record(data: bytes) -> Record:
         live.append(new_tuple(Value, value))
     if not is_valid or (expiries and not expiries.keys() <= {value[3] for value in values}):
         raise CorruptData("the record has invalid or inconsistent fields")
-    return new_tuple(Record, (history, floor, operations, tuple(live), retried, expiries))
+    record = new_tuple(Record, (history, floor, operations, tuple(live), retried, expiries))
+    if len(live) >= CACHED_FROM_VALUES and len(data) < CACHED_BELOW_BYTES:
+        _decoded.appendleft((bytes(data), record))
+    return record
 
 
 def live_payloads(record: Record, rule: ConflictRule, now_ms: int = 0) -> tuple[bytes, ...]:

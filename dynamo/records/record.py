@@ -13,7 +13,8 @@ was replaced. Retried ids therefore have a separate, longer window (decision 018
 """
 
 import struct
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from dynamo.model.causal_history import EMPTY, Dot, History
@@ -27,7 +28,7 @@ from dynamo.records.expiry_times import (
     filter_expiries,
     merge_expiries,
 )
-from dynamo.records.idempotency import is_increment, is_keyed, write_identity
+from dynamo.records.idempotency import is_increment, is_keyed, list_unkeyed, write_identity
 from dynamo.util.tuples import new_tuple
 
 OVERWRITTEN: Final = 1
@@ -118,14 +119,14 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         return other
     one, other = restore_payloads(one, other), restore_payloads(other, one)
     retired = _joined_operations(one.operations, other.operations)
-    survivors = _survivors(one, other)
-    surviving = _index_values(survivors)
-    for value in (*one.values, *other.values):
-        if value not in surviving:
-            retired[value.operation] = OVERWRITTEN
-        elif retired.get(value.operation) == FENCED:
-            del retired[value.operation]
-    live = [value for value in survivors if value.operation not in retired]
+    only_one, only_other = _split_unshared(one.values, other.values)
+    if FENCED in retired.values():
+        for value in (*one.values, *other.values):
+            if retired.get(value.operation) == FENCED:
+                del retired[value.operation]
+    for value in _select_covered(only_one, other) + _select_covered(only_other, one):
+        retired[value.operation] = OVERWRITTEN
+    live = [value for value in (*one.values, *only_other) if value.operation not in retired]
     if rule == "lww":
         live = _keep_latest(live, retired)
     elif one.retried or other.retried:
@@ -165,11 +166,8 @@ def supersedes(one: Record, other: Record) -> bool:
         return False
     if one.values == other.values:
         return True
-    other = restore_payloads(other, one)
-    held = _index_values(one.values)
-    for value in other.values:
-        if value in held:
-            continue
+    only_one, only_other = _split_unshared(one.values, restore_payloads(other, one).values)
+    for value in only_other:
         operation = value.operation
         if operation not in operations and operation_stamp(operation) > one.floor:
             for mine in one.values:
@@ -177,15 +175,12 @@ def supersedes(one: Record, other: Record) -> bool:
                     break
             else:
                 return False
-    covered, kept = other.history.covers, _index_values(other.values)
-    return not any(
-        value not in kept and covered(value.actor, value.counter) for value in one.values
-    )
+    return not _select_covered(only_one, other)
 
 
 def restore_payloads(record: Record, source: Record) -> Record:
     """Return `record` with the payloads that it has stripped and `source` still has."""
-    if all(value.payload is not None for value in record.values):
+    if None not in map(_get_payload, record.values):
         return record
     whole = {(each.actor, each.counter): each for each in source.values if each.payload is not None}
     values = tuple([whole.get((each.actor, each.counter), each) for each in record.values])
@@ -197,9 +192,22 @@ def is_stripped(record: Record, value: Value) -> bool:
     return value.payload is None and value.operation in record.expiries
 
 
-def _index_values(values: Sequence[Value]) -> Collection[Value]:
-    """Avoid quadratic searches: a counter has hundreds of values while a region is away."""
-    return set(values) if len(values) > 8 else values
+def _split_unshared(
+    one: tuple[Value, ...], other: tuple[Value, ...]
+) -> tuple[list[Value], list[Value]]:
+    """Return the values that only `one` has, and those that only `other` has.
+
+    A counter has hundreds of values while an owner is away, and its copies differ in a few.
+    """
+    if len(one) <= 8:
+        return [v for v in one if v not in other], [v for v in other if v not in one]
+    mine, theirs = set(one), set(other)
+    return sorted(mine - theirs, key=_get_dot), sorted(theirs - mine, key=_get_dot)
+
+
+def _select_covered(values: list[Value], record: Record) -> list[Value]:
+    """Return the values whose dots the record has seen."""
+    return [value for value in values if record.history.covers(value.actor, value.counter)]
 
 
 def apply_write(
@@ -392,6 +400,8 @@ def count_prunable(ordered: list[OperationId], newest: int, window: RetryWindow)
 
 _OPERATION: Final = struct.Struct(">QQI")
 _unpack_stamp: Final = struct.Struct(">Q").unpack_from
+_get_dot: Final = itemgetter(0, 1)
+_get_payload: Final = itemgetter(4)
 
 
 def _operation_ids(values: Iterable[Value]) -> set[OperationId]:
@@ -402,21 +412,6 @@ def _live_expiries(record: Record) -> tuple[set[OperationId], Expiries]:
     return _operation_ids(record.values), record.expiries
 
 
-def _survivors(one: Record, other: Record) -> list[Value]:
-    """Return the values that each side either holds or has not seen."""
-    both = set(one.values).intersection(other.values)
-    covered_by_one, covered_by_other = one.history.covers, other.history.covers
-    return [
-        value
-        for value in one.values
-        if value in both or not covered_by_other(value.actor, value.counter)
-    ] + [
-        value
-        for value in other.values
-        if value not in both and not covered_by_one(value.actor, value.counter)
-    ]
-
-
 def _drop_replaced_attempts(
     values: list[Value], retired: dict[OperationId, int], rule: ConflictRule
 ) -> list[Value]:
@@ -425,7 +420,7 @@ def _drop_replaced_attempts(
     Not for values that replace each other by stamp (`lww`, CRDT entries other than counters):
     attempts differ in their stamps, so two writes could each remove the other.
     """
-    if not any(is_keyed(value.operation) for value in values):
+    if len(list_unkeyed([value.operation for value in values])) == len(values):
         return values
     replaced = {write_identity(each) for each, state in retired.items() if state == OVERWRITTEN}
     kept: list[Value] = []
@@ -515,7 +510,7 @@ def _prune_retried(
 ) -> tuple[OperationId, ...]:
     """Return the known retried ids that are within RETRIED_MS and RETRIED_MAX."""
     live = {value.operation for value in values}
-    newest = max(map(operation_stamp, (*operations, *live)), default=0)
+    newest = operation_stamp(max([*operations, *live])) if operations or live else 0
     oldest = newest - (RETRIED_MS << LOGICAL_BITS)
     kept = [
         each
