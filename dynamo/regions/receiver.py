@@ -27,8 +27,11 @@ from dynamo.regions.state import LocalReplica, RegionState
 from dynamo.ring.quorums import OwnerQuorum
 
 GRACE_MS = 50.0
-"""How long a response waits for owners beyond the W-th. Raising it: a slow owner adds more to the
-lag; lowering it: increments stay unconfirmed more often."""
+"""How long after its arrival a shipment waits for owners beyond the W-th. Raising it: a slow owner
+adds more to the lag; lowering it: increments stay unconfirmed more often."""
+LONG_GRACE_MS = 1000.0
+"""The same for a counter of at least `LARGE_COUNTER_BYTES`, which only a confirmation shrinks."""
+LARGE_COUNTER_BYTES = 4 << 10
 TIMEOUT_MS = 2000.0
 """How long it waits for W owners. It must be below the sender's timeout."""
 BACKLOG_QUIET_MS = 500.0
@@ -40,6 +43,7 @@ class _PendingShipment:
 
     __slots__ = (
         "due_ms",
+        "grace_ms",
         "incomplete",
         "merged",
         "pending",
@@ -49,9 +53,9 @@ class _PendingShipment:
         "until_ms",
     )
 
-    def __init__(self, source: NodeId, request: Shipment, now_ms: float) -> None:
-        self.source, self.request = source, request
-        self.due_ms, self.until_ms = now_ms + GRACE_MS, now_ms + TIMEOUT_MS
+    def __init__(self, source: NodeId, request: Shipment, now_ms: float, grace_ms: float) -> None:
+        self.source, self.request, self.grace_ms = source, request, grace_ms
+        self.due_ms, self.until_ms = now_ms + grace_ms, now_ms + TIMEOUT_MS
         self.quorums: list[tuple[OwnerQuorum, list[NodeId]]] = []
         """By item: its write quorum, and the owners that have stored it."""
         self.pending: dict[NodeId, list[int]] = {}
@@ -123,11 +127,18 @@ class ShipmentReceiver(Component):
             if source in self._neighbours:
                 self._store(source, request.id, request, owned)
                 return []
-            return self._forward(
-                _PendingShipment(source, request, now.monotonic_ms), quorums, owned
-            )
+            grace_ms = self._choose_grace_ms(source, request)
+            shipment = _PendingShipment(source, request, now.monotonic_ms, grace_ms)
+            return self._forward(shipment, quorums, owned)
         except CorruptData as error:
             return [Disconnect(source, str(error))]
+
+    def _choose_grace_ms(self, source: NodeId, request: Shipment) -> float:
+        """Only one of a sender's shipments waits long, so that the others keep its window open."""
+        if all(len(request.items[at][1]) < LARGE_COUNTER_BYTES for at in request.counters):
+            return GRACE_MS
+        graces_ms = [each.grace_ms for each in self._open.values() if each.source == source]
+        return GRACE_MS if LONG_GRACE_MS in graces_ms else LONG_GRACE_MS
 
     def _forward(
         self,

@@ -15,6 +15,8 @@ from dynamo.records.codec import decode_record
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import operation_stamp
 from dynamo.regions import outbox
+from dynamo.regions.receiver import GRACE_MS
+from dynamo.testing.cluster.store import SYNC_MS
 from dynamo_client import Database
 
 pytestmark = pytest.mark.slow
@@ -69,6 +71,18 @@ def test_a_counter_that_is_hot_in_both_regions_is_compacted() -> None:
             await asyncio.gather(*puts, simulation.passing(20))
             assert count_entries(simulation) < 50
         assert await read_total(simulation, eu) == 120
+
+    ShippingSimulation().run(scenario)
+
+
+def test_a_counter_is_compacted_although_a_remote_owner_is_slow() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        simulation.cluster.machines["us3"].disk.slowness = 2.5 * GRACE_MS / SYNC_MS
+        for _ in range(140):
+            await simulation.put("eu1", DOCUMENT, b"k", ADD)
+            await simulation.passing(30)
+            assert count_entries(simulation) < counters.PENDING_MAX
+        assert await read_total(simulation, eu) == 140
 
     ShippingSimulation().run(scenario)
 
