@@ -4,12 +4,15 @@ Invariant: an item is reported as stored only when W owners have it durably, cou
 with no fallbacks. An owner that misses it gets it from anti-entropy within the region.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable
+from itertools import chain
 from math import inf
 from typing import Any
 
 from dynamo.component import Component, Decision, Handler, OnDurable
-from dynamo.errors import CorruptData
+from dynamo.crdt.entries import COUNTER, decode_rows
+from dynamo.errors import CorruptData, InvalidRequest
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET
 from dynamo.messages.events import Broadcast, Disconnect, Send
 from dynamo.messages.shipping import (
@@ -23,15 +26,17 @@ from dynamo.messages.shipping import (
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.ports import BARRIER
+from dynamo.records.codec import decode_record
+from dynamo.regions.shipper import WINDOW_BYTES_MAX
 from dynamo.regions.state import LocalReplica, RegionState
 from dynamo.ring.quorums import OwnerQuorum
 
 GRACE_MS = 50.0
 """How long after its arrival a shipment waits for owners beyond the W-th. Raising it: a slow owner
 adds more to the lag; lowering it: increments stay unconfirmed more often."""
-LONG_GRACE_MS = 1000.0
-"""The same for a counter of at least `LARGE_COUNTER_BYTES`, which only a confirmation shrinks."""
-LARGE_COUNTER_BYTES = 4 << 10
+EXTENSION_MS = 1000.0
+"""How much longer it waits to confirm `MANY_INCREMENTS` of one counter (decision 253)."""
+MANY_INCREMENTS = 32
 TIMEOUT_MS = 2000.0
 """How long it waits for W owners. It must be below the sender's timeout."""
 BACKLOG_QUIET_MS = 500.0
@@ -43,8 +48,8 @@ class _PendingShipment:
 
     __slots__ = (
         "due_ms",
-        "grace_ms",
         "incomplete",
+        "is_extended",
         "merged",
         "pending",
         "quorums",
@@ -53,15 +58,16 @@ class _PendingShipment:
         "until_ms",
     )
 
-    def __init__(self, source: NodeId, request: Shipment, now_ms: float, grace_ms: float) -> None:
-        self.source, self.request, self.grace_ms = source, request, grace_ms
-        self.due_ms, self.until_ms = now_ms + grace_ms, now_ms + TIMEOUT_MS
+    def __init__(self, source: NodeId, request: Shipment, now_ms: float) -> None:
+        self.source, self.request = source, request
+        self.due_ms, self.until_ms = now_ms + GRACE_MS, now_ms + TIMEOUT_MS
         self.quorums: list[tuple[OwnerQuorum, list[NodeId]]] = []
         """By item: its write quorum, and the owners that have stored it."""
         self.pending: dict[NodeId, list[int]] = {}
         """By owner that has not responded: the indexes of its items."""
         self.incomplete: set[int] = set()
         self.merged: set[ItemKey] = set()
+        self.is_extended = False
 
     def find_unstored(self) -> set[int]:
         """Return the indexes of the items that no write quorum has stored."""
@@ -104,13 +110,27 @@ class ShipmentReceiver(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         decisions: list[Decision] = []
         for id, shipment in list(self._open.items()):
-            if shipment.due_ms <= now_ms:
+            if shipment.due_ms > now_ms:
+                continue
+            if shipment.due_ms < shipment.until_ms and self._needs_extension(shipment):
+                shipment.due_ms, shipment.is_extended = shipment.due_ms + EXTENSION_MS, True
+            else:
                 shipment.due_ms = shipment.until_ms
                 decisions += self._respond_if_ready(id, shipment, now_ms)
         return decisions
 
     def deadline(self) -> float | None:
         return min([shipment.due_ms for shipment in self._open.values()], default=None)
+
+    def _needs_extension(self, shipment: _PendingShipment) -> bool:
+        """At most one small shipment per link is extended, so the sender's window stays open."""
+        items, counters = shipment.request.items, set(shipment.request.counters)
+        awaited = (counters - shipment.incomplete).intersection(chain(*shipment.pending.values()))
+        if not awaited or sum(len(record) for _, record, _ in items) > WINDOW_BYTES_MAX // 2:
+            return False
+        if any(each.is_extended and each.source == shipment.source for each in self._open.values()):
+            return False
+        return any(_count_unfolded(items[index][1]) >= MANY_INCREMENTS for index in awaited)
 
     def _on_shipment(self, source: NodeId, request: Shipment, now: Instant) -> list[Decision]:
         if request.is_backlog:
@@ -127,18 +147,11 @@ class ShipmentReceiver(Component):
             if source in self._neighbours:
                 self._store(source, request.id, request, owned)
                 return []
-            grace_ms = self._choose_grace_ms(source, request)
-            shipment = _PendingShipment(source, request, now.monotonic_ms, grace_ms)
-            return self._forward(shipment, quorums, owned)
+            return self._forward(
+                _PendingShipment(source, request, now.monotonic_ms), quorums, owned
+            )
         except CorruptData as error:
             return [Disconnect(source, str(error))]
-
-    def _choose_grace_ms(self, source: NodeId, request: Shipment) -> float:
-        """Only one of a sender's shipments waits long, so that the others keep its window open."""
-        if all(len(request.items[at][1]) < LARGE_COUNTER_BYTES for at in request.counters):
-            return GRACE_MS
-        graces_ms = [each.grace_ms for each in self._open.values() if each.source == source]
-        return GRACE_MS if LONG_GRACE_MS in graces_ms else LONG_GRACE_MS
 
     def _forward(
         self,
@@ -235,6 +248,17 @@ class ShipmentReceiver(Component):
             SHIPMENT_STORED, request.id, tuple(sorted(failed)), incomplete, records
         )
         return Send(shipment.source, response)
+
+
+def _count_unfolded(record: bytes) -> int:
+    """Return the most entries that one coordinator has in one counter of a document."""
+    try:
+        values = [value for value in decode_record(record).values if value.payload]
+        pairs = zip(values, decode_rows([value.payload or b"" for value in values]), strict=False)
+    except (CorruptData, InvalidRequest):
+        return 0
+    counts = Counter((value.actor, row[:-1]) for value, row in pairs if row[-2:-1] == (COUNTER,))
+    return max(counts.values(), default=0)
 
 
 def _select_items(id: int, request: Shipment, indexes: tuple[int, ...]) -> Shipment:

@@ -15,7 +15,7 @@ from dynamo.records.codec import decode_record
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import operation_stamp
 from dynamo.regions import outbox
-from dynamo.regions.receiver import GRACE_MS
+from dynamo.regions.receiver import EXTENSION_MS, GRACE_MS, MANY_INCREMENTS
 from dynamo.testing.cluster.store import SYNC_MS
 from dynamo_client import Database
 
@@ -78,11 +78,32 @@ def test_a_counter_that_is_hot_in_both_regions_is_compacted() -> None:
 def test_a_counter_is_compacted_although_a_remote_owner_is_slow() -> None:
     async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
         simulation.cluster.machines["us3"].disk.slowness = 2.5 * GRACE_MS / SYNC_MS
-        for _ in range(140):
+        for _ in range(100):
             await simulation.put("eu1", DOCUMENT, b"k", ADD)
             await simulation.passing(30)
-            assert count_entries(simulation) < counters.PENDING_MAX
-        assert await read_total(simulation, eu) == 140
+            assert count_entries(simulation) < 2 * MANY_INCREMENTS
+        assert await read_total(simulation, eu) == 100
+
+    ShippingSimulation().run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("increments", "padding", "waits"), [(3, 5000, False), (45, 140_000, False), (45, 0, True)]
+)
+def test_few_shipments_wait_for_a_slow_owner(increments: int, padding: int, waits: bool) -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        text = encode_change(Entry(("text",), Kind.REGISTER, bytes(padding)))
+        add = encode_change(Entry(("views",), Kind.COUNTER, 1))
+        await simulation.put("eu1", DOCUMENT, b"k", text)
+        simulation.cluster.machines["us3"].disk.slowness = 3 * EXTENSION_MS / SYNC_MS
+        for _ in range(increments):
+            await simulation.put("eu1", DOCUMENT, b"k", add)
+            await simulation.passing(20)
+        await simulation.passing(400)
+        backlog = simulation.get_kernel("eu1").state.outbox.backlogs["us"]
+        links = [batch.node for batch in backlog.in_flight.values()]
+        assert bool(links) == waits
+        assert len(set(links)) == len(links)
 
     ShippingSimulation().run(scenario)
 
