@@ -257,7 +257,7 @@ def _count_unfolded(record: bytes) -> int:
         pairs = zip(values, decode_rows([value.payload or b"" for value in values]), strict=False)
     except (CorruptData, InvalidRequest):
         return 0
-    counts = Counter((value.actor, row[:-1]) for value, row in pairs if row[-2:-1] == (COUNTER,))
+    counts = Counter((value.actor, row[:-1]) for value, row in pairs if row[-2] == COUNTER)
     return max(counts.values(), default=0)
 
 
