@@ -1,6 +1,7 @@
 """Combines the failure detector and gossip, which share one table of member states."""
 
 from collections.abc import Mapping, Sequence
+from math import inf
 from typing import Any
 
 from dynamo.component import Component, Handler
@@ -66,6 +67,9 @@ class SwimService(Component):
         )
         self._gossip = Gossip(me, states, ring_epoch, rng, interval_ms)
         self._up: set[NodeId] = set()
+        self._asked_back_ms: dict[NodeId, int] = {}
+        """When each unanswered clock request was sent in reply to a peer's. A second one would
+        learn nothing, and two nodes that each see the other behind would pile them up."""
         self._now_ms = 0.0
         self._leaving = False
 
@@ -110,6 +114,7 @@ class SwimService(Component):
         self._detector.lost(node, now_ms)
         self._gossip.lost(node)
         self._clocks.forget(node)
+        self._asked_back_ms.pop(node, None)
         return []
 
     def compare_clocks(self, now: Instant) -> list[Effect]:
@@ -175,8 +180,10 @@ class SwimService(Component):
         reading = self._clocks.report(now)
         response = ClockResponse(CLOCK_RESPONSE, message.sent_ms, *reading)
         sends = [*self._share_hold(source, now), Send(source, response)]
-        if self._clocks.is_behind(source):  # it delays expiry, and may just have caught up
-            sends.append(Send(source, ClockRequest(CLOCK_REQUEST, int(now.monotonic_ms))))
+        # A peer that is behind delays expiry, and may just have caught up.
+        if self._clocks.is_behind(source) and source not in self._asked_back_ms:
+            self._asked_back_ms[source] = sent_ms = int(now.monotonic_ms)
+            sends.append(Send(source, ClockRequest(CLOCK_REQUEST, sent_ms)))
         return sends
 
     def _share_hold(self, peer: NodeId, now: Instant) -> list[Send]:
@@ -193,6 +200,8 @@ class SwimService(Component):
     def _on_clock_response(
         self, source: NodeId, message: ClockResponse, now: Instant
     ) -> list[Send]:
+        if message.sent_ms >= self._asked_back_ms.get(source, inf):
+            del self._asked_back_ms[source]
         if (took_ms := now.monotonic_ms - message.sent_ms) >= 0:
             reading = ClockReading(message.clock_ms, message.time_ms, message.is_confirmed)
             self._clocks.learn(source, reading, took_ms, now.monotonic_ms)

@@ -4,7 +4,15 @@ from dynamo.limits import PRESETS
 from dynamo.membership.swim.member_state import LEFT
 from dynamo.membership.swim.peer_health import PeerSignals
 from dynamo.membership.swim.service import SwimService
-from dynamo.messages.gossip import GOSSIP_PULL, GossipPull, GossipPush
+from dynamo.messages.gossip import (
+    CLOCK_REQUEST,
+    CLOCK_RESPONSE,
+    GOSSIP_PULL,
+    ClockRequest,
+    ClockResponse,
+    GossipPull,
+    GossipPush,
+)
 from dynamo.metrics import Metrics
 from dynamo.model.cluster_time import ClusterTime
 from dynamo.model.types import Instant, NodeId
@@ -62,6 +70,26 @@ def test_status_reports_the_clock_of_an_older_peer() -> None:
     assert service.status(1020.0)["members"][peer]["clock_ahead_ms"] == 710
     service.lost(peer, "closed", 1020.0)
     assert service.status(1020.0)["members"][peer]["clock_ahead_ms"] == 0
+
+
+def test_a_peer_that_is_behind_gets_one_clock_request_at_a_time() -> None:
+    service = swim(clock := ClusterTime())
+    now = clock.convert(Instant(1000.0, 50_000))
+
+    def respond(sent_ms: int) -> None:
+        response = ClockResponse(CLOCK_RESPONSE, sent_ms, 10_000, 10_000, True)
+        service.handlers()[ClockResponse](N2, response, now)
+
+    def asks_back() -> bool:
+        sends = service.handlers()[ClockRequest](N2, ClockRequest(CLOCK_REQUEST, 1), now)
+        return any(isinstance(each.message, ClockRequest) for each in sends)
+
+    respond(990)
+    assert asks_back()
+    respond(995)  # to an earlier request
+    assert not asks_back()
+    respond(1000)
+    assert asks_back()
 
 
 def test_single_node_is_idle() -> None:
