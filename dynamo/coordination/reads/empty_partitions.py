@@ -28,6 +28,9 @@ PEERS_MAX = 12
 """Nodes asked for one page. Raising it: fewer pages in large clusters, with more messages each."""
 PENDING_MAX = 64
 """Pages that wait for responses. Further ones are not extended."""
+OVERLAP_PARTITIONS = 4
+"""How far a page is extended if another one of its client is being extended over it. A scan across
+regions reads 64 partitions at once, and each would check the rest of a sparse table again."""
 
 
 class _PendingPage:
@@ -38,6 +41,11 @@ class _PendingPage:
         self.first = self.end = first
         """The partitions from `first` to before `end` are empty, once `asked` have confirmed it."""
         self.asked: dict[NodeId, list[PartitionId]] = {}
+
+    def covers(self, other: "_PendingPage") -> bool:
+        """Return whether the same client and table have the other page within this extension."""
+        is_related = (self.response.to, self.table) == (other.response.to, other.table)
+        return is_related and self.first < other.first < self.end
 
 
 class EmptyPartitionSkipper(Component):
@@ -110,7 +118,9 @@ class EmptyPartitionSkipper(Component):
             node for node in state.rings.members if links.get(node, PROTOCOL_MIN) >= PROTOCOL_10
         ]
         peers = state.peers.by_preference(able, now_ms)
-        last = min(state.ring.partitions, page.first + EMPTY_CHECK_PARTITIONS_MAX)
+        is_covered = any(each.covers(page) for each in self._open.values())
+        reach = OVERLAP_PARTITIONS if is_covered else EMPTY_CHECK_PARTITIONS_MAX
+        last = min(state.ring.partitions, page.first + reach)
         for partition in map(PartitionId, range(page.first, last)):
             owners, quorum = state.owners(partition, table), state.quorum(partition, table, r)
             mine = [state.me] if state.me in owners else []

@@ -10,6 +10,7 @@ import pytest
 from simulated_regions import ALARM, MAJORITY, STOCK, THREE_REGIONS, RegionSimulation
 from transaction_simulation.upkeep import run_upkeep
 
+from dynamo.replica.range_reader import RangeReader
 from dynamo_client import Database, Index, Unavailable
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -39,6 +40,24 @@ def test_scans_of_strong_and_global_tables() -> None:
             await simulation.passing(500)
             assert await count_round_trips(simulation, table.scan()) <= 16
 
+    RegionSimulation(shape=SHAPE).run(scenario)
+
+
+def test_a_scan_of_a_sparse_table_checks_each_partition_a_few_times(monkeypatch) -> None:
+    checked, is_empty = [], RangeReader.is_empty
+
+    def count(reader, partition, table):
+        checked.append(partition)
+        return is_empty(reader, partition, table)
+
+    async def scenario(simulation: RegionSimulation, _: Database) -> None:
+        table = (await simulation.connect_in("eu", timeout_ms=5000)).strong("stock")
+        await table.put(KEYS[0], 0)
+        await simulation.passing(500)
+        assert [entry.key async for entry in table.scan()] == KEYS[:1]
+        assert SHAPE.partitions < len(checked) < 16 * SHAPE.partitions
+
+    monkeypatch.setattr(RangeReader, "is_empty", count)
     RegionSimulation(shape=SHAPE).run(scenario)
 
 
