@@ -225,7 +225,7 @@ MUTATIONS: dict[str, Mutation] = {
             (ClusterTime, "earliest_ms", lambda _, wall_ms: wall_ms),
         ),
         _SMALL._replace(kinds=("clock skew",)),
-        seed=2,
+        seed=3,
     ),
     "promise in memory is ignored": Mutation(
         "Two proposers both create an item.",
