@@ -46,7 +46,9 @@ class FinalChecks:
         self, cluster: Cluster, clients: list[Client], histories: list[KeyHistory]
     ) -> None:
         self._cluster, self._histories = cluster, histories
-        forwards = min(node.limits.forwards_max for node in cluster.config.nodes)
+        limits = [node.limits for node in cluster.config.nodes]
+        # An owner counts all the requests that one node forwards as one client's.
+        forwards = min(min(each.forwards_max, each.operations_per_client_max) for each in limits)
         self._clients = clients[: 1 if cluster.config.regions else min(CLIENTS_MAX, forwards)]
         self._world = cluster.world
         self._unresolved: list[Write] = []
