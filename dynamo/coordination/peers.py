@@ -47,6 +47,7 @@ class Peers:
         "absent_since_ms",
         "clocks",
         "held",
+        "ignored_latencies",
         "members",
         "outliers",
         "recent_senders",
@@ -54,7 +55,6 @@ class Peers:
         "round_trips",
         "silent",
         "up",
-        "wan_latencies",
     )
 
     def __init__(self, hedge_ms_min: float, hedge_ms_max: float, hedge_share: float) -> None:
@@ -65,8 +65,8 @@ class Peers:
         self.round_trips = RoundTrips()
         self.remote: set[NodeId] = set()
         """The members in other regions."""
-        self.wan_latencies = LatencyHistogram()
-        """The successful gets and puts that crossed regions, which the throttle ignores."""
+        self.ignored_latencies = LatencyHistogram()
+        """The successful requests that crossed regions or were held; the throttle ignores them."""
         self.recent_senders: set[NodeId] = set()
         """Peers heard from since the failure detector last checked."""
         self.silent: set[NodeId] = set()

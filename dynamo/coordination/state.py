@@ -266,7 +266,7 @@ class CoordinatorState:
     def note_latency(self, table: TableId, took_ms: float, times: int = 1) -> None:
         """Keep a successful get or put from the throttle, if it waited for another region."""
         if self.crosses_regions(table):
-            self.peers.wan_latencies.observe(took_ms, times)
+            self.peers.ignored_latencies.observe(took_ms, times)
 
     def timeout_ms(self, deadline_ms: int) -> int:
         """Return a request's effective timeout; 0 selects the configured default."""

@@ -51,6 +51,7 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
 from dynamo.strong.ballot_round import VoterSet, WriteRound
+from dynamo.strong.increment_pauses import IncrementPauses
 from dynamo.strong.increments import decide_increment
 from dynamo.strong.outbox import PaxosOutbox
 from dynamo.strong.register import (
@@ -182,6 +183,7 @@ class Proposer:
         self._large_bytes = 0
         self._deferred: deque[_ItemQueue] = deque()
         """Items that wait for room under LARGE_ROUNDS_BYTES_MAX."""
+        self._pauses = IncrementPauses(timers, self._round_trips, self._enqueue)
         self.counter = 0
         self.outbox = PaxosOutbox(lambda: state.protocol)
 
@@ -210,7 +212,12 @@ class Proposer:
         return bool(deletion_ms < expired.expires_ms and clocks.is_checked())
 
     def add(self, request: StrongRequest, now_ms: float) -> list[Effect]:
-        """Queue a request for its item's next round."""
+        """Queue a request for its item's next round, or until a pause of increments ends."""
+        if request.increment is not None and self._pauses.hold(request, now_ms):
+            return []
+        return self._enqueue(request, now_ms)
+
+    def _enqueue(self, request: StrongRequest, now_ms: float) -> list[Effect]:
         item = self._items.get(request.key)
         if item is None:
             item = self._items[request.key] = _ItemQueue(request.key, self.voter_set(request.key))
@@ -360,7 +367,10 @@ class Proposer:
         self._by_request_id.clear()
         self._deferred.clear()
         self._large_bytes = 0
-        return [effect for item in items for effect in self._fail(item, failure, now_ms)]
+        effects = [effect for item in items for effect in self._fail(item, failure, now_ms)]
+        for request in self._pauses.abandon():
+            effects += self._requests.fail(request, failure, now_ms)
+        return effects
 
     def validate(self) -> None:
         for item in self._items.values():
@@ -497,6 +507,8 @@ class Proposer:
             register = after
             request.tried |= outcome.verdict is Verdict.APPLIED
             item.proposed.append((request, outcome))
+        if register.receipts:
+            item.waiting += self._pauses.follow_round(item.key, item.proposed, now_ms)
         self.counter += 1
         item.round.value = value = encode_register(register)
         item.round.propose(self.counter)

@@ -125,6 +125,7 @@ class StrongRequest:
         "tried",
         "until_ms",
         "waited_ms",
+        "was_held",
     )
 
     def __init__(
@@ -141,6 +142,8 @@ class StrongRequest:
         self.counts_deletes = False
         self.increment: Increment | None = None
         """If set, it computes the payload of `change`."""
+        self.was_held = False
+        """Whether it has waited in a pause of increments."""
         self.reinstatement: Reinstate | None = None
         self.message: ItemMessage | None = None
         """Set if the request may be forwarded, along with its deadline."""
@@ -210,7 +213,9 @@ class RequestTracker:
             return []
         took_ms, state = now_ms - request.started_ms, self._state
         histogram.observe(took_ms)
-        if state.peers.remote and histogram is not state.metrics.touch_ok:
+        if request.was_held:
+            state.peers.ignored_latencies.observe(took_ms)
+        elif state.peers.remote and histogram is not state.metrics.touch_ok:
             state.note_latency(table_of_key(request.key), took_ms)
         return [new_tuple(Send, (request.source, response))]
 

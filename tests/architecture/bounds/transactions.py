@@ -16,6 +16,20 @@ TRANSACTIONS: tuple[Bound, ...] = (
         "unit/dynamo/strong/test_turn_queues.py::test_full_queues_refuse",
     ),
     Bound(
+        "a node's history of conflicts at incremented items",
+        ("dynamo.strong.increment_pauses:CONFLICTED_ITEMS_MAX",),
+        "the oldest is forgotten; its next update conflicts once more",
+        "",
+        "simulation/test_writes_beside_increments.py::test_a_forgotten_conflict_starts_no_pause",
+    ),
+    Bound(
+        "increments that a node holds back for a conditional write",
+        ("dynamo.strong.increment_pauses:HELD_INCREMENTS_MAX",),
+        "the item's increments proceed, and the write may conflict again",
+        "",
+        "simulation/test_writes_beside_increments.py::test_too_many_held_increments_end_the_pause",
+    ),
+    Bound(
         "a client's history of contended items",
         ("dynamo_client._requests.contention.contender:RECENT_ITEMS_MAX",),
         "the oldest is forgotten; its next update may conflict once",

@@ -2,6 +2,7 @@
 
 Increment i adds 4**i, so every number shows which increments it includes, and how often. Some have
 a minimum that holds only once a neighbour is applied, so a late attempt could undo a refusal.
+Others run as updates, whose conflicts pause the rest.
 """
 
 import asyncio
@@ -16,7 +17,7 @@ from dynamo.messages.strong import Increment
 from dynamo.reasons import Reason
 from dynamo.strong.register import Verdict
 from dynamo.testing.cluster.store import Violation
-from dynamo_client import OutOfBounds
+from dynamo_client import MSGPACK, Codec, OutOfBounds
 from dynamo_node.api.errors import to_failure
 from dynamo_node.api.strong import ItemName
 from request_simulation.callers import API, CLIENT
@@ -27,6 +28,8 @@ from request_simulation.workload import EXPECTED_ERRORS, RETRY_MS, TIMEOUTS_MS, 
 TABLE = Kind.STRONG.value
 PER_ITEM, THINK_MS = 30, 20.0
 API_SHARE, BOUNDED_SHARE, LOOKUP_SHARE = 0.25, 0.3, 0.5
+UPDATE_SHARE = 0.2
+UNKNOWN_TO_NODES = Codec("other", MSGPACK.encode, MSGPACK.decode)
 
 
 class Sums:
@@ -128,6 +131,8 @@ class Increments:
                 *request, codec="msgpack", operation_id=idempotency_key
             )
             return response.verdict == Verdict.APPLIED, response.version
+        if self._rng.random() < UPDATE_SHARE:
+            table = table.with_codec(UNKNOWN_TO_NODES)
         try:
             return True, await table.increment(key, amount, minimum=minimum, timeout_ms=timeout_ms)
         except OutOfBounds as refusal:
