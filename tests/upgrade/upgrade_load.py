@@ -15,17 +15,19 @@ WORKERS = 4
 is_stopping = Path("stop").exists
 ROUNDS_MAX = 100_000
 OPERATIONS_PER_ROUND = 10
+RESTART_MS = 30_000
+"""A counter change in flight waits for its coordinator to return, even on a slow machine."""
 
 
 async def run_round(db, key, number):
     cart, session, ledger = db.table("cart"), db.table("session"), db.strong("ledger")
-    counter = db.table("document").counter(key)
+    documents = db.table("document")
     item = await cart.get(key)
     assert item.values == ([number - 1] if number else [])
     await cart.put(key, number, context=item.context)
     await session.put(key, number, sort_key=f"{number:06}", ttl="1h")
-    await counter.add(1)
-    assert await counter.get() == number + 1
+    await documents.counter(key, timeout_ms=RESTART_MS).add(1)
+    assert await documents.counter(key).get() == number + 1
     await ledger.put(key, number, if_version=number)
     assert (await ledger.get(key)).value == number
     assert [entry.value async for entry in ledger.query(key)] == [number]
@@ -37,7 +39,6 @@ async def run_round(db, key, number):
 
 async def main(seeds, name):
     keys = [f"{name}-{worker}" for worker in range(WORKERS)]
-    # The deadline spans a restart: a counter change in flight waits for its coordinator to return.
     async with connect(seeds, timeout_ms=10_000) as db:
         rounds = 0
         while not is_stopping() and rounds < ROUNDS_MAX:
