@@ -16,6 +16,7 @@ import msgpack
 
 from dynamo_bench.performance.other_stores.adapter import TIMEOUT_S, import_client
 from dynamo_bench.performance.other_stores.redis import REPLICAS, NotReplicated
+from dynamo_client import Tls
 from dynamo_client.sync import Client, DynamoError, Item, Write
 
 VALUE = os.urandom(1024)
@@ -43,7 +44,9 @@ def open_django_caches(seeds: str, redis_address: str | None) -> list[Any]:
     if find_spec("django") is None:
         return []
     import_client("django.conf").settings.configure()
-    caches = [import_client("dynamo_client.django.cache").DynamoCache(f"dynamo://{seeds}", {})]
+    scheme = "dynamos" if Tls.from_environment() else "dynamo"
+    url = f"{scheme}://{seeds}?timeout_ms={round(TIMEOUT_S * 1000)}"
+    caches = [import_client("dynamo_client.django.cache").DynamoCache(url, {})]
     if redis_address:
         backend = import_client("django.core.cache.backends.redis").RedisCache
         caches.append(backend(f"redis://{redis_address}", {}))
