@@ -10,6 +10,14 @@ from dynamo_client._requests.coordinated import CoordinatedCall
 from dynamo_client.transactions import remote_commit
 from mutations.mutation import Mutation
 
+
+def _confirm_without_voting(check, *arguments, count=JoinCheck._count):
+    """The join itself needs the confirmation in order to finish."""
+    effects = count(check, *arguments)
+    check.is_confirmed = False
+    return effects
+
+
 MUTATIONS = {
     ("hung_disk", "", 0, "strong writes wait for every owner"): Mutation(
         "A round needs all owners instead of a majority.",
@@ -17,7 +25,7 @@ MUTATIONS = {
     ),
     ("freeze", "join", 2, "a joining node never votes"): Mutation(
         "The new owners have no majority without the frozen one.",
-        ((JoinCheck, "_count", lambda *_: []),),
+        ((JoinCheck, "_count", _confirm_without_voting),),
     ),
     ("freeze", "join", 14, "requests do not wait for a joining node"): Mutation(
         "It counts as a second node that is down.",
