@@ -62,11 +62,14 @@ async def run_behind_nat(
 
 
 async def disturb(event: str, cluster: LocalCluster, nats: list[Forwarder]) -> None:
+    links = [link for node in cluster._nodes.values() for link in node._links.values()]
     for nat in nats:
         if event == "reset":
             nat.reset()
         elif event in ("dropped", "leave"):
             nat.forget("outside")
+    if event == "reset":
+        await until(lambda: not any(link.is_open for link in links), "the nodes notice the reset")
     if event == "restart":
         for name in cluster.names:
             await cluster.stop(name)
