@@ -124,9 +124,15 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         for value in (*one.values, *other.values):
             if retired.get(value.operation) == FENCED:
                 del retired[value.operation]
-    for value in _select_covered(only_one, other) + _select_covered(only_other, one):
+    replaced = _select_covered(only_one, other) + _select_covered(only_other, one)
+    for value in replaced:
         retired[value.operation] = OVERWRITTEN
     live = [value for value in (*one.values, *only_other) if value.operation not in retired]
+    if rule == "crdt":
+        # A share or a marker has no stamp and only one dot, so its writer keeps no id either.
+        for value in replaced:
+            if not operation_stamp(value.operation):
+                retired.pop(value.operation, None)
     if rule == "lww":
         live = _keep_latest(live, retired)
     elif one.retried or other.retried:

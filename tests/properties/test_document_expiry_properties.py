@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from example_counts import scale_examples
-from hypothesis import assume, given, settings
+from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
 from dynamo.coordination.writes.documents import AboutToExpire, apply_changes, compute_expiry
@@ -217,6 +217,7 @@ def test_concurrent_change_does_not_revive_an_old_generation(
 
 @given(steps)
 @settings(max_examples=scale_examples(300))
+@example([("add", 1, 0), ("wait", 1), ("add", 1, 0), ("add", 2, 0), ("ship", 1, 0), ("remove", 0)])
 def test_merge_is_a_join(moves: list[Any]) -> None:
     a, b, c = run_steps(moves).records
     assert join(a, a) == a
