@@ -18,7 +18,8 @@ PROTOCOL_11: Final = 11
 PROTOCOL_12: Final = 12
 PROTOCOL_13: Final = 13
 PROTOCOL_14: Final = 14
-PROTOCOL_MAX: Final = PROTOCOL_14
+PROTOCOL_15: Final = 15
+PROTOCOL_MAX: Final = PROTOCOL_15
 """The newest version that this code supports."""
 
 
