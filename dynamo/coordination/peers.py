@@ -44,7 +44,6 @@ class Peers:
         "_share",
         "_tokens",
         "_waiting_since",
-        "absent_since_ms",
         "clocks",
         "held",
         "ignored_latencies",
@@ -59,8 +58,6 @@ class Peers:
 
     def __init__(self, hedge_ms_min: float, hedge_ms_max: float, hedge_share: float) -> None:
         self.up: set[NodeId] = set()
-        self.absent_since_ms: dict[NodeId, int | None] = {}
-        """The cluster time since which a member has had no link (dynamo.repair.gc.outages)."""
         self.clocks = ClusterTime()
         self.round_trips = RoundTrips()
         self.remote: set[NodeId] = set()
@@ -90,8 +87,6 @@ class Peers:
     def linked(self, node: NodeId) -> None:
         """Mark the peer as connected."""
         self.up.add(node)
-        if node in self.absent_since_ms:
-            self.absent_since_ms[node] = None
         self._waiting_since.pop(node, None)
         self._latency.setdefault(node, 0.0)
 

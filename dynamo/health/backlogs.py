@@ -14,6 +14,7 @@ FULL_CRITICAL_S, FULL_WARNING_S = HOUR_S, 6 * HOUR_S
 OUTAGE_WARNING_S = 7 * 24 * HOUR_S
 """Replaces FULL_WARNING_S while a node is down: its replacement can take days."""
 YEAR_S = 365 * 24 * HOUR_S
+_DOCUMENTS_WAIT = " Until then, expired documents are hidden but keep their disk space."
 
 
 def check_backlogs(cluster: ClusterReport) -> Iterator[Finding]:
@@ -102,19 +103,14 @@ def _describe_backlog(cluster: ClusterReport, name: str, late: dict[str, JobLag]
 def _find_cause(cluster: ClusterReport, name: str, nodes: Sequence[str]) -> tuple[str, str]:
     """Return the first fault that can hold the job up, and its remedy."""
     job, statuses = find_job(name), dict(cluster.statuses())
-    faults = cluster.find_sick()
+    faults, effect = cluster.find_sick(), _DOCUMENTS_WAIT if name == "expiry" else ""
     if job.needs == "no peer":
         faults = {at: fault for at, fault in faults.items() if at in nodes}
     elif down := cluster.of_workers.list_down():
         verb = "is" if len(down) == 1 else "are"
         reason = "it needs all owners, and " if job.needs == "all owners" else ""
         remedy = f"Start {format_names(down)}. Replace or remove a node that will not return."
-        if name == "expiry":
-            remedy += (
-                " Until then, expired documents are freed only if one of three or more hosts is "
-                "down, and they began over an hour into its outage."
-            )
-        return f"{reason}{format_names(down)} {verb} down", remedy
+        return f"{reason}{format_names(down)} {verb} down", remedy + effect
     else:
         links = [(at, *link) for at in nodes for link in statuses[at].peers.items()]
         unlinked = {peer: f"no link to {at}" for at, peer, state in links if state != "up"}
@@ -125,7 +121,7 @@ def _find_cause(cluster: ClusterReport, name: str, nodes: Sequence[str]) -> tupl
         faults |= {at: "unchecked clock" for at in nodes if clocks[at] == "unchecked"}
     if faults:
         listed = format_names([f"{at} ({fault})" for at, fault in sorted(faults.items())])
-        return f"it waits for {listed}", "Resolve that first; the job then catches up."
+        return f"it waits for {listed}", f"Resolve that first; the job then catches up.{effect}"
     if job.needs != "no peer" and cluster.newest_status().restores:
         return "a restore is unfinished", "Finish the restore; the job then catches up."
     if job.needs != "no peer" and cluster.newest_status().change is not None:

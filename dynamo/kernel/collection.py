@@ -6,6 +6,7 @@ from collections.abc import Set as AbstractSet
 from dynamo.component import Component, Decision, Handler
 from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.writes.lease import SavedLease
 from dynamo.due.index import (
     DELETED_RECORD,
     DELETED_REGISTER,
@@ -25,7 +26,6 @@ from dynamo.protocol import PROTOCOL_10, PROTOCOL_14
 from dynamo.repair.gc.document_check import DocumentCheck
 from dynamo.repair.gc.expiry_check import ExpiryCheck
 from dynamo.repair.gc.hint_expiry import HintExpiry
-from dynamo.repair.gc.outages import Outages
 from dynamo.repair.gc.pass_proofs import TombstoneGcWithPasses
 from dynamo.repair.gc.safety_check import GcSafetyCheck
 from dynamo.repair.gc.stripper import Stripper
@@ -67,15 +67,7 @@ class GarbageCollection:
             is_enabled=self._may_strip,
         )
         safety_check = GcSafetyCheck(repair.writer, state.rings, repair.trees, hints, state.tables)
-        outages = Outages(
-            state,
-            state.store,
-            timing,
-            state.peers.clocks,
-            absent_since_ms=state.peers.absent_since_ms,
-            wall_ms=wall_ms,
-        )
-        documents = DocumentCheck(state, hints, self._check, safety_check, outages)
+        documents = DocumentCheck(state, hints, self._check, safety_check)
         tombstones = TombstoneGcWithPasses(
             passes,
             repair,
@@ -126,7 +118,7 @@ class GarbageCollection:
         self.work = DueWork(state, jobs, hints)
         self.components: list[Component] = [
             self._check,
-            outages,
+            SavedLease(state, wall_ms),
             documents,
             DueScan(state.store),
             self.work,

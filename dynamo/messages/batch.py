@@ -161,8 +161,8 @@ REPLICA_GETS = declare(
 class CopyGets(NamedTuple):
     """Like `ReplicaGets`, for the merge of any member's record and hints (protocol 14).
 
-    A member in another epoch refuses every item. So does one that has had a link to any of `absent`
-    since the cluster time `since_ms`.
+    A member in another epoch refuses every item. Only 0.6.0 sets `absent` and `since_ms`, in order
+    to delete without those members; later releases refuse that too.
     """
 
     kind: int
@@ -180,7 +180,7 @@ COPY_GETS = declare(
 
 
 class OutageReport(NamedTuple):
-    """The members to which the sender has had no link since a cluster time (protocol 14)."""
+    """The members to which the sender has had no link since a cluster time. Only 0.6.0 sends it."""
 
     kind: int
     absent: tuple[NodeId, ...]
@@ -191,10 +191,7 @@ OUTAGE_REPORT = declare(OutageReport, 550, check=lambda raw: are_all(raw[1], str
 
 
 class DocumentsExpired(NamedTuple):
-    """The `ReplicaPuts` items of expired documents, whose hints for `absent` can be emptied.
-
-    Needs protocol 14.
-    """
+    """The `ReplicaPuts` items of documents deleted without `absent`. Only 0.6.0 sends it."""
 
     kind: int
     absent: tuple[NodeId, ...]

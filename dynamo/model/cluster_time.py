@@ -83,7 +83,7 @@ class ClusterTime:
         """The newest comes last."""
         self.contact_ms: int | None = None
         """The cluster time of the latest request that another host answered; in a cluster on one
-        host, another node. A restart sets the saved one (dynamo.repair.gc.outages)."""
+        host, another node. A restart sets the saved one (dynamo.coordination.writes.lease)."""
         self._node = ""
         self._own_ms = inf
         self._first_own_ms: float | None = None

@@ -1,4 +1,4 @@
-"""Documents lose no extension, and expire while a host is away (decision 039)."""
+"""Documents lose no extension, and a lone host stays writable (decision 039)."""
 
 from dataclasses import replace
 from itertools import count, permutations
@@ -7,19 +7,20 @@ import pytest
 from simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
-from dynamo.coordination.writes import documents, record_builder
+from dynamo.coordination.writes import documents, lease, record_builder
 from dynamo.crdt.entries import Entry, Kind, Removal, encode_changes
 from dynamo.errors import Code
+from dynamo.membership import upgrade
 from dynamo.messages.kv import FAILED, GET, PUT, Get, Put
+from dynamo.messages.membership import FINALIZE_UPGRADE
 from dynamo.messages.registry import parse
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import TableId
 from dynamo.model.workers import node_of
+from dynamo.protocol import PROTOCOL_14, PROTOCOL_MAX
 from dynamo.records.record import operation_id
-from dynamo.repair.gc.outages import Outages
-from dynamo.repair.recovery.rebuild import Rebuild
-from dynamo.ring import isolation
+from dynamo.repair.gc.document_check import DocumentCheck
 from dynamo.testing.cluster.network import DIALER
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo_client.backups.restoring import plain_values
@@ -41,7 +42,7 @@ class LostEntry(AssertionError):
 
 @pytest.fixture(autouse=True)
 def short_lease(monkeypatch):
-    monkeypatch.setattr(isolation, "LEASE_MS", LEASE_MS)
+    monkeypatch.setattr(lease, "LEASE_MS", LEASE_MS)
 
 
 class Carts:
@@ -81,10 +82,10 @@ class Carts:
         assert response.kind != FAILED, response
         return response.context
 
-    def cut(self, *side, but=None):
+    def cut(self, *side):
         hosts = set(map(node_of, side))
         for pair in permutations(self.machines, 2):
-            if but not in pair and sum(node_of(each) in hosts for each in pair) == 1:
+            if sum(node_of(each) in hosts for each in pair) == 1:
                 self._cut.append(pair)
                 self.cluster.network.silence(*pair)
                 for connection in self.cluster.network.between(*pair):
@@ -231,132 +232,108 @@ def test_a_permanent_document_is_collected_if_emptied_after_its_markers_expired(
     run(scenario, shape=FIVE._replace(tables=(WITHOUT_TTL,)))
 
 
-@pytest.mark.parametrize("fault", ["death", "death of two workers", "partition", "ring change"])
-def test_expired_documents_are_freed_without_a_host(fault, monkeypatch):
-    async def scenario(carts):
-        away = [name for name in carts.machines if node_of(name) == "n3"]
-        await carts.add("n1", "early")
-        if fault == "partition":
-            carts.cut("n3")
-        else:
-            for name in away:
-                carts.machines[name].kill()
-        if fault == "death":
-            carts.machines["n1"].kill()
-            carts.machines["n1"].start()
-        await carts.wait(LEASE_MS + 1500)
-        with monkeypatch.context() as patch:
-            if fault == "ring change":
-                patch.setattr(Rebuild, "_pick_source", lambda *_: None)
-                assert (await carts.db.change_members("leave", "n5")).verdict == "won"
-                await carts.wait(500)
-            for number in range(20):
-                await carts.add("n1", "abandoned", key=b"%d" % number)
-            assert carts.count(b"abandoned") >= 50
-            await carts.wait(4500)
-            assert carts.count(b"abandoned") == 0
-            assert carts.count(b"early")
-            assert bool(carts.cluster.topology.target) == (fault == "ring change")
-        if fault == "partition":
-            carts.heal()
-            await carts.wait(LEASE_MS + 4000)
-            assert carts.count() == 0
+async def extend_alone(carts, when, meanwhile=lambda far: None):
+    """The far host extends a document that it never had, and the others outwait the TTL.
 
-    run(scenario, shape=FIVE._replace(workers=2 if "workers" in fault else 1))
-
-
-async def extend_alone(carts, when):
-    """The far host extends a document that it never had, and the others outwait the TTL."""
-    far = carts.fallback if when == "as a fallback" else carts.far
-    is_late = when.startswith("late")
+    Returns the refusal, if there is one.
+    """
+    far = carts.fallback if "fallback" in when else carts.far
     if when == "late touch":
-        await carts.add(far, "pears", ttl_ms=6000)
+        await carts.add(far, "pears", ttl_ms=7000)
         await carts.wait(100)
-    carts.cut(far, but=carts.fallback if when == "linked to one member" else None)
-    await carts.wait(LEASE_MS + 1500 if is_late or "linked" in when else 1000)
+    carts.cut(far)
+    await carts.wait(LEASE_MS + 1500 if "late" in when else 1000)
     if when == "late restart":
         carts.machines[far].kill()
         carts.machines[far].start()
         await carts.wait(1000)
-    if when == "linked to one member":
-        carts.cut(far)
-        await carts.wait(100)
+    meanwhile(far)
     await carts.add(carts.near, "apples")
     if when == "late touch":
         response = await carts.ask(far, Touch, TOUCH, HOUR_MS, 1)
     else:
         response = await carts.change(far, build_line("pears"), ttl_ms=HOUR_MS)
     if response.kind == FAILED:
-        assert (is_late, response.code, response.unknown) == (True, Code.NOT_SERVING, False)
-        assert "no other host" in response.message
         carts.heal()
         await carts.wait(1000)
         await carts.add(far, "pears")
-        return
+        return response
     carts.machines[far].kill()
     await carts.wait(LEASE_MS + 3000)
     carts.heal()
     carts.machines[far].start()
     await carts.wait(2000)
     await carts.expect("apples")
-    assert not is_late
+    return None
 
 
-@pytest.mark.parametrize(
-    "when",
-    ["in time", "as a fallback", "linked to one member", "late", "late restart", "late touch"],
-)
-def test_a_lone_extension_is_kept_or_refused(when):
-    run(extend_alone, when)
+async def keep_extension(carts, when):
+    assert await extend_alone(carts, when) is None
 
 
-def test_a_host_that_may_not_know_of_the_lease_is_awaited():
-    async def scenario(simulation, db):
-        carts = Carts(simulation, db)
-        carts.cut(carts.far)
-        await carts.wait(LEASE_MS + 1500)
-        await carts.add(carts.near, "apples")
-        await carts.wait(4500)
-        assert carts.count(b"apples") == 3
-
-    Simulation(0, FIVE._replace(timing=replace(QUICK, idle_timeout_ms=5000))).run(scenario)
+LATE = ["late", "late as a fallback", "late restart", "late touch"]
 
 
-def test_the_survivor_of_two_hosts_stays_writable():
-    async def scenario(simulation, db):
-        simulation.cluster.machines["n2"].kill()
-        await simulation.passing(2 * LEASE_MS)
-        await db.table("carts").set(KEY).add("apples")
-        assert await db.table("carts").set(KEY).get() == {"apples"}
-
-    pair = TableConfig("carts", TableId(1), 2, 1, 1, "crdt", ttl="2s")
-    Simulation(0, FIVE._replace(nodes=2, tables=(pair,))).run(scenario)
+@pytest.mark.parametrize("when", LATE)
+def test_a_lone_host_stays_writable_and_loses_nothing(when):
+    run(keep_extension, when)
 
 
-_combine = Outages._combine_reports
-_NO_REPORTS = Outages, "_combine_reports", lambda self, _, *rest: _combine(self, (), *rest)
-_NO_WAIT = Outages, "_combine_reports", lambda *all: _combine(*all)._replace(horizon_ms=-1)
-BUGS = {
-    "no marker": ([(documents, "_needs_marker", lambda *_: False)], outlive_the_entry, "removed"),
-    "no lease": ([(record_builder, "check_lease", lambda *_: None)], extend_alone, "late"),
-    "lease not awaited": ([_NO_WAIT], extend_alone, "in time"),
-    "other members' links ignored": (
-        [_NO_REPORTS, (Outages, "confirm", lambda *_: True)],
-        extend_alone,
-        "linked to one member",
-    ),
-}
+@pytest.fixture
+def unfinalized(monkeypatch):
+    monkeypatch.setattr(upgrade, "PROTOCOL_MAX", PROTOCOL_14)
 
 
-@pytest.mark.parametrize("bug", BUGS)
-def test_a_planted_bug_loses_an_entry(bug, monkeypatch):
-    patches, scenario, argument = BUGS[bug]
-    for patch in patches:
-        monkeypatch.setattr(*patch)
+async def outlast_lease_beside_0_6_0(carts, when, monkeypatch):
+    """After the lease, the other hosts delete new documents without the far one, as 0.6.0 does."""
+
+    def stop_waiting(far):
+        def omit_far(list_all):
+            return lambda *arguments: tuple(node for node in list_all(*arguments) if node != far)
+
+        for name in "list_holders", "list_co_owners":
+            monkeypatch.setattr(DocumentCheck, name, omit_far(getattr(DocumentCheck, name)))
+
+    refusal = await extend_alone(carts, when, stop_waiting)
+    assert (refusal.code, refusal.unknown) == (Code.NOT_SERVING, False)
+    assert "upgrade finalize" in refusal.message
+
+
+@pytest.mark.usefixtures("unfinalized")
+class TestBeforeTheUpgradeIsFinalized:
+    @pytest.mark.parametrize("when", LATE)
+    def test_a_lone_host_obeys_the_lease(self, when, monkeypatch):
+        run(outlast_lease_beside_0_6_0, when, monkeypatch)
+
+    def test_ignoring_the_lease_would_lose_an_entry(self, monkeypatch):
+        monkeypatch.setattr(record_builder, "check_lease", lambda *_: None)
+        with pytest.raises(LostEntry):
+            run(outlast_lease_beside_0_6_0, "late", monkeypatch)
+
+    def test_a_lone_host_is_writable_within_the_lease(self):
+        run(keep_extension, "in time")
+
+    def test_the_survivor_of_two_hosts_stays_writable(self):
+        async def scenario(simulation, db):
+            simulation.cluster.machines["n2"].kill()
+            await simulation.passing(2 * LEASE_MS)
+            await db.table("carts").set(KEY).add("apples")
+            assert await db.table("carts").set(KEY).get() == {"apples"}
+
+        pair = TableConfig("carts", TableId(1), 2, 1, 1, "crdt", ttl="2s")
+        Simulation(0, FIVE._replace(nodes=2, tables=(pair,))).run(scenario)
+
+    def test_finalizing_ends_the_lease(self, monkeypatch):
+        async def scenario(carts):
+            monkeypatch.setattr(upgrade, "PROTOCOL_MAX", PROTOCOL_MAX)
+            assert (await carts.db.change_members(FINALIZE_UPGRADE)).verdict == "won"
+            await carts.wait(100)
+            await keep_extension(carts, "late restart")
+
+        run(scenario)
+
+
+def test_an_entry_is_lost_without_markers(monkeypatch):
+    monkeypatch.setattr(documents, "_needs_marker", lambda *_: False)
     with pytest.raises(LostEntry):
-        run(scenario, argument)
-
-
-def test_an_outdated_report_loses_nothing(monkeypatch):
-    monkeypatch.setattr(*_NO_REPORTS)
-    run(extend_alone, "linked to one member")
+        run(outlive_the_entry, "removed")

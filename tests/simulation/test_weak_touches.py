@@ -3,7 +3,6 @@
 import pytest
 from mutations.ttl import WEAK_TOUCHES
 
-from dynamo.ring import isolation
 from dynamo.testing.runner.scenario import Scenario
 
 CONFIG = WEAK_TOUCHES._replace(
@@ -28,9 +27,7 @@ SEEDS = [0, 1, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(2,
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_touched_values_survive(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    if seed % 2:
-        monkeypatch.setattr(isolation, "LEASE_MS", 400)
+def test_touched_values_survive(seed: int) -> None:
     scenario = Scenario(seed, CONFIG._replace(workers=2) if seed % 5 == 2 else CONFIG)
     assert not scenario.run().violation
     assert scenario.counts["weak touch ok"]

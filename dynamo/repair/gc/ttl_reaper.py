@@ -7,7 +7,7 @@ A partition's first owner is in charge. The others follow later, for values that
 
 While an owner is down or rebuilding, and during a ring change, every node strips its own copy
 instead (`stripper`). The value then waits in another queue, which costs no work until that is over.
-A document is never stripped, and is deleted once no member can have extended it (`document_check`).
+A document is never stripped, and waits for every member that may have a copy (`document_check`).
 """
 
 from collections.abc import Callable
@@ -80,7 +80,7 @@ class TtlReaper(DueJob):
         if not self._has_documents(place):
             return time_ms
         try:
-            return self._documents.find_due_ms(place, decode_record(data), self._over_ms())
+            return min([NEVER_MS, *align_expiries(decode_record(data)).expiries.values()])
         except CorruptData:
             return NEVER_MS
 
@@ -177,11 +177,9 @@ class TtlReaper(DueJob):
                 deletes.append((key, after, data[:DIGEST_BYTES]))
                 if (size := size + len(after)) >= BYTES_AT_ONCE_TARGET:
                     break
-        effects = self._documents.release_hints(deletes) if deletes and rule == "crdt" else []
-        if deletes and (co_owners := self._documents.list_co_owners(place)):
-            puts = ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(deletes))
-            effects.append(Broadcast(co_owners, puts))
-        return effects
+        if not deletes or not (co_owners := self._documents.list_co_owners(place)):
+            return []
+        return [Broadcast(co_owners, ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(deletes)))]
 
     def _find_expired(
         self, rule: ConflictRule, data: bytes, others: list[bytes], over_ms: int

@@ -76,6 +76,29 @@ async def test_gc_waits_for_every_owner_and_expiry_for_a_quorum(tmp_path: Path) 
         )
 
 
+async def test_expired_documents_wait_for_a_stopped_node(tmp_path: Path) -> None:
+    config = builtin(3)
+    timing = replace(config.timing, skew_ms_max=100, exchange_interval_ms=200)
+    async with (
+        LocalCluster(
+            path=tmp_path, config=replace(config, partitions=16, timing=timing)
+        ) as cluster,
+        connect(cluster.seeds) as db,
+        serve_console(cluster, "n1") as http,
+    ):
+        doctor = Doctor(cluster.seeds)
+        await db.create_table("baskets", conflict_rule="crdt", ttl="1s")
+        async with doctor.turns_red("backlogs", "Expiry is") as report:
+            await cluster.stop("n3")
+            await db.table("baskets").set("abandoned").add("apples")
+        (finding,) = [each for each in report["findings"] if "Expiry is" in each["problem"]]
+        assert "n3 is down" in finding["problem"]
+        assert all(each in finding["remedy"] for each in ("Start n3", "Replace", "documents"))
+        await http.get("/console", lambda page: finding["remedy"] in page.html)
+        await cluster.start("n3")
+        await doctor.until_quiet("backlogs", "Expiry is")
+
+
 async def test_growth_is_measured_and_forgotten(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
