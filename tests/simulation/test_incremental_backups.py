@@ -14,6 +14,7 @@ import pytest
 from backup_checks import flip_bit
 from simulated_loop import AS_OVER_TCP, Simulation
 
+from dynamo.messages.snapshot import SnapshotHashes
 from dynamo.model.keys import table_of_key
 from dynamo.records.fingerprint import fingerprint
 from dynamo.repair.backup import pages
@@ -150,6 +151,28 @@ def test_a_chain_equals_its_views_under_faults(
     shape = FIVE._replace(spares=1, kinds=AS_OVER_TCP, tracks=1, cold_disks=seed % 3 == 1)
     shape = shape._replace(timing=replace(shape.timing, tombstone_age_ms=5000))
     Simulation(seed, shape).run(scenario)
+
+
+def test_a_listing_that_contradicts_its_root_is_not_trusted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ask = ViewReader.ask
+
+    async def lose_listed_keys(*arguments: Any) -> Any:
+        page = await ask(*arguments)
+        return page._replace(keys=(), hashes=b"") if isinstance(page, SnapshotHashes) else page
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await create(db, "siblings")
+        for number in range(2):
+            await write(db, "siblings", number, 1)
+            await simulation.passing(3000)
+            made = await backups.create_backup(db, tmp_path)
+        assert made.parent is not None
+        assert len([*open_source(str(tmp_path), None, None).read_records()]) == 2
+
+    monkeypatch.setattr(ViewReader, "ask", lose_listed_keys)
+    Simulation(0, FIVE).run(scenario)
 
 
 def test_a_root_that_only_a_failed_node_has_is_not_saved() -> None:

@@ -170,6 +170,30 @@ def test_a_rebuild_copies_no_value_that_awaits_the_reaper():
     assert (cluster.count(nodes=(N3,)), cluster.count(VALUE), cluster.copied) == (24, 48, 0)
 
 
+@pytest.mark.parametrize("rule", PLAIN)
+def test_a_value_is_stripped_only_once_it_has_expired_on_every_clock(rule):
+    cluster = Cluster(skew_ms_max=1000)
+    cluster.stop(N3)
+    cluster.write(rule)
+    _, key = cluster.place(KEY, TABLES[rule])
+    rows = [(key, cluster.stores[N1].get(key))]
+    (expiry_ms,) = decode_record(rows[0][1]).expiries.values()
+    strip_page = cluster.cores[N1].kernel.components.collection.stripper.strip_page
+    cluster.run(expiry_ms + 950 - cluster.now(N1).wall_ms)
+    assert (cluster.count(VALUE), strip_page(rows)) == (2, rows)
+    cluster.run(500)
+    assert (cluster.count(VALUE), VALUE in strip_page(rows)[0][1]) == (0, False)
+
+
+def test_a_live_sibling_of_a_stripped_value_keeps_its_payload():
+    cluster = Cluster()
+    cluster.stop(N3)
+    cluster.write("siblings")
+    cluster.write("siblings", value=b"live", ttl_ms=HOUR_MS)
+    cluster.run(1500)
+    assert (cluster.count(VALUE), cluster.fetch("siblings").payloads) == (0, (b"live",))
+
+
 def test_a_long_exchange_interval_does_not_stop_expiry():
     cluster = Cluster(exchange_interval_ms=24 * HOUR_MS)
     cluster.fill()

@@ -11,7 +11,7 @@ from real_store import ALL, OPTIONS, PACKED, RealStore
 from dynamo.encryption.key_file import load_keyring
 from dynamo.ports import DISK_FULL, ViewAbandoned
 from dynamo.storage import OsFiles
-from dynamo.storage.table.before_images import BeforeImages
+from dynamo.storage.table.before_images import ROWS_PER_STATEMENT, BeforeImages
 from dynamo.storage.table.lmdb_table import LmdbTable
 
 pytestmark = pytest.mark.slow
@@ -82,6 +82,15 @@ def test_scans_keep_their_instant_while_another_thread_writes(store: RealStore) 
                 running.result()
             store.engine.checkpointed(checkpoint)
     assert views
+
+
+def test_a_scan_finds_more_than_a_page_of_adjacent_deleted_rows(store: RealStore) -> None:
+    rows = {b"key %04d" % number: b"old" for number in range(ROWS_PER_STATEMENT + 5)}
+    flush(store, {**rows})
+    view = store.engine.pinned()
+    flush(store, dict.fromkeys(rows))
+    assert dict(view.scan(*ALL)) == rows
+    view.close()
 
 
 def test_a_scan_skips_a_run_of_new_keys(store: RealStore, monkeypatch: pytest.MonkeyPatch) -> None:

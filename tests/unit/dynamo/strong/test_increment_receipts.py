@@ -90,6 +90,15 @@ def test_key_outlasts_the_retry_window_and_a_delete() -> None:
     assert item.register.payload is None
 
 
+def test_a_pruned_increment_is_not_repeated_beside_an_idempotency_key() -> None:
+    item, first = Item(), build_id(2, 1)
+    item.add(keyed_operation(1, b"order 7"))
+    item.add(first)
+    for slot in range(2, RECEIPTS_MIN + 3):
+        item.add(build_id(20_000 + slot, slot))
+    assert item.add(first)[0] == Verdict.FORGOTTEN
+
+
 IDS = st.builds(build_id, st.sampled_from([1, 2, 3, 20_000, 40_000]), st.integers(0, 11))
 STEPS = st.tuples(st.sampled_from(["add", "add", "look up", "put"]), IDS)
 
