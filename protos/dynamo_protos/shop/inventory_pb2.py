@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"dynamo_protos/shop/inventory.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\">\n\x16GetAvailabilityRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\x0f\n\x07\x63hannel\x18\x02 \x01(\t\"9\n\x17GetAvailabilityResponse\x12\x1e\n\x06stocks\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Stock\"\xed\x02\n\x05Stock\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07on_hand\x18\x02 \x01(\x03\x12\x0c\n\x04held\x18\x03 \x01(\x03\x12\x11\n\tavailable\x18\x04 \x01(\x03\x12\x32\n\nwarehouses\x18\x05 \x03(\x0b\x32\x1e.shop.v1.Stock.WarehousesEntry\x12\x13\n\x0bunallocated\x18\x06 \x01(\x03\x12*\n\x06quotas\x18\x07 \x03(\x0b\x32\x1a.shop.v1.Stock.QuotasEntry\x12\x0c\n\x04sold\x18\x08 \x01(\x03\x12\x15\n\rreorder_point\x18\t \x01(\x03\x12\"\n\x05level\x18\n \x01(\x0e\x32\x13.shop.v1.StockLevel\x1a\x31\n\x0fWarehousesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a-\n\x0bQuotasEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"<\n\nStockEvent\x12\x1d\n\x05stock\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Stock\x12\x0f\n\x07version\x18\x02 \x01(\x03\"{\n\x0eReserveRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x03\x12\x0f\n\x07\x63hannel\x18\x04 \x01(\t\x12\x12\n\nwill_retry\x18\x05 \x01(\x08\"\x1c\n\x1aPrepareReservationResponse\"P\n\rExtendRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x03\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\";\n\rCommitRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x12\n\nkeep_holds\x18\x02 \x01(\x08\"(\n\x0eReleaseRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\"x\n\x0eReceiveRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x14\n\x0cwarehouse_id\x18\x04 \x01(\t\x12\x16\n\x0ereservation_id\x18\x05 \x01(\t\"\xd5\x01\n\rAdjustRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x12\n\ndifference\x18\x02 \x01(\x03\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x14\n\x0cwarehouse_id\x18\x05 \x01(\t\x12\x1d\n\x10\x65xpected_on_hand\x18\x06 \x01(\x03H\x00\x88\x01\x01\x12\x15\n\rvalidate_only\x18\x07 \x01(\x08\x12\x17\n\x0frequire_product\x18\x08 \x01(\x08\x42\x13\n\x11_expected_on_hand\"\xf3\x01\n\x14\x42\x61tchSetStockRequest\x12\x37\n\x05units\x18\x01 \x03(\x0b\x32(.shop.v1.BatchSetStockRequest.UnitsEntry\x12\x10\n\x08reset_id\x18\x02 \x01(\t\x12\x35\n\x04sold\x18\x03 \x03(\x0b\x32\'.shop.v1.BatchSetStockRequest.SoldEntry\x1a,\n\nUnitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a+\n\tSoldEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"6\n\x15\x42\x61tchSetStockResponse\x12\x0f\n\x07stocked\x18\x01 \x01(\x05\x12\x0c\n\x04kept\x18\x02 \x01(\x05\"\x7f\n\x0fTransferRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x19\n\x11\x66rom_warehouse_id\x18\x02 \x01(\t\x12\x17\n\x0fto_warehouse_id\x18\x03 \x01(\t\x12\x10\n\x08quantity\x18\x04 \x01(\x03\x12\x12\n\nrequest_id\x18\x05 \x01(\t\"h\n\x0fSetQuotaRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63hannel\x18\x02 \x01(\t\x12\x12\n\x05units\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x12\n\nrequest_id\x18\x04 \x01(\tB\x08\n\x06_units\";\n\x16SetReorderPointRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\r\n\x05units\x18\x02 \x01(\x03\"I\n\x10ListStockRequest\x12\r\n\x05limit\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\x0c\x12\x12\n\nonly_short\x18\x03 \x01(\x08\"L\n\x11ListStockResponse\x12\x1e\n\x06stocks\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Stock\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\"@\n\x0f\x41llocateRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x15\n\rwarehouse_ids\x18\x02 \x03(\t\"@\n\nAllocation\x12\x14\n\x0cwarehouse_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\"<\n\x10\x41llocateResponse\x12(\n\x0b\x61llocations\x18\x01 \x03(\x0b\x32\x13.shop.v1.Allocation\"\x81\x01\n\x0bReservation\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12(\n\x05state\x18\x02 \x01(\x0e\x32\x19.shop.v1.ReservationState\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x12\n\nexpires_ms\x18\x04 \x01(\x03*r\n\nStockLevel\x12\x1b\n\x17STOCK_LEVEL_UNSPECIFIED\x10\x00\x12\x18\n\x14STOCK_LEVEL_IN_STOCK\x10\x01\x12\x13\n\x0fSTOCK_LEVEL_LOW\x10\x02\x12\x18\n\x14STOCK_LEVEL_SOLD_OUT\x10\x03*\x92\x01\n\x10ReservationState\x12!\n\x1dRESERVATION_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16RESERVATION_STATE_HELD\x10\x01\x12\x1f\n\x1bRESERVATION_STATE_COMMITTED\x10\x02\x12\x1e\n\x1aRESERVATION_STATE_RELEASED\x10\x03\x32\x8b\x07\n\x10InventoryService\x12T\n\x0fGetAvailability\x12\x1f.shop.v1.GetAvailabilityRequest\x1a .shop.v1.GetAvailabilityResponse\x12\x38\n\x07Reserve\x12\x17.shop.v1.ReserveRequest\x1a\x14.shop.v1.Reservation\x12R\n\x12PrepareReservation\x12\x17.shop.v1.ReserveRequest\x1a#.shop.v1.PrepareReservationResponse\x12\x36\n\x06\x45xtend\x12\x16.shop.v1.ExtendRequest\x1a\x14.shop.v1.Reservation\x12\x36\n\x06\x43ommit\x12\x16.shop.v1.CommitRequest\x1a\x14.shop.v1.Reservation\x12\x38\n\x07Release\x12\x17.shop.v1.ReleaseRequest\x1a\x14.shop.v1.Reservation\x12\x32\n\x07Receive\x12\x17.shop.v1.ReceiveRequest\x1a\x0e.shop.v1.Stock\x12\x30\n\x06\x41\x64just\x12\x16.shop.v1.AdjustRequest\x1a\x0e.shop.v1.Stock\x12N\n\rBatchSetStock\x12\x1d.shop.v1.BatchSetStockRequest\x1a\x1e.shop.v1.BatchSetStockResponse\x12\x34\n\x08Transfer\x12\x18.shop.v1.TransferRequest\x1a\x0e.shop.v1.Stock\x12\x34\n\x08SetQuota\x12\x18.shop.v1.SetQuotaRequest\x1a\x0e.shop.v1.Stock\x12\x42\n\x0fSetReorderPoint\x12\x1f.shop.v1.SetReorderPointRequest\x1a\x0e.shop.v1.Stock\x12\x42\n\tListStock\x12\x19.shop.v1.ListStockRequest\x1a\x1a.shop.v1.ListStockResponse\x12?\n\x08\x41llocate\x12\x18.shop.v1.AllocateRequest\x1a\x19.shop.v1.AllocateResponseB&\n\x07shop.v1B\tInventoryZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"dynamo_protos/shop/inventory.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\">\n\x16GetAvailabilityRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\x0f\n\x07\x63hannel\x18\x02 \x01(\t\"9\n\x17GetAvailabilityResponse\x12\x1e\n\x06stocks\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Stock\"\xed\x02\n\x05Stock\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07on_hand\x18\x02 \x01(\x03\x12\x0c\n\x04held\x18\x03 \x01(\x03\x12\x11\n\tavailable\x18\x04 \x01(\x03\x12\x32\n\nwarehouses\x18\x05 \x03(\x0b\x32\x1e.shop.v1.Stock.WarehousesEntry\x12\x13\n\x0bunallocated\x18\x06 \x01(\x03\x12*\n\x06quotas\x18\x07 \x03(\x0b\x32\x1a.shop.v1.Stock.QuotasEntry\x12\x0c\n\x04sold\x18\x08 \x01(\x03\x12\x15\n\rreorder_point\x18\t \x01(\x03\x12\"\n\x05level\x18\n \x01(\x0e\x32\x13.shop.v1.StockLevel\x1a\x31\n\x0fWarehousesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a-\n\x0bQuotasEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"<\n\nStockEvent\x12\x1d\n\x05stock\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Stock\x12\x0f\n\x07version\x18\x02 \x01(\x03\"{\n\x0eReserveRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x03\x12\x0f\n\x07\x63hannel\x18\x04 \x01(\t\x12\x12\n\nwill_retry\x18\x05 \x01(\x08\"\x1c\n\x1aPrepareReservationResponse\"P\n\rExtendRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x03\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\";\n\rCommitRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x12\n\nkeep_holds\x18\x02 \x01(\x08\"(\n\x0eReleaseRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\"x\n\x0eReceiveRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x14\n\x0cwarehouse_id\x18\x04 \x01(\t\x12\x16\n\x0ereservation_id\x18\x05 \x01(\t\"\xd5\x01\n\rAdjustRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x12\n\ndifference\x18\x02 \x01(\x03\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x14\n\x0cwarehouse_id\x18\x05 \x01(\t\x12\x1d\n\x10\x65xpected_on_hand\x18\x06 \x01(\x03H\x00\x88\x01\x01\x12\x15\n\rvalidate_only\x18\x07 \x01(\x08\x12\x17\n\x0frequire_product\x18\x08 \x01(\x08\x42\x13\n\x11_expected_on_hand\"\x9d\x02\n\x14\x42\x61tchSetStockRequest\x12\x37\n\x05units\x18\x01 \x03(\x0b\x32(.shop.v1.BatchSetStockRequest.UnitsEntry\x12\x10\n\x08reset_id\x18\x02 \x01(\t\x12\x35\n\x04sold\x18\x03 \x03(\x0b\x32\'.shop.v1.BatchSetStockRequest.SoldEntry\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x14\n\x0cskip_refused\x18\x05 \x01(\x08\x1a,\n\nUnitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a+\n\tSoldEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\xa4\x01\n\x15\x42\x61tchSetStockResponse\x12\x0f\n\x07stocked\x18\x01 \x01(\x05\x12\x0c\n\x04kept\x18\x02 \x01(\x05\x12<\n\x07refused\x18\x03 \x03(\x0b\x32+.shop.v1.BatchSetStockResponse.RefusedEntry\x1a.\n\x0cRefusedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x7f\n\x0fTransferRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x19\n\x11\x66rom_warehouse_id\x18\x02 \x01(\t\x12\x17\n\x0fto_warehouse_id\x18\x03 \x01(\t\x12\x10\n\x08quantity\x18\x04 \x01(\x03\x12\x12\n\nrequest_id\x18\x05 \x01(\t\"h\n\x0fSetQuotaRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63hannel\x18\x02 \x01(\t\x12\x12\n\x05units\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x12\n\nrequest_id\x18\x04 \x01(\tB\x08\n\x06_units\";\n\x16SetReorderPointRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\r\n\x05units\x18\x02 \x01(\x03\"_\n\x10ListStockRequest\x12\r\n\x05limit\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\x0c\x12\x12\n\nonly_short\x18\x03 \x01(\x08\x12\x14\n\x0comit_removed\x18\x04 \x01(\x08\"L\n\x11ListStockResponse\x12\x1e\n\x06stocks\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Stock\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\"@\n\x0f\x41llocateRequest\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12\x15\n\rwarehouse_ids\x18\x02 \x03(\t\"@\n\nAllocation\x12\x14\n\x0cwarehouse_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\"<\n\x10\x41llocateResponse\x12(\n\x0b\x61llocations\x18\x01 \x03(\x0b\x32\x13.shop.v1.Allocation\"\x81\x01\n\x0bReservation\x12\x16\n\x0ereservation_id\x18\x01 \x01(\t\x12(\n\x05state\x18\x02 \x01(\x0e\x32\x19.shop.v1.ReservationState\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x12\n\nexpires_ms\x18\x04 \x01(\x03*r\n\nStockLevel\x12\x1b\n\x17STOCK_LEVEL_UNSPECIFIED\x10\x00\x12\x18\n\x14STOCK_LEVEL_IN_STOCK\x10\x01\x12\x13\n\x0fSTOCK_LEVEL_LOW\x10\x02\x12\x18\n\x14STOCK_LEVEL_SOLD_OUT\x10\x03*\x92\x01\n\x10ReservationState\x12!\n\x1dRESERVATION_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16RESERVATION_STATE_HELD\x10\x01\x12\x1f\n\x1bRESERVATION_STATE_COMMITTED\x10\x02\x12\x1e\n\x1aRESERVATION_STATE_RELEASED\x10\x03\x32\x8b\x07\n\x10InventoryService\x12T\n\x0fGetAvailability\x12\x1f.shop.v1.GetAvailabilityRequest\x1a .shop.v1.GetAvailabilityResponse\x12\x38\n\x07Reserve\x12\x17.shop.v1.ReserveRequest\x1a\x14.shop.v1.Reservation\x12R\n\x12PrepareReservation\x12\x17.shop.v1.ReserveRequest\x1a#.shop.v1.PrepareReservationResponse\x12\x36\n\x06\x45xtend\x12\x16.shop.v1.ExtendRequest\x1a\x14.shop.v1.Reservation\x12\x36\n\x06\x43ommit\x12\x16.shop.v1.CommitRequest\x1a\x14.shop.v1.Reservation\x12\x38\n\x07Release\x12\x17.shop.v1.ReleaseRequest\x1a\x14.shop.v1.Reservation\x12\x32\n\x07Receive\x12\x17.shop.v1.ReceiveRequest\x1a\x0e.shop.v1.Stock\x12\x30\n\x06\x41\x64just\x12\x16.shop.v1.AdjustRequest\x1a\x0e.shop.v1.Stock\x12N\n\rBatchSetStock\x12\x1d.shop.v1.BatchSetStockRequest\x1a\x1e.shop.v1.BatchSetStockResponse\x12\x34\n\x08Transfer\x12\x18.shop.v1.TransferRequest\x1a\x0e.shop.v1.Stock\x12\x34\n\x08SetQuota\x12\x18.shop.v1.SetQuotaRequest\x1a\x0e.shop.v1.Stock\x12\x42\n\x0fSetReorderPoint\x12\x1f.shop.v1.SetReorderPointRequest\x1a\x0e.shop.v1.Stock\x12\x42\n\tListStock\x12\x19.shop.v1.ListStockRequest\x1a\x1a.shop.v1.ListStockResponse\x12?\n\x08\x41llocate\x12\x18.shop.v1.AllocateRequest\x1a\x19.shop.v1.AllocateResponseB&\n\x07shop.v1B\tInventoryZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,10 +41,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_BATCHSETSTOCKREQUEST_UNITSENTRY']._serialized_options = b'8\001'
   _globals['_BATCHSETSTOCKREQUEST_SOLDENTRY']._loaded_options = None
   _globals['_BATCHSETSTOCKREQUEST_SOLDENTRY']._serialized_options = b'8\001'
-  _globals['_STOCKLEVEL']._serialized_start=2388
-  _globals['_STOCKLEVEL']._serialized_end=2502
-  _globals['_RESERVATIONSTATE']._serialized_start=2505
-  _globals['_RESERVATIONSTATE']._serialized_end=2651
+  _globals['_BATCHSETSTOCKRESPONSE_REFUSEDENTRY']._loaded_options = None
+  _globals['_BATCHSETSTOCKRESPONSE_REFUSEDENTRY']._serialized_options = b'8\001'
+  _globals['_STOCKLEVEL']._serialized_start=2563
+  _globals['_STOCKLEVEL']._serialized_end=2677
+  _globals['_RESERVATIONSTATE']._serialized_start=2680
+  _globals['_RESERVATIONSTATE']._serialized_end=2826
   _globals['_GETAVAILABILITYREQUEST']._serialized_start=80
   _globals['_GETAVAILABILITYREQUEST']._serialized_end=142
   _globals['_GETAVAILABILITYRESPONSE']._serialized_start=144
@@ -72,31 +74,33 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ADJUSTREQUEST']._serialized_start=1096
   _globals['_ADJUSTREQUEST']._serialized_end=1309
   _globals['_BATCHSETSTOCKREQUEST']._serialized_start=1312
-  _globals['_BATCHSETSTOCKREQUEST']._serialized_end=1555
-  _globals['_BATCHSETSTOCKREQUEST_UNITSENTRY']._serialized_start=1466
-  _globals['_BATCHSETSTOCKREQUEST_UNITSENTRY']._serialized_end=1510
-  _globals['_BATCHSETSTOCKREQUEST_SOLDENTRY']._serialized_start=1512
-  _globals['_BATCHSETSTOCKREQUEST_SOLDENTRY']._serialized_end=1555
-  _globals['_BATCHSETSTOCKRESPONSE']._serialized_start=1557
-  _globals['_BATCHSETSTOCKRESPONSE']._serialized_end=1611
-  _globals['_TRANSFERREQUEST']._serialized_start=1613
-  _globals['_TRANSFERREQUEST']._serialized_end=1740
-  _globals['_SETQUOTAREQUEST']._serialized_start=1742
-  _globals['_SETQUOTAREQUEST']._serialized_end=1846
-  _globals['_SETREORDERPOINTREQUEST']._serialized_start=1848
-  _globals['_SETREORDERPOINTREQUEST']._serialized_end=1907
-  _globals['_LISTSTOCKREQUEST']._serialized_start=1909
-  _globals['_LISTSTOCKREQUEST']._serialized_end=1982
-  _globals['_LISTSTOCKRESPONSE']._serialized_start=1984
-  _globals['_LISTSTOCKRESPONSE']._serialized_end=2060
-  _globals['_ALLOCATEREQUEST']._serialized_start=2062
-  _globals['_ALLOCATEREQUEST']._serialized_end=2126
-  _globals['_ALLOCATION']._serialized_start=2128
-  _globals['_ALLOCATION']._serialized_end=2192
-  _globals['_ALLOCATERESPONSE']._serialized_start=2194
-  _globals['_ALLOCATERESPONSE']._serialized_end=2254
-  _globals['_RESERVATION']._serialized_start=2257
-  _globals['_RESERVATION']._serialized_end=2386
-  _globals['_INVENTORYSERVICE']._serialized_start=2654
-  _globals['_INVENTORYSERVICE']._serialized_end=3561
+  _globals['_BATCHSETSTOCKREQUEST']._serialized_end=1597
+  _globals['_BATCHSETSTOCKREQUEST_UNITSENTRY']._serialized_start=1508
+  _globals['_BATCHSETSTOCKREQUEST_UNITSENTRY']._serialized_end=1552
+  _globals['_BATCHSETSTOCKREQUEST_SOLDENTRY']._serialized_start=1554
+  _globals['_BATCHSETSTOCKREQUEST_SOLDENTRY']._serialized_end=1597
+  _globals['_BATCHSETSTOCKRESPONSE']._serialized_start=1600
+  _globals['_BATCHSETSTOCKRESPONSE']._serialized_end=1764
+  _globals['_BATCHSETSTOCKRESPONSE_REFUSEDENTRY']._serialized_start=1718
+  _globals['_BATCHSETSTOCKRESPONSE_REFUSEDENTRY']._serialized_end=1764
+  _globals['_TRANSFERREQUEST']._serialized_start=1766
+  _globals['_TRANSFERREQUEST']._serialized_end=1893
+  _globals['_SETQUOTAREQUEST']._serialized_start=1895
+  _globals['_SETQUOTAREQUEST']._serialized_end=1999
+  _globals['_SETREORDERPOINTREQUEST']._serialized_start=2001
+  _globals['_SETREORDERPOINTREQUEST']._serialized_end=2060
+  _globals['_LISTSTOCKREQUEST']._serialized_start=2062
+  _globals['_LISTSTOCKREQUEST']._serialized_end=2157
+  _globals['_LISTSTOCKRESPONSE']._serialized_start=2159
+  _globals['_LISTSTOCKRESPONSE']._serialized_end=2235
+  _globals['_ALLOCATEREQUEST']._serialized_start=2237
+  _globals['_ALLOCATEREQUEST']._serialized_end=2301
+  _globals['_ALLOCATION']._serialized_start=2303
+  _globals['_ALLOCATION']._serialized_end=2367
+  _globals['_ALLOCATERESPONSE']._serialized_start=2369
+  _globals['_ALLOCATERESPONSE']._serialized_end=2429
+  _globals['_RESERVATION']._serialized_start=2432
+  _globals['_RESERVATION']._serialized_end=2561
+  _globals['_INVENTORYSERVICE']._serialized_start=2829
+  _globals['_INVENTORYSERVICE']._serialized_end=3736
 # @@protoc_insertion_point(module_scope)

@@ -494,8 +494,16 @@ class BatchSetStockRequest(_message.Message):
     UNITS_FIELD_NUMBER: _builtins.int
     RESET_ID_FIELD_NUMBER: _builtins.int
     SOLD_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    SKIP_REFUSED_FIELD_NUMBER: _builtins.int
     reset_id: _builtins.str
     """Optional request id. Without it, products that have units or sales keep their stock."""
+    request_id: _builtins.str
+    """Optional, for a call without a reset_id. A repeat with the same id reports the same products
+    as stocked, and does not stock them again.
+    """
+    skip_refused: _builtins.bool
+    """List a product whose count cannot be set in `refused`, instead of failing the call."""
     @_builtins.property
     def units(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """0 to 1,000,000,000 by product id, for 1 to 500 products. They need not be in the catalog yet."""
@@ -510,10 +518,12 @@ class BatchSetStockRequest(_message.Message):
         units: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         reset_id: _builtins.str = ...,
         sold: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        request_id: _builtins.str = ...,
+        skip_refused: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["reset_id", b"reset_id", "sold", b"sold", "units", b"units"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "reset_id", b"reset_id", "skip_refused", b"skip_refused", "sold", b"sold", "units", b"units"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -523,20 +533,46 @@ Global___BatchSetStockRequest: _TypeAlias = BatchSetStockRequest  # noqa: Y015
 class BatchSetStockResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class RefusedEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     STOCKED_FIELD_NUMBER: _builtins.int
     KEPT_FIELD_NUMBER: _builtins.int
+    REFUSED_FIELD_NUMBER: _builtins.int
     stocked: _builtins.int
     kept: _builtins.int
     """Products whose stock differs, and was kept for lack of a reset_id."""
+    @_builtins.property
+    def refused(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The cause by product id."""
+
     def __init__(
         self,
         *,
         stocked: _builtins.int = ...,
         kept: _builtins.int = ...,
+        refused: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "stocked", b"stocked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "refused", b"refused", "stocked", b"stocked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -635,6 +671,7 @@ class ListStockRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     ONLY_SHORT_FIELD_NUMBER: _builtins.int
+    OMIT_REMOVED_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
     """1 to 200; 0 means 50."""
     page_token: _builtins.bytes
@@ -643,16 +680,19 @@ class ListStockRequest(_message.Message):
     """Omit products that are IN_STOCK. A page is short and has a successor only if half the
     deadline passes before it is full.
     """
+    omit_removed: _builtins.bool
+    """Omit the products that were removed from the catalog, from a few seconds after their removal."""
     def __init__(
         self,
         *,
         limit: _builtins.int = ...,
         page_token: _builtins.bytes = ...,
         only_short: _builtins.bool = ...,
+        omit_removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "only_short", b"only_short", "page_token", b"page_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "omit_removed", b"omit_removed", "only_short", b"only_short", "page_token", b"page_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -200,7 +200,7 @@ class InventoryServiceServicer(object):
 
     def ListStock(self, request, context):
         """Returns a page of stock records in unspecified order. The catalog's products that have never
-        had stock come last, as sold out, from a few seconds after their creation.
+        had stock are listed as sold out, from a few seconds after their creation until their removal.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

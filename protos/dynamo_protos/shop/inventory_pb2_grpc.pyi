@@ -75,7 +75,7 @@ class InventoryServiceStub:
     """Sets the on_hand at or below which the level is LOW."""
     ListStock: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.ListStockRequest, _inventory_pb2.ListStockResponse]
     """Returns a page of stock records in unspecified order. The catalog's products that have never
-    had stock come last, as sold out, from a few seconds after their creation.
+    had stock are listed as sold out, from a few seconds after their creation until their removal.
     """
     Allocate: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.AllocateRequest, _inventory_pb2.AllocateResponse]
     """Takes a committed reservation's units from as few warehouses as it can. The first result is
@@ -121,7 +121,7 @@ class InventoryServiceAsyncStub(InventoryServiceStub):
     """Sets the on_hand at or below which the level is LOW."""
     ListStock: _aio.UnaryUnaryMultiCallable[_inventory_pb2.ListStockRequest, _inventory_pb2.ListStockResponse]  # type: ignore[assignment]
     """Returns a page of stock records in unspecified order. The catalog's products that have never
-    had stock come last, as sold out, from a few seconds after their creation.
+    had stock are listed as sold out, from a few seconds after their creation until their removal.
     """
     Allocate: _aio.UnaryUnaryMultiCallable[_inventory_pb2.AllocateRequest, _inventory_pb2.AllocateResponse]  # type: ignore[assignment]
     """Takes a committed reservation's units from as few warehouses as it can. The first result is
@@ -242,7 +242,7 @@ class InventoryServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_inventory_pb2.ListStockResponse, _abc.Awaitable[_inventory_pb2.ListStockResponse]]:
         """Returns a page of stock records in unspecified order. The catalog's products that have never
-        had stock come last, as sold out, from a few seconds after their creation.
+        had stock are listed as sold out, from a few seconds after their creation until their removal.
         """
 
     @_abc_1.abstractmethod

@@ -30,16 +30,20 @@ class _SearchSortEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SearchSort
     SEARCH_SORT_UNSPECIFIED: _SearchSort.ValueType  # 0
     """By score."""
     SEARCH_SORT_PRICE_ASCENDING: _SearchSort.ValueType  # 1
+    """Both orders by price place a variant group by a variant in stock, if it has one."""
     SEARCH_SORT_PRICE_DESCENDING: _SearchSort.ValueType  # 2
     SEARCH_SORT_BEST_SELLING: _SearchSort.ValueType  # 3
+    """By the recent orders of a group's matching variants."""
 
 class SearchSort(_SearchSort, metaclass=_SearchSortEnumTypeWrapper): ...
 
 SEARCH_SORT_UNSPECIFIED: SearchSort.ValueType  # 0
 """By score."""
 SEARCH_SORT_PRICE_ASCENDING: SearchSort.ValueType  # 1
+"""Both orders by price place a variant group by a variant in stock, if it has one."""
 SEARCH_SORT_PRICE_DESCENDING: SearchSort.ValueType  # 2
 SEARCH_SORT_BEST_SELLING: SearchSort.ValueType  # 3
+"""By the recent orders of a group's matching variants."""
 Global___SearchSort: _TypeAlias = SearchSort  # noqa: Y015
 
 @_typing.final
@@ -59,13 +63,16 @@ class SearchRequest(_message.Message):
     MARKET_FIELD_NUMBER: _builtins.int
     ALL_FACET_VALUES_FIELD_NUMBER: _builtins.int
     OMIT_FACETS_FIELD_NUMBER: _builtins.int
+    EVERY_VARIANT_FIELD_NUMBER: _builtins.int
     query: _builtins.str
     """Plain words, up to 200 characters; there are no operators. Empty matches every product."""
     sort: Global___SearchSort.ValueType
     limit: _builtins.int
     """1 to 50; 0 means 24."""
     page_token: _builtins.str
-    """The next_page_token of the same request."""
+    """The next_page_token of the same request. Beyond the first 1,000 hits it may expire after ten
+    minutes without use (INVALID_ARGUMENT).
+    """
     user_id: _builtins.str
     """Optional. Ranks by this user's purchases."""
     market: _builtins.str
@@ -74,6 +81,8 @@ class SearchRequest(_message.Message):
     """List up to 1,000 values of each facet instead of 30."""
     omit_facets: _builtins.bool
     """Leave out the facets and `grouped_total`, which are most of the cost of a broad search."""
+    every_variant: _builtins.bool
+    """Return a hit for every matching variant, so that `total` counts the hits."""
     @_builtins.property
     def categories(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Values of one filter are alternatives; all filters must match. Use values as facets spell them."""
@@ -106,10 +115,11 @@ class SearchRequest(_message.Message):
         market: _builtins.str = ...,
         all_facet_values: _builtins.bool = ...,
         omit_facets: _builtins.bool = ...,
+        every_variant: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["max_price", b"max_price", "min_price", b"min_price"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_facet_values", b"all_facet_values", "attributes", b"attributes", "brands", b"brands", "categories", b"categories", "limit", b"limit", "market", b"market", "max_price", b"max_price", "min_price", b"min_price", "omit_facets", b"omit_facets", "page_token", b"page_token", "query", b"query", "sort", b"sort", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_facet_values", b"all_facet_values", "attributes", b"attributes", "brands", b"brands", "categories", b"categories", "every_variant", b"every_variant", "limit", b"limit", "market", b"market", "max_price", b"max_price", "min_price", b"min_price", "omit_facets", b"omit_facets", "page_token", b"page_token", "query", b"query", "sort", b"sort", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -128,6 +138,7 @@ class SearchResponse(_message.Message):
     CORRECTED_QUERY_FIELD_NUMBER: _builtins.int
     DEGRADED_FIELD_NUMBER: _builtins.int
     GROUPED_TOTAL_FIELD_NUMBER: _builtins.int
+    ESTIMATED_FIELD_NUMBER: _builtins.int
     total: _builtins.int
     """Matching products. Like facet counts, it includes every variant."""
     next_page_token: _builtins.str
@@ -137,12 +148,12 @@ class SearchResponse(_message.Message):
     degraded: _builtins.bool
     """Ranking signals were late, so only text relevance was used."""
     grouped_total: _builtins.int
-    """Like `total`, but a variant group counts once, as in `hits`. Above 1,000 matches it may be
-    estimated.
-    """
+    """Like `total`, but a variant group counts once, as in `hits`."""
+    estimated: _builtins.bool
+    """grouped_total comes from a sample, because over 50,000 products match."""
     @_builtins.property
     def hits(self) -> _containers.RepeatedCompositeFieldContainer[Global___SearchHit]:
-        """One per variant group."""
+        """One per variant group, unless the request has every_variant."""
 
     @_builtins.property
     def categories(self) -> _containers.RepeatedCompositeFieldContainer[Global___FacetCount]:
@@ -164,10 +175,11 @@ class SearchResponse(_message.Message):
         corrected_query: _builtins.str = ...,
         degraded: _builtins.bool = ...,
         grouped_total: _builtins.int = ...,
+        estimated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attributes", b"attributes", "brands", b"brands", "categories", b"categories", "corrected_query", b"corrected_query", "degraded", b"degraded", "grouped_total", b"grouped_total", "hits", b"hits", "next_page_token", b"next_page_token", "total", b"total"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attributes", b"attributes", "brands", b"brands", "categories", b"categories", "corrected_query", b"corrected_query", "degraded", b"degraded", "estimated", b"estimated", "grouped_total", b"grouped_total", "hits", b"hits", "next_page_token", b"next_page_token", "total", b"total"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -205,7 +217,7 @@ class SearchHit(_message.Message):
     score: _builtins.float
     """The sum of the factors."""
     sold_out: _builtins.bool
-    """By the latest stock event."""
+    """The shop has no units of its own, by the latest stock event. Sellers may still offer it."""
     @_builtins.property
     def product(self) -> _catalog_pb2.Product: ...
     @_builtins.property
@@ -242,20 +254,24 @@ class FacetCount(_message.Message):
     VALUE_FIELD_NUMBER: _builtins.int
     COUNT_FIELD_NUMBER: _builtins.int
     GROUPED_COUNT_FIELD_NUMBER: _builtins.int
+    ESTIMATED_FIELD_NUMBER: _builtins.int
     value: _builtins.str
     count: _builtins.int
     grouped_count: _builtins.int
-    """A variant group counts once. Estimated to about 1%, which shows only for hundreds of groups."""
+    """A variant group counts once."""
+    estimated: _builtins.bool
+    """grouped_count comes from a sample, because over 15,000 products were to be counted."""
     def __init__(
         self,
         *,
         value: _builtins.str = ...,
         count: _builtins.int = ...,
         grouped_count: _builtins.int = ...,
+        estimated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "grouped_count", b"grouped_count", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "estimated", b"estimated", "grouped_count", b"grouped_count", "value", b"value"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

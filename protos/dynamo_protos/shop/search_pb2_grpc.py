@@ -60,8 +60,7 @@ class SearchServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Search(self, request, context):
-        """Returns a page of the best 1,000 matches. UNAVAILABLE with reason INDEXING until the first index
-        is built.
+        """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

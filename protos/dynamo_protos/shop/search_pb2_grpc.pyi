@@ -32,9 +32,7 @@ class SearchServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> SearchServiceAsyncStub: ...
     Search: _grpc.UnaryUnaryMultiCallable[_search_pb2.SearchRequest, _search_pb2.SearchResponse]
-    """Returns a page of the best 1,000 matches. UNAVAILABLE with reason INDEXING until the first index
-    is built.
-    """
+    """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built."""
     Suggest: _grpc.UnaryUnaryMultiCallable[_search_pb2.SuggestRequest, _search_pb2.SuggestResponse]
     """Completes the last word of a query."""
     GetIndexStatus: _grpc.UnaryUnaryMultiCallable[_search_pb2.GetIndexStatusRequest, _search_pb2.IndexStatus]
@@ -46,9 +44,7 @@ class SearchServiceStub:
 class SearchServiceAsyncStub(SearchServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Search: _aio.UnaryUnaryMultiCallable[_search_pb2.SearchRequest, _search_pb2.SearchResponse]  # type: ignore[assignment]
-    """Returns a page of the best 1,000 matches. UNAVAILABLE with reason INDEXING until the first index
-    is built.
-    """
+    """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built."""
     Suggest: _aio.UnaryUnaryMultiCallable[_search_pb2.SuggestRequest, _search_pb2.SuggestResponse]  # type: ignore[assignment]
     """Completes the last word of a query."""
     GetIndexStatus: _aio.UnaryUnaryMultiCallable[_search_pb2.GetIndexStatusRequest, _search_pb2.IndexStatus]  # type: ignore[assignment]
@@ -63,9 +59,7 @@ class SearchServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _search_pb2.SearchRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_search_pb2.SearchResponse, _abc.Awaitable[_search_pb2.SearchResponse]]:
-        """Returns a page of the best 1,000 matches. UNAVAILABLE with reason INDEXING until the first index
-        is built.
-        """
+        """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built."""
 
     @_abc_1.abstractmethod
     def Suggest(

@@ -49,16 +49,27 @@ SHOP_CATALOG: tuple[Bound, ...] = (
         f"{_DETAILS_TEST}::test_the_feed_delivers_everything_in_bounded_responses",
     ),
     Bound(
-        "results of a search",
-        ("dynamo_shop.services.search.queries:RESULTS_MAX",),
-        "only the best matches and matching best sellers are ranked; counts include all matches",
+        "matches that a search ranks together",
+        (
+            "dynamo_shop.services.search.windows:WINDOW_MATCHES",
+            "dynamo_shop.services.search.signals:SELLERS_MAX",
+        ),
+        "later pages rank the next best; sales lift only the best sellers into the first window",
         "",
-        "unit/dynamo_shop/services/test_shop_search.py::test_a_best_seller_beyond_the_result_limit_is_ranked",
+        "unit/dynamo_shop/services/test_shop_search.py::test_a_best_seller_beyond_the_first_window_is_ranked",
+    ),
+    Bound(
+        "windows that one page of a search ranks",
+        ("dynamo_shop.services.search.servicer:PAGE_WINDOWS_MAX",),
+        "INVALID_ARGUMENT for a deep page whose ranking has expired; the storefront starts over",
+        "",
+        "unit/dynamo_shop/services/test_shop_search.py::test_a_deep_page_needs_its_ranking",
     ),
     Bound(
         "cached searches, rankings and purchase histories",
         (
             "dynamo_shop.services.search.servicer:CACHED_SEARCHES_MAX",
+            "dynamo_shop.services.search.servicer:CACHED_LONG_RANKINGS_MAX",
             "dynamo_shop.services.search.signals:HISTORIES_MAX",
         ),
         "the least recently used is evicted; its next page continues after the last product shown",
@@ -87,6 +98,7 @@ SHOP_CATALOG: tuple[Bound, ...] = (
 SHOP_CATALOG_OTHER_LIMITS: dict[str, str] = {
     "dynamo_shop.services.session.cache:CACHED_ITEMS_MAX": "cache size",
     "dynamo_shop.services.catalog.schedules:CHANGES_MAX": "argument validation",
+    "dynamo_shop.services.catalog.import_records:RECORD_BYTES_MAX": "argument validation",
     "dynamo_shop.tools.importer.images:REDIRECTS_MAX": "input validation",
     "dynamo_shop.tools.importer.limits:ROWS_MAX": "input validation",
     "dynamo_shop.tools.importer.limits:CHARS_MAX": "input validation",

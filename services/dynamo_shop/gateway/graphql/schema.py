@@ -111,13 +111,17 @@ class SearchHit:
 @strawberry.type
 class Facet:
     value: str
-    count: int
+    count: int = strawberry.field(description="Includes every variant.")
+    grouped_count: int = strawberry.field(description="A variant group counts once.")
+    estimated: bool = strawberry.field(description="groupedCount comes from a sample.")
 
 
 @strawberry.type
 class SearchPage:
-    hits: list[SearchHit]
-    total: int
+    hits: list[SearchHit] = strawberry.field(description="One per variant group.")
+    total: int = strawberry.field(description="Includes every variant.")
+    grouped_total: int = strawberry.field(description="The hits of all pages.")
+    estimated: bool = strawberry.field(description="groupedTotal comes from a sample.")
     categories: list[Facet]
     corrected_query: str
     next_page_token: str

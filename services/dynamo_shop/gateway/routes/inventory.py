@@ -10,7 +10,7 @@ ROUTES = (
         "inventory.ListStock",
         "administer",
         "List the stock of all products.",
-        accept=("limit", "page_token", "only_short"),
+        accept=("limit", "page_token", "only_short", "omit_removed"),
     ),
     Route(
         "GET /api/admin/availability",

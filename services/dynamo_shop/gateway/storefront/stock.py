@@ -1,7 +1,7 @@
 """Which tiles are sold out, and which variants can stand in for them.
 
-Search learns of stock only from events, and a product that was never stocked has none. Tiles
-therefore ask the inventory, and all pages of a process share the answers for a few seconds.
+Search knows nothing of holds, quotas and sellers' offers. Tiles therefore ask the inventory, and
+all pages of a process share the answers for a few seconds.
 """
 
 from collections.abc import Sequence

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from dynamo_protos.shop import catalog_pb2, common_pb2, pricing_pb2, recommendation_pb2
+from dynamo_shop.domain.products.groups import drop_variants, group_key_of
 from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
 from dynamo_shop.gateway.storefront.stock import find_sold_out
 from dynamo_shop.gateway.storefront.view import View
@@ -42,19 +43,6 @@ async def load_pictures(view: View, lines: Iterable[Any]) -> None:
     ids = list(dict.fromkeys(line.product_id for line in lines))
     products = await view.optional(fetch_products(view, ids))
     view.products = {each.product_id: each for each in products or ()}
-
-
-def group_key_of(product: catalog_pb2.Product) -> tuple[str, str]:
-    """Return what the variants of a product have in common."""
-    return (product.group_id, "") if product.group_id else ("", product.product_id)
-
-
-def drop_variants(products: Iterable[catalog_pb2.Product]) -> list[catalog_pb2.Product]:
-    """Keep the first product of each variant group."""
-    firsts: dict[tuple[str, str], catalog_pb2.Product] = {}
-    for product in products:
-        firsts.setdefault(group_key_of(product), product)
-    return list(firsts.values())
 
 
 async def build_tiles(

@@ -1,15 +1,16 @@
 """Set the stock of many products at once, for imports.
 
 A product's first record needs neither a timer nor an event: it is indexed before it is written, and
-consumers take a product without events to be available.
+consumers take a product without events to be available. One that enters the catalog without a
+record gets an empty one, with an event (indexer.py).
 """
 
 from collections import Counter
-from collections.abc import Mapping
 from functools import partial
 
 from dynamo_client import Conflict, DynamoError
-from dynamo_shop.domain.errors import FailedPrecondition
+from dynamo_protos.shop.inventory_pb2 import BatchSetStockRequest, BatchSetStockResponse
+from dynamo_shop.domain.errors import FailedPrecondition, LimitExceeded
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.inventory.levels import LevelEvents
@@ -22,6 +23,8 @@ from dynamo_shop.store.batches import read_strong_batch
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
+_SEVERAL_WAREHOUSES = "its units are in several warehouses; adjust the one that has fewer"
+
 
 class StockCounts:
     def __init__(self, host: ServiceHost, reservations: Reservations, levels: LevelEvents) -> None:
@@ -29,29 +32,40 @@ class StockCounts:
         self._reservations, self._levels, self._wall_ms = reservations, levels, host.wall_ms
 
     async def set_all(
-        self, units: Mapping[str, int], sold: Mapping[str, int], reset_id: str, deadline: Deadline
-    ) -> Counter[str]:
-        """Count the products that were `stocked` and `kept`. Raises ShopError or DynamoError.
-
-        Without a `reset_id`, only products that have neither units nor sales are stocked.
-        `sold` has the sales at the time of the count; later ones are subtracted from `units`.
-        """
-        outcomes, now_ms = dict[str, str](), self._wall_ms()
+        self, request: BatchSetStockRequest, deadline: Deadline
+    ) -> BatchSetStockResponse:
+        """Apply a valid request. Raises ShopError or DynamoError."""
+        units, sold, reset_id = dict(request.units), dict(request.sold), request.reset_id
+        request_id = reset_id or request.request_id
+        outcomes, refused, now_ms = dict[str, str](), dict[str, str](), self._wall_ms()
 
         def apply(id: str, stock: Stock) -> Stock:
             outcomes.pop(id, None)
+            refused.pop(id, None)
+            if request_id in stock.changes:
+                outcomes[id] = "stocked"
+                return stock
             unsold = units[id] - max(0, stock.shipped - sold.get(id, stock.shipped))
             if not (difference := max(unsold, stock.held(now_ms)) - stock.on_hand):
                 return stock
             if not reset_id and (stock.on_hand or stock.shipped):
                 outcomes[id] = "kept"
                 return stock
-            outcomes[id] = "stocked"
+            change_id = request_id or f"import-{now_ms}-{len(stock.changes)}"
+            # A count does not say where the units are, unless they are all in one warehouse.
+            shares = dict.fromkeys(stock.warehouses, difference)
             try:
-                return stock.apply_change(difference, reset_id or f"import-{units[id]}", now_ms)
-            except FailedPrecondition as error:
-                problem = f"cannot set the stock of {id!r} to {units[id]:,}: {error}"
-                raise FailedPrecondition(error.reason, problem) from None
+                stock = stock.apply_change(
+                    difference, change_id, now_ms, shares if len(shares) == 1 else None
+                )
+                outcomes[id] = "stocked"
+            except (FailedPrecondition, LimitExceeded) as error:
+                cause = _SEVERAL_WAREHOUSES if error.reason == "OUT_OF_STOCK" else error
+                refused[id] = f"cannot set the stock of {id!r} to {units[id]:,}: {cause}"
+                if not request.skip_refused:
+                    error.args = (refused[id],)
+                    raise
+            return stock
 
         async def retry(id: str) -> None:
             await self._reservations.change_stock(id, partial(apply, id), deadline)
@@ -78,6 +92,7 @@ class StockCounts:
                     elif isinstance(result, DynamoError):
                         raise result
                 await for_each(conflicts, retry, STOCK_CONCURRENCY)
-                recorded = [id for id, item in items.items() if item.found or units[id]]
-                await self._index.set_unstocked(dict.fromkeys(recorded, False), deadline)
-        return Counter(outcomes.values())
+        counts = Counter(outcomes.values())
+        return BatchSetStockResponse(
+            stocked=counts["stocked"], kept=counts["kept"], refused=refused
+        )

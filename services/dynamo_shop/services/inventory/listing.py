@@ -1,6 +1,7 @@
-"""List the stock records, and then the catalog's products that have never had stock.
+"""List the stock of the catalog's products, and of other ids that have had some.
 
-`list_indexed` reads only what it returns. `list_stock` scans, and serves until the index is built.
+`list_indexed` reads little more than it returns. `list_stock` serves until the index is built: it
+scans the records, and then the catalog for the products that have none yet.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ from dynamo_shop.domain.errors import InvalidPageToken, PeerFailed
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.services.inventory.logic import Level, Stock
 from dynamo_shop.services.inventory.records import stock_from_value
-from dynamo_shop.services.inventory.shortages import SHORT, UNSTOCKED, ShortageIndex
+from dynamo_shop.services.inventory.shortages import SHORT, ShortageIndex
 from dynamo_shop.store.paging import scan_matching, scan_page
 from dynamo_shop.util.concurrency import split_batches
 from dynamo_shop.util.deadline import Deadline
@@ -21,14 +22,14 @@ from dynamo_shop.util.deadline import Deadline
 _IN_CATALOG = b"catalog/"
 """Precedes the catalog's page token."""
 _CATALOG_PAGE = 100
-_IN_INDEX = b"index/"
-"""Precedes the kind of entries, a slash and the last id."""
+_IN_INDEX = b"index/short/"
+"""Precedes the last id."""
 
 
 def needs_scan(request: ListStockRequest) -> bool:
     """Return whether the request continues a listing that began without the index."""
     token = request.page_token
-    is_scan = bool(token) and not token.startswith(_IN_INDEX)
+    is_scan = bool(token) and not token.startswith(b"index/")
     return token.startswith(_IN_CATALOG) or (is_scan and request.only_short)
 
 
@@ -40,33 +41,47 @@ async def list_indexed(
     limit: int,
     deadline: Deadline,
 ) -> tuple[dict[str, Stock], bytes]:
-    """Return a full page, or the last one. `pending` products are checked besides the index's.
+    """Return a page and the next token. `pending` products are checked besides the index's.
 
-    Raises InvalidArgument or DynamoError.
+    A page is short only if it is the last, or half the time is up. Raises InvalidArgument or
+    DynamoError.
     """
-    token, found, first, after = request.page_token, dict[str, Stock](), SHORT, ""
-    if token.startswith(_IN_INDEX):
-        first, _, after = token.removeprefix(_IN_INDEX).decode(errors="replace").partition("/")
-        if first not in (SHORT, UNSTOCKED):
-            raise InvalidPageToken()
-    elif not request.only_short:
-        entries, token = await scan_page(table, limit, token, deadline.left_ms())
-        found, first = {e.key.decode(): stock_from_value(e.value) for e in entries}, UNSTOCKED
-        if token:
-            return found, token
-    for kind in dict.fromkeys((first, UNSTOCKED)):
-        async for ids in index.list_ids(kind, after, pending if kind == SHORT else (), deadline):
-            for part in split_batches(ids, limit + 1):
-                stocks = await index.read_stocks(part, deadline)
-                for id in part:
-                    stock = stocks.get(id, Stock())
-                    if (id in stocks) == (kind == SHORT) and stock.level is not Level.IN_STOCK:
-                        if len(found) == limit:
-                            return found, _IN_INDEX + f"{kind}/{after}".encode()
-                        found[id] = stock
-                    after = id
-        after = ""
+    token, found, spare_ms = request.page_token, dict[str, Stock](), deadline.left_ms() / 2
+    if token.startswith(b"index/") and not (request.only_short and token.startswith(_IN_INDEX)):
+        raise InvalidPageToken()
+    if not request.only_short:
+        while True:
+            entries, token = await scan_page(table, limit - len(found), token, deadline.left_ms())
+            stocks = {entry.key.decode(): stock_from_value(entry.value) for entry in entries}
+            found |= await drop_removed(index, stocks, request, deadline)
+            if not token or len(found) == limit or deadline.is_over(spare_ms):
+                return found, token
+    after = token.removeprefix(_IN_INDEX).decode(errors="replace")
+    async for ids in index.list_ids(SHORT, after, pending, deadline):
+        removed = await index.select_removed(ids, deadline)
+        wanted = [id for id in ids if not (request.omit_removed and id in removed)]
+        for part in split_batches(wanted, limit + 1):
+            stocks = await index.read_stocks(part, deadline)
+            for id in part:
+                stock = stocks.get(id)
+                is_short = stock is not None and stock.level is not Level.IN_STOCK
+                if is_short and not (id in removed and stock == Stock()):
+                    if len(found) == limit:
+                        return found, _IN_INDEX + after.encode()
+                    found[id] = stocks[id]
+                after = id
+            if deadline.is_over(spare_ms):
+                return found, _IN_INDEX + after.encode()
     return found, b""
+
+
+async def drop_removed(
+    index: ShortageIndex, stocks: dict[str, Stock], request: ListStockRequest, deadline: Deadline
+) -> dict[str, Stock]:
+    """Drop the removed products that never had stock, or on request all removed ones."""
+    doubtful = [id for id, stock in stocks.items() if request.omit_removed or stock == Stock()]
+    removed = await index.select_removed(doubtful, deadline)
+    return {id: stock for id, stock in stocks.items() if id not in removed}
 
 
 async def list_stock(

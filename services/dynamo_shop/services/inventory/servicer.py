@@ -15,7 +15,12 @@ from dynamo_shop.services.inventory.allocations import NOT_COMMITTED
 from dynamo_shop.services.inventory.counts import StockCounts
 from dynamo_shop.services.inventory.indexer import ShortageIndexer
 from dynamo_shop.services.inventory.levels import LevelEvents, render_stock
-from dynamo_shop.services.inventory.listing import list_indexed, list_stock, needs_scan
+from dynamo_shop.services.inventory.listing import (
+    drop_removed,
+    list_indexed,
+    list_stock,
+    needs_scan,
+)
 from dynamo_shop.services.inventory.logic import (
     TTL_MS_MIN,
     WAREHOUSES_MAX,
@@ -58,7 +63,7 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         self._levels = LevelEvents(host, self._stocks)
         self._reservations = Reservations(host, self._levels)
         self._counts = StockCounts(host, self._reservations, self._levels)
-        self._index, self._indexer = ShortageIndex(host.tables), ShortageIndexer(host)
+        self._index, self._indexer = ShortageIndex(host.tables), ShortageIndexer(host, self._levels)
         self._keys = host.tables.strong(KEYS.name)
 
     @read_rpc
@@ -85,9 +90,11 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         deadline, pending = Deadline(timeout_ms), self._levels.list_pending()
         if needs_scan(request) or not await self._indexer.is_complete(deadline):
             listing = list_stock(self._stocks, self._peers, request, limit, deadline.left_ms())
+            found, token = await listing
+            found = await drop_removed(self._index, found, request, deadline)
         else:
             listing = list_indexed(self._stocks, self._index, pending, request, limit, deadline)
-        found, token = await listing
+            found, token = await listing
         stocks = [render_stock(id, stock, now_ms) for id, stock in found.items()]
         return inventory_pb2.ListStockResponse(stocks=stocks, next_page_token=token)
 
@@ -173,7 +180,9 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
     async def BatchSetStock(
         self, request: inventory_pb2.BatchSetStockRequest, timeout_ms: float
     ) -> inventory_pb2.BatchSetStockResponse:
-        units, reset_id = dict(request.units), _parse_optional_id("reset_id", request.reset_id)
+        units = request.units
+        _parse_optional_id("reset_id", request.reset_id)
+        _parse_optional_id("request_id", request.request_id)
         if not 1 <= len(units) <= SET_BATCH_MAX:
             raise LimitExceeded(
                 f"pass the units of 1 to {SET_BATCH_MAX} products, got {len(units)}"
@@ -181,13 +190,11 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         for product_id, count in units.items():
             check_id("units", product_id)
             check_quantity("units", count, 0)
-        sold = dict(request.sold)
-        for product_id, count in sold.items():
+        for product_id, count in request.sold.items():
             if product_id not in units or count < 0:
                 problem = f"{product_id[:64]!r} needs an entry in units, and 0 or more sales"
                 raise InvalidArgument("sold", problem)
-        counts = await self._counts.set_all(units, sold, reset_id, Deadline(timeout_ms))
-        return inventory_pb2.BatchSetStockResponse(stocked=counts["stocked"], kept=counts["kept"])
+        return await self._counts.set_all(request, Deadline(timeout_ms))
 
     @write_rpc
     async def Transfer(

@@ -1,11 +1,11 @@
-"""The index of the products that are low, sold out or without a stock record (decision 134).
+"""The index of the products that are low or sold out, and of the removed ones (decision 134).
 
-    shop_stock_index   short/BUCKET      -> ids whose record may be low or sold out
-                       unstocked/BUCKET  -> ids of the catalog that may have no record
+    shop_stock_index   short/BUCKET    -> ids whose record may be low or sold out
+                       removed/BUCKET  -> ids that were removed from the catalog
 
-Invariant: an id leaves a bucket only by a compare-and-set on a version that was read before its
-stock, and a change of level is followed by a write of the bucket. So a removal that saw older stock
-fails. An entry only nominates its product; readers check the record.
+Invariant: an id leaves a short bucket only by a compare-and-set on a version that was read before
+its stock, and a change of level is followed by a write of the bucket. So a removal that saw older
+stock fails. An entry only nominates its product; readers check the record.
 
 The buckets are fixed and never deleted. With a row per product, a page would have to skip the
 tombstones of everything that was restocked in the last day.
@@ -27,7 +27,7 @@ from dynamo_shop.util.deadline import Deadline
 INDEX = TableSpec("shop_stock_index", "strong")
 BUCKETS = 1024
 """Of each kind. It is part of the stored format."""
-SHORT, UNSTOCKED = "short", "unstocked"
+SHORT, REMOVED = "short", "removed"
 _BUCKETS_PER_READ = 64
 
 
@@ -56,16 +56,18 @@ class ShortageIndex:
         while ids:
             buckets = await self._read_buckets(SHORT, ids, deadline)
             stocks = await self.read_stocks(ids, deadline)
-            await self.set_unstocked(dict.fromkeys(stocks, False), deadline)
             wanted = {id: stock.level is not Level.IN_STOCK for id, stock in stocks.items()}
             ids = await self._write(SHORT, buckets, wanted, deadline, is_changed)
 
-    async def set_unstocked(self, wanted: Mapping[str, bool], deadline: Deadline) -> None:
-        """Add or remove products without a record. Records are never deleted, so none returns."""
+    async def set_removed(self, wanted: Mapping[str, bool], deadline: Deadline) -> None:
         while wanted:
-            buckets = await self._read_buckets(UNSTOCKED, wanted, deadline)
-            failed = await self._write(UNSTOCKED, buckets, wanted, deadline)
+            buckets = await self._read_buckets(REMOVED, wanted, deadline)
+            failed = await self._write(REMOVED, buckets, wanted, deadline)
             wanted = {id: wanted[id] for id in failed}
+
+    async def select_removed(self, ids: Collection[str], deadline: Deadline) -> set[str]:
+        buckets = await self._read_buckets(REMOVED, ids, deadline)
+        return {id for id in ids if f" {id} " in (buckets[_build_key(REMOVED, id)].get() or "")}
 
     async def list_ids(
         self, kind: str, after: str, extra: Collection[str], deadline: Deadline

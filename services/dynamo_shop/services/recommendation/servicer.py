@@ -24,6 +24,7 @@ from dynamo_protos.shop.recommendation_pb2 import ModelVersions, Recommendations
 from dynamo_shop.domain.errors import Indeterminate, InvalidArgument, LimitExceeded, PeerFailed
 from dynamo_shop.domain.experiments import METHOD_EXPERIMENT, METHODS
 from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.products.groups import drop_variants
 from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.settings import Feature
@@ -167,7 +168,7 @@ class RecommendationService(recommendation_pb2_grpc.RecommendationServiceService
         version = (await self._models.get_active(deadline)).version
         best = rank(ITEM, await self._get_neighbors(version, inputs, deadline), (), excluded)
         products = await self._load_on_sale(best[: 2 * limit], deadline)
-        if len(products) < limit:
+        if len(_select(products, excluded, limit)) < limit:
             products += await self._rank_featured(inputs, deadline)
         return Recommendations(products=_select(products, excluded, limit))
 
@@ -188,7 +189,7 @@ class RecommendationService(recommendation_pb2_grpc.RecommendationServiceService
         )
         products = await self._load_on_sale(best[: 2 * limit], deadline)
         method = method if products else TOP_SELLERS
-        if len(products) < limit:
+        if len(_select(products, excluded, limit)) < limit:
             products += await self._get_top_sellers(deadline)
         products = _select(products, excluded, limit)
         return Recommendations(products=products, method=method, model_version=version)
@@ -257,8 +258,7 @@ def _parse_inputs(product_ids: Sequence[str]) -> list[str]:
 
 
 def _select(products: Sequence[Product], excluded: Collection[str], limit: int) -> list[Product]:
-    distinct = {each.product_id: each for each in products if each.product_id not in excluded}
-    return list(distinct.values())[:limit]
+    return drop_variants(each for each in products if each.product_id not in excluded)[:limit]
 
 
 SERVICE = Service(

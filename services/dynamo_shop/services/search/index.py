@@ -3,18 +3,20 @@
 Invariant: the cursor is saved after the commit that it describes, so a crash only repeats changes.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Set
 from pathlib import Path
 
 import tantivy
 
 from dynamo_protos.shop import catalog_pb2
+from dynamo_shop.domain.money import from_message
+from dynamo_shop.services.search.prices import scale_price
 from dynamo_shop.services.search.queries import IndexReader
 from dynamo_shop.services.search.schema import ANALYZERS, build_document, build_schema, hash_key
 
 WRITER_BYTES = 32_000_000
 """Raising it makes fewer segments while building the index."""
-_LAYOUT = "v2"
+_LAYOUT = "v3"
 """Names the subdirectory. A new schema needs a new name, and is then built from the catalog."""
 
 
@@ -35,6 +37,7 @@ class ProductIndex:
         self._is_cleared = False
         self._changed: set[int] = set()
         """The keys written since the last commit, unless the index was cleared."""
+        self._has_new_marks = False
         self.reader = IndexReader(self._index.schema, self._index.searcher())
         """The latest commit. It is replaced, never modified."""
 
@@ -47,9 +50,9 @@ class ProductIndex:
         self._writer.delete_documents_by_query(tantivy.Query.all_query())
         self._is_cleared = True
 
-    def apply(self, changes: Iterable[tuple[catalog_pb2.Product, float]]) -> None:
-        """Add, replace or remove products, given with their comparable prices."""
-        for product, price in changes:
+    def apply(self, products: Iterable[catalog_pb2.Product], sold_out: Set[int]) -> None:
+        """Add, replace or remove products. `sold_out` has keys."""
+        for product in products:
             key = hash_key(product.product_id)
             may_exist = self._is_cleared or key in self._changed
             if not may_exist:  # the feed repeats changes, and a commit empties the caches
@@ -61,16 +64,30 @@ class ProductIndex:
             if may_exist:
                 self._writer.delete_documents_by_term("key", key)
             if not product.removed:
-                self._writer.add_document(build_document(product, price))
+                self._add(product, key in sold_out)
+
+    def mark(self, is_sold_out: Mapping[int, bool]) -> None:
+        """Mark products as sold out or not, by key. Nothing may be uncommitted."""
+        for key, is_wanted in is_sold_out.items():
+            if product := self.reader.find_product(key, is_sold_out=not is_wanted):
+                self._writer.delete_documents_by_term("key", key)
+                self._add(product, is_wanted)
+                self._has_new_marks = True
 
     def commit(self, cursor: bytes) -> None:
         """Publish the applied changes to a new `reader`, all at once."""
-        if self._is_cleared or self._changed:
+        has_new_products = self._is_cleared or self._changed
+        if has_new_products or self._has_new_marks:
             self._writer.commit()
             self._index.reload()
-            self.reader = IndexReader(self._index.schema, self._index.searcher())
-            self._is_cleared, self._changed = False, set()
+            same_products = None if has_new_products else self.reader
+            self.reader = IndexReader(self._index.schema, self._index.searcher(), same_products)
+            self._is_cleared, self._changed, self._has_new_marks = False, set(), False
         if self._cursor_file:
             temporary = self._cursor_file.with_suffix(".new")
             temporary.write_bytes(cursor)
             temporary.replace(self._cursor_file)
+
+    def _add(self, product: catalog_pb2.Product, is_sold_out: bool) -> None:
+        price = scale_price(from_message("price", product.price))
+        self._writer.add_document(build_document(product, price, is_sold_out))

@@ -1,7 +1,7 @@
 """Keep the index equal to the catalog by following its change feed.
 
 When the feed starts over, the index is cleared and refilled in one commit, so searches see the old
-index until the new one is complete.
+index until the new one is complete. Between the feed's commits, sold-out products are marked.
 """
 
 import asyncio
@@ -13,13 +13,12 @@ import structlog
 
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, search_pb2
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.domain.money import from_message
 from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.services.search.index import ProductIndex
-from dynamo_shop.services.search.prices import scale_price
 from dynamo_shop.services.search.queries import IndexReader
+from dynamo_shop.services.search.signals import SoldOutKeys
 from dynamo_shop.util.deadline import Deadline
 
 WAIT_MS, TIMEOUT_MS = 20_000, 45_000
@@ -27,13 +26,18 @@ COMMIT_INTERVAL_S = 0.5
 """Raising it delays changes; lowering it costs more commits and empties the hit cache sooner."""
 BULK_INTERVAL_S, BULK_PRODUCTS = 2.0, 200
 """The interval after a commit of this many changes, as during an import."""
+STOCK_INTERVAL_S = 0.5
+"""Like COMMIT_INTERVAL_S, for products that sell out or return."""
 RETRY_DELAY_S = 1.0
 
 
 class Indexer:
-    def __init__(self, peers: Peers, directory: Path | None) -> None:
+    def __init__(self, peers: Peers, directory: Path | None, sold_out: SoldOutKeys) -> None:
         self._catalog = peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
-        self._directory = directory
+        self._directory, self._sold_out = directory, sold_out
+        self._writing = asyncio.Lock()
+        self._is_committed = False
+        """Whether the index is complete and has no uncommitted products."""
         self._index: ProductIndex | None = None
         self._cursor = b""
         self._poll: asyncio.Future[catalog_pb2.ListChangesResponse] | None = None
@@ -55,6 +59,7 @@ class Indexer:
             self._cursor = self._index.load_cursor()
             if self._cursor:
                 self.reader, self._is_building = self._index.reader, False
+                self._is_committed = True
         while True:
             try:
                 if response := await self._fetch_changes():
@@ -64,6 +69,22 @@ class Indexer:
                     self._cursor = b""
                 structlog.get_logger().info("cannot read the catalog's changes", error=str(error))
                 await asyncio.sleep(RETRY_DELAY_S)
+
+    async def follow_stock(self) -> None:
+        """Keep the index's marks equal to the sold-out keys, until cancelled."""
+        is_first = True
+        while True:
+            await self._sold_out.wait_for_changes()
+            async with self._writing:
+                if (index := self._index) and self._is_committed:
+                    keys, sold_out = self._sold_out.take_changes(), self._sold_out.keys
+                    if is_first:  # the index is older than the signals
+                        keys |= await asyncio.to_thread(index.reader.list_sold_out) ^ sold_out
+                        is_first = False
+                    await asyncio.to_thread(index.mark, {key: key in sold_out for key in keys})
+                    await asyncio.to_thread(index.commit, self._cursor)
+                    self.reader = index.reader
+            await asyncio.sleep(STOCK_INTERVAL_S)
 
     async def describe(self, verify: bool, deadline: Deadline) -> search_pb2.IndexStatus:
         status = search_pb2.IndexStatus(building=self._is_building or self._is_rebuild_requested)
@@ -104,23 +125,25 @@ class Indexer:
 
     async def _apply(self, index: ProductIndex, response: catalog_pb2.ListChangesResponse) -> None:
         changes = [
-            (product, 0.0 if product.removed else scale_price(from_message("price", product.price)))
-            for product in map(_remove_if_not_for_sale, response.products)
+            _remove_if_not_for_sale(product)
+            for product in response.products
             if not is_offer(product.product_id)
         ]
-        if response.restarted:
-            self._is_building = True
-            await asyncio.to_thread(index.clear)
-        await asyncio.to_thread(index.apply, changes)
-        self._cursor = response.cursor
-        self._uncommitted += 0 if self._is_building else len(changes)
-        self._is_behind |= response.behind
-        if response.backfilling:
-            return
-        await asyncio.to_thread(index.commit, response.cursor)
-        if not (is_bulk := self._uncommitted >= BULK_PRODUCTS):
-            await asyncio.to_thread(index.reader.prepare_counts)
-        self.reader, self._is_building = index.reader, False
+        async with self._writing:
+            self._is_committed = False
+            if response.restarted:
+                self._is_building = True
+                await asyncio.to_thread(index.clear)
+            await asyncio.to_thread(index.apply, changes, self._sold_out.keys)
+            self._cursor = response.cursor
+            self._uncommitted += 0 if self._is_building else len(changes)
+            self._is_behind |= response.behind
+            if response.backfilling:
+                return
+            await asyncio.to_thread(index.commit, response.cursor)
+            if not (is_bulk := self._uncommitted >= BULK_PRODUCTS):
+                await asyncio.to_thread(index.reader.prepare_counts)
+            self.reader, self._is_building, self._is_committed = index.reader, False, True
         if not self._is_behind:
             await asyncio.sleep(BULK_INTERVAL_S if is_bulk else COMMIT_INTERVAL_S)
         self._uncommitted, self._is_behind = 0, False

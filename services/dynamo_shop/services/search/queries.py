@@ -3,36 +3,36 @@
 Queries are built from analyzed words. A user's text never reaches tantivy's query parser.
 """
 
-from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from difflib import SequenceMatcher
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import tantivy
 from tantivy import Occur, Query
 
 from dynamo_protos.shop import catalog_pb2, search_pb2
 from dynamo_shop.domain.products.results import ALL_FACET_VALUES, FACET_VALUES
-from dynamo_shop.services.search.facets import FacetCounter, FacetCounts, match_any, require
+from dynamo_shop.services.search.facets import (
+    FacetCounter,
+    FacetCounts,
+    GroupCount,
+    match_any,
+    require,
+)
 from dynamo_shop.services.search.ranking import Candidates
 from dynamo_shop.services.search.schema import (
     ANALYZERS,
     BOOSTS,
     FACETS,
-    KEYS,
     collect_texts,
     hash_key,
     split_words,
 )
+from dynamo_shop.services.search.windows import WindowFinder
 
-RESULTS_MAX = 1_000
-"""Matches that are ranked and can be paged through. Raising it slows every search."""
 SUGGESTIONS = 8
 _CORRECTION_SAMPLE = 20
-_PRICE_ORDERS = {
-    search_pb2.SEARCH_SORT_PRICE_ASCENDING: tantivy.Order.Asc,
-    search_pb2.SEARCH_SORT_PRICE_DESCENDING: tantivy.Order.Desc,
-}
+_COMMON_WORD_PRODUCTS = 1_000
 
 
 class PriceRange(NamedTuple):
@@ -55,11 +55,12 @@ class Criteria(NamedTuple):
     market: str
     sort: search_pb2.SearchSort.ValueType
     all_facet_values: bool = False
+    every_variant: bool = False
 
 
 class Matches(NamedTuple):
     candidates: Candidates
-    """A best seller may occur twice."""
+    """The first window. A best seller may occur twice."""
     summary: search_pb2.SearchResponse
     """The total, the facets and the corrected query."""
 
@@ -71,8 +72,23 @@ class _Group(NamedTuple):
     prefix: str
 
 
+class _CatalogCounts:
+    """The counts of all products, once they are known. Every category's page shows them."""
+
+    def __init__(self) -> None:
+        self.total: GroupCount | None = None
+        self.facets: dict[int, FacetCounts] = {}
+        """By the number of values."""
+
+
 class IndexReader:
-    def __init__(self, schema: tantivy.Schema, searcher: tantivy.Searcher) -> None:
+    def __init__(
+        self,
+        schema: tantivy.Schema,
+        searcher: tantivy.Searcher,
+        same_products: "IndexReader | None" = None,
+    ) -> None:
+        """`same_products` is an earlier commit that differs only in what is sold out."""
         self._schema, self._searcher = schema, searcher
         terms = searcher.terms_with_prefix("currency", "", Query.all_query())
         self.currency_codes = sorted(term for term, count in terms if count)
@@ -80,8 +96,9 @@ class IndexReader:
         stored = searcher.terms_with_prefix("currency", "")
         self._deleted = sum(searcher.doc_freq("currency", code) for code, _ in stored) - len(self)
         """The replaced and removed documents that term frequencies still include."""
-        self._catalog_counts: dict[int, FacetCounts] = {}
-        """Those of all products, by the number of values. Every category's page shows them."""
+        self._catalog: _CatalogCounts = (
+            same_products._catalog if same_products else _CatalogCounts()
+        )
 
     def __len__(self) -> int:
         return self._searcher.num_docs
@@ -90,8 +107,21 @@ class IndexReader:
         """Check the term dictionary, which is faster than a search but has removed products too."""
         return self._searcher.doc_freq("key", key) > 0
 
-    def find_product(self, key: int) -> catalog_pb2.Product | None:
-        return next(self._load(self._term("key", key), 1), None)
+    def find_product(self, key: int, is_sold_out: bool | None = None) -> catalog_pb2.Product | None:
+        """With `is_sold_out`, find the product only if it is marked accordingly."""
+        query = self._term("key", key)
+        if is_sold_out is not None:
+            occur = Occur.Must if is_sold_out else Occur.MustNot
+            query = Query.boolean_query(
+                [(Occur.Must, query), (occur, self._term("sold_out", "yes"))]
+            )
+        return next(self._load(query, 1), None)
+
+    def list_sold_out(self) -> set[int]:
+        limit = self._searcher.doc_freq("sold_out", "yes") + 1
+        hits = self._searcher.search(self._term("sold_out", "yes"), limit, count=False).hits
+        keys = self._searcher.fast_field_values("key", [address for _, address in hits])
+        return {int(key or 0) for key in keys}
 
     def select_indexed(self, product_ids: Iterable[str]) -> list[str]:
         return [id for id in product_ids if self._has_match(self._term("key", hash_key(id)))]
@@ -103,43 +133,31 @@ class IndexReader:
         """Count the facets of the whole catalog now, so that no page has to."""
         for limit in (FACET_VALUES, ALL_FACET_VALUES):
             self._count_catalog(limit)
+        self._count_catalog_total()
 
     def search(
         self, criteria: Criteria, best_sellers: Sequence[int], omit_facets: bool = False
     ) -> Matches:
-        """Find the best matches, and those among `best_sellers`, which ranking may lift."""
-        summary, text = search_pb2.SearchResponse(), Query.all_query()
-        if criteria.words is not None:
-            words = tuple(map(self._correct, criteria.words))
-            summary.corrected_query = " ".join(words) if words != criteria.words else ""
-            text = self._match_words(words, Occur.Must)
-            if len(words) > 1 and not self._has_match(text):
-                text = self._match_words(words, Occur.Should)
+        """Count the matches, and find their first window. It includes matching `best_sellers`."""
+        text, corrected_query = self._match_text(criteria)
         query = self._restrict(text, criteria)
-        if (order := _PRICE_ORDERS.get(criteria.sort)) is not None:
-            result: Any = self._searcher.search(
-                query, RESULTS_MAX, order_by_field="price", order=order
-            )
-            hits = [(0.0, address) for _, address in result.hits]
-        else:
-            result = self._searcher.search(query, RESULTS_MAX)
-            hits = result.hits
-            if result.count > RESULTS_MAX and best_sellers:
-                popular = Query.term_set_query(self._schema, "key", best_sellers)
-                hits += self._searcher.search(require(query, [popular]), len(best_sellers)).hits
-        summary.total = result.count
-        addresses = [address for _, address in hits]
-        read: Any = self._searcher.fast_field_values
-        columns: list[Any] = [array("q", read(name, addresses)) for name in KEYS]
-        columns += [array("d", read("price", addresses)), array("d", [score for score, _ in hits])]
-        candidates = Candidates(*columns)
-        if omit_facets:
-            return Matches(candidates, summary)
-        estimate = self._count_facets(text, criteria, summary)
-        summary.grouped_total = len(set(candidates.group_keys))
-        if result.count > RESULTS_MAX:
-            summary.grouped_total = max(summary.grouped_total, estimate)
+        candidates, total = self._build_finder(query, criteria).find_first(best_sellers)
+        summary = search_pb2.SearchResponse(total=total, corrected_query=corrected_query)
+        if not omit_facets:
+            self._count_facets(text, criteria, summary)
+            if candidates.is_last:
+                count = GroupCount(len(set(candidates.group_keys)))
+            elif total == len(self):
+                count = self._count_catalog_total()
+            else:
+                count = self._facets.count_total(query, total)
+            summary.grouped_total, summary.estimated = count
         return Matches(candidates, summary)
+
+    def find_window(self, criteria: Criteria, listed: Sequence[int]) -> Candidates:
+        """Find the best matches outside the groups in `listed`, a ranking's `group_keys`."""
+        query = self._restrict(self._match_text(criteria)[0], criteria)
+        return self._build_finder(query, criteria).find_next(listed)
 
     def suggest(self, words: Sequence[str]) -> list[str]:
         """Complete the last word with words of the products that match the others."""
@@ -151,6 +169,26 @@ class IndexReader:
             if terms := [term for term in terms if term not in start]:
                 break
         return [" ".join([*start, term]) for term in terms[:SUGGESTIONS]]
+
+    def _match_text(self, criteria: Criteria) -> tuple[Query, str]:
+        """Also return the words, if one of them was corrected."""
+        if criteria.words is None:
+            return Query.all_query(), ""
+        words = tuple(map(self._correct, criteria.words))
+        text = self._match_words(words, Occur.Must)
+        if len(words) > 1 and not self._has_match(text):
+            text = self._match_words(words, Occur.Should)
+        return text, " ".join(words) if words != criteria.words else ""
+
+    def _build_finder(self, query: Query, criteria: Criteria) -> WindowFinder:
+        return WindowFinder(
+            self._schema,
+            self._searcher,
+            query,
+            criteria.sort,
+            has_words=criteria.words is not None,
+            every_variant=criteria.every_variant,
+        )
 
     def _complete(self, prefix: str, within: Query, limit: int) -> list[str]:
         terms = self._searcher.terms_with_prefix("title_words", prefix, within, limit)
@@ -174,7 +212,9 @@ class IndexReader:
 
     def _is_known(self, word: str) -> bool:
         """A search would visit every product that has a common word."""
-        is_common = self._searcher.doc_freq("all_words", word) > max(self._deleted, RESULTS_MAX)
+        is_common = self._searcher.doc_freq("all_words", word) > max(
+            self._deleted, _COMMON_WORD_PRODUCTS
+        )
         return is_common or self._has_match(self._match_word(word))
 
     def _match_words(self, words: Sequence[str], occur: Occur) -> Query:
@@ -210,8 +250,8 @@ class IndexReader:
 
     def _count_facets(
         self, text: Query, criteria: Criteria, summary: search_pb2.SearchResponse
-    ) -> int:
-        """Add the facets to a summary that has its total, and return the number of groups.
+    ) -> None:
+        """Add the facets to a summary that has its total.
 
         The values of a filtered group are counted with a query that ignores its filter.
         """
@@ -224,13 +264,15 @@ class IndexReader:
                 counts = self._count(text, criteria, group, summary.total) if group else shared
                 found += [
                     search_pb2.FacetCount(
-                        value=value, count=n, grouped_count=counts.groups[facet][value]
+                        value=value,
+                        count=n,
+                        grouped_count=counts.groups[facet][value].groups,
+                        estimated=counts.groups[facet][value].is_estimate,
                     )
                     for value, n in counts.products[facet].items()
                     if group or not value.startswith(prefixes)
                 ]
             getattr(summary, facet).extend(sorted(found, key=lambda e: (-e.count, e.value)))
-        return shared.total_groups
 
     def _count(
         self, text: Query, criteria: Criteria, group: _Group | None, matches: int
@@ -245,10 +287,14 @@ class IndexReader:
         return self._facets.count_one(query, matches, group.facet, group.prefix, limit)
 
     def _count_catalog(self, limit: int) -> FacetCounts:
-        if limit not in self._catalog_counts:
-            counts = self._facets.count(Query.all_query(), len(self), FACETS, limit)
-            self._catalog_counts[limit] = counts
-        return self._catalog_counts[limit]
+        if limit not in self._catalog.facets:
+            self._catalog.facets[limit] = self._facets.count_catalog(FACETS, limit)
+        return self._catalog.facets[limit]
+
+    def _count_catalog_total(self) -> GroupCount:
+        if self._catalog.total is None:
+            self._catalog.total = self._facets.count_total(Query.all_query(), len(self))
+        return self._catalog.total
 
     def _term(self, field: str, value: str | int) -> Query:
         return Query.term_query(self._schema, field, value, "freq")

@@ -6,11 +6,15 @@ stock       0 if sold out, else 1
 history     1 for a product that the user has bought, less for its category or brand
 conversion  recent orders per view, smoothed; one half for a product without either
 
+A ranking consists of windows. Each has the groups of the best matches that no earlier one has, so
+sales, history and conversion move a product only within its window.
+
 Matches and rankings are arrays by column. They are cached, and an object per match would lengthen
 every garbage collection of the process.
 """
 
 from array import array
+from collections import defaultdict
 from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple
 
@@ -37,14 +41,16 @@ WEIGHTS = Factors(relevance=1.0, sales=0.3, stock=0.4, history=0.2, conversion=0
 
 
 class Candidates(NamedTuple):
-    """The matches of a search, identified by hashes (schema.KEYS)."""
+    """A window of the matches of a search, identified by hashes (schema.KEYS)."""
 
     keys: Sequence[int]
     group_keys: Sequence[int]
     brand_keys: Sequence[int]
     category_keys: Sequence[int]
     prices: Sequence[float]
-    bm25: Sequence[float]
+    relevances: Sequence[float]
+    """BM25, relative to the search's best match."""
+    is_last: bool = True
 
 
 class RecentCount(NamedTuple):
@@ -87,15 +93,26 @@ class Signals(NamedTuple):
 class Ranking(NamedTuple):
     keys: Sequence[int]
     """Best first."""
-    rows: Sequence[int]
-    """Each key's index in the columns."""
+    group_keys: Sequence[int]
+    """Those of `keys`; the keys themselves if every variant is listed."""
     columns: Sequence[Sequence[float]]
-    """The unweighted factors."""
+    """The unweighted factors of `keys`."""
     weights: Factors
     is_degraded: bool
+    is_complete: bool
+
+    def append(self, window: "Ranking") -> "Ranking":
+        pairs = zip(self.columns, window.columns, strict=True)
+        return self._replace(
+            keys=array("q", self.keys) + array("q", window.keys),
+            group_keys=array("q", self.group_keys) + array("q", window.group_keys),
+            columns=[array("d", own) + array("d", more) for own, more in pairs],
+            is_degraded=self.is_degraded or window.is_degraded,
+            is_complete=window.is_complete,
+        )
 
     def get_features(self, position: int) -> Factors:
-        return Factors(*(column[self.rows[position]] for column in self.columns))
+        return Factors(*(column[position] for column in self.columns))
 
     def weigh(self, position: int) -> Factors:
         pairs = zip(self.weights, self.get_features(position), strict=True)
@@ -103,32 +120,47 @@ class Ranking(NamedTuple):
 
 
 def rank(
-    candidates: Candidates, signals: Signals | None, sort: search_pb2.SearchSort.ValueType
+    candidates: Candidates,
+    signals: Signals | None,
+    sort: search_pb2.SearchSort.ValueType,
+    every_variant: bool = False,
 ) -> Ranking:
-    """Order the matches and keep the first of each variant group. No signals means BM25 alone."""
+    """Order a window and keep the first of each variant group. No signals means BM25 alone.
+
+    With an explicit order, a variant in stock takes the place of its sold-out siblings.
+    """
     keys, weights = candidates.keys, signals.weights if signals else WEIGHTS
-    best = max(candidates.bm25, default=0.0) or 1.0
-    columns = [[each / best for each in candidates.bm25]]
+    groups = keys if every_variant else candidates.group_keys
+    columns = [candidates.relevances]
     columns += _measure(candidates, signals) if signals else [[0.0] * len(keys)] * 4
     scores = [0.0] * len(keys)
     for weight, column in zip(weights, columns, strict=True):
         scores = [score + weight * each for score, each in zip(scores, column, strict=True)]
     rows = sorted(range(len(keys)), key=keys.__getitem__)  # the sorts are stable
+    rows.sort(key=groups.__getitem__)
     rows.sort(key=scores.__getitem__, reverse=True)
+    if sort and signals:
+        available = {groups[row] for row in rows if keys[row] not in signals.sold_out}
+        rows = [r for r in rows if keys[r] not in signals.sold_out or groups[r] not in available]
     if sort == search_pb2.SEARCH_SORT_BEST_SELLING:
-        rows.sort(key=columns[Factors._fields.index("sales")].__getitem__, reverse=True)
+        orders = defaultdict[int, float](float)
+        for key, group in dict(zip(keys, groups, strict=True)).items():
+            if signals and key in signals.sales:
+                orders[group] += signals.sales[key].count_at(signals.now_ms)
+        rows.sort(key=lambda row: orders[groups[row]], reverse=True)
     elif sort:
         is_descending = sort == search_pb2.SEARCH_SORT_PRICE_DESCENDING
         rows.sort(key=candidates.prices.__getitem__, reverse=is_descending)
     firsts: dict[int, int] = {}
     for row in rows:
-        firsts.setdefault(candidates.group_keys[row], row)
+        firsts.setdefault(groups[row], row)
     return Ranking(
         array("q", [keys[row] for row in firsts.values()]),
-        array("i", firsts.values()),
-        [array("d", column) for column in columns],
+        array("q", firsts),
+        [array("d", [column[row] for row in firsts.values()]) for column in columns],
         weights,
         is_degraded=signals is None,
+        is_complete=candidates.is_last,
     )
 
 

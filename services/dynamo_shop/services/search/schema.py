@@ -39,10 +39,10 @@ def build_schema() -> tantivy.Schema:
         builder.add_text_field(name, tokenizer_name="stems", index_option="freq")
     for name in ("all_words", "title_words"):  # for corrections and suggestions
         builder.add_text_field(name, tokenizer_name="words", index_option="basic")
-    for name in (*FACETS, "unavailable_in", "currency", "grouped"):
+    for name in (*FACETS, "unavailable_in", "currency", "grouped", "sold_out"):
         builder.add_text_field(name, fast=True, tokenizer_name="raw", index_option="basic")
     for name in KEYS:
-        builder.add_integer_field(name, indexed=name == "key", fast=True)
+        builder.add_integer_field(name, indexed=name in ("key", "group_key"), fast=True)
     builder.add_float_field("price", fast=True)
     builder.add_bytes_field("product", stored=True)
     return builder.build()
@@ -77,7 +77,9 @@ def collect_texts(product: catalog_pb2.Product) -> dict[str, str]:
     }
 
 
-def build_document(product: catalog_pb2.Product, price: float) -> tantivy.Document:
+def build_document(
+    product: catalog_pb2.Product, price: float, is_sold_out: bool
+) -> tantivy.Document:
     """`price` is on the scale that all documents share."""
     document = tantivy.Document()
     for field, text in collect_texts(product).items():
@@ -88,6 +90,7 @@ def build_document(product: catalog_pb2.Product, price: float) -> tantivy.Docume
         "attributes": [f"{name}:{value}" for name, value in product.attributes.items()],
         "currency": [product.price.currency_code],
         "grouped": ["yes" if product.group_id else ""],
+        "sold_out": ["yes" if is_sold_out else ""],
         "unavailable_in": [each.market for each in product.listings if each.unavailable],
     }
     for field, values in exact.items():

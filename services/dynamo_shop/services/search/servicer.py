@@ -3,8 +3,8 @@
 Matches are cached per commit of the index and shared by all users. Ranking follows the cache, so
 one user's history never affects another's results.
 
-A page token names the ranking of the first page, which this process keeps. Another process ranks
-again and continues after the token's last product.
+A page token names the ranking of the first page, which this process keeps and extends by a window
+when a page needs one. Another process ranks again and continues after the token's last product.
 """
 
 import asyncio
@@ -30,8 +30,8 @@ from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.runtime.traffic import Traffic
 from dynamo_shop.services.search.indexer import RETRY_DELAY_S, Indexer
 from dynamo_shop.services.search.prices import PriceFilters
-from dynamo_shop.services.search.queries import RESULTS_MAX, Criteria, IndexReader, Matches
-from dynamo_shop.services.search.ranking import Ranking, rank
+from dynamo_shop.services.search.queries import Criteria, IndexReader, Matches
+from dynamo_shop.services.search.ranking import Candidates, Ranking, rank
 from dynamo_shop.services.search.schema import FACETS, split_words
 from dynamo_shop.services.search.signals import SIGNALS, SignalStore
 from dynamo_shop.store.paging import parse_limit
@@ -44,9 +44,15 @@ FILTER_VALUES_MAX = 50
 PAGE_DEFAULT, PAGE_MAX = 24, 50
 CACHED_SEARCHES_MAX = 200
 """For matches and rankings each. Raising it costs up to 60 KB per search."""
+CACHED_LONG_RANKINGS_MAX = 16
+"""Those with over LONG_RANKING_HITS, at 56 bytes per hit."""
+LONG_RANKING_HITS = 1_200
 CACHE_TTL_S = 600.0
+PAGE_WINDOWS_MAX = 64
+"""Above PAGE_MAX, since a window may have one group. Raising it lets deeper tokens outlast their
+ranking, and lets one call take longer."""
 
-_TOKEN = re.compile(r"([0-9a-f]{8})-([0-9a-f]{16})-([0-9]{1,4})-([0-9a-f]{1,16})")
+_TOKEN = re.compile(r"([0-9a-f]{8})-([0-9a-f]{16})-([0-9]{1,9})-([0-9a-f]{1,16})")
 
 
 class _Position(NamedTuple):
@@ -55,24 +61,32 @@ class _Position(NamedTuple):
     last_key: int = 0
 
     def find_start(self, keys: Sequence[int]) -> int:
-        found = (at + 1 for at, key in enumerate(keys) if key == self.last_key)
-        return next(found, self.offset) if self.offset else 0
+        is_known = self.offset and self.last_key in keys
+        return keys.index(self.last_key) + 1 if is_known else self.offset
 
 
 class SearchService(search_pb2_grpc.SearchServiceServicer):
     def __init__(self, host: ServiceHost, index_directory: Path | None = None) -> None:
         self.calls, self._flags = host.calls, host.flags
         self._prices, self._signals = PriceFilters(host.peers), SignalStore(host)
-        self._indexer = Indexer(host.peers, index_directory)
+        self._indexer = Indexer(host.peers, index_directory, self._signals.sold_out)
         self._cached_reader: IndexReader | None = None
         self._matches = Cache[tuple[Criteria, bool], Matches](CACHED_SEARCHES_MAX, CACHE_TTL_S)
-        self._rankings = Cache[tuple[str, str, str], Ranking](CACHED_SEARCHES_MAX, CACHE_TTL_S)
+        self._short_rankings, self._long_rankings = (
+            Cache[tuple[str, str, str], Ranking](size, CACHE_TTL_S)
+            for size in (CACHED_SEARCHES_MAX, CACHED_LONG_RANKINGS_MAX)
+        )
 
     async def follow_sources(self) -> None:
         signals = self._signals
         loops = (signals.mirror_table, signals.consume_orders, signals.consume_stock)
         async with asyncio.TaskGroup() as tasks:
-            for loop in (self._indexer.run, self._consume_views, *loops):
+            for loop in (
+                self._indexer.run,
+                self._indexer.follow_stock,
+                self._consume_views,
+                *loops,
+            ):
                 tasks.create_task(_restart_on_error(loop))
 
     async def _consume_views(self) -> None:
@@ -93,25 +107,29 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         matches = await self._matches.get(
             (criteria, omit_facets),
             lambda: asyncio.to_thread(
-                reader.search, criteria, self._signals.list_best_sellers(), omit_facets
+                reader.search, criteria, self._signals.list_best_sellers(criteria.sort), omit_facets
             ),
         )
         ranking_key = (position.ranking_id, fingerprint, request.user_id)
-        ranking = self._rankings.peek(ranking_key)
+        ranking = self._long_rankings.peek(ranking_key) or self._short_rankings.peek(ranking_key)
         if ranking is None:
-            signals = await self._signals.collect(request.user_id, reader)
-            if signals is None and criteria.sort:  # an explicit order does not need the history
-                signals = await self._signals.collect("", reader)
-            ranking = rank(matches.candidates, signals, criteria.sort)
-        response = search_pb2.SearchResponse(degraded=ranking.is_degraded)
+            ranking = await self._rank(matches.candidates, criteria, request.user_id, reader)
+        for _ in range(PAGE_WINDOWS_MAX):
+            start = position.find_start(ranking.keys)
+            if ranking.is_complete or start + limit < len(ranking.keys):
+                break
+            window = await asyncio.to_thread(reader.find_window, criteria, ranking.group_keys)
+            ranking = ranking.append(await self._rank(window, criteria, request.user_id, reader))
+        else:
+            raise InvalidArgument("page_token", "page_token has expired; start at the first page")
+        response, keys = search_pb2.SearchResponse(degraded=ranking.is_degraded), ranking.keys
         response.MergeFrom(matches.summary)
-        keys = ranking.keys[:RESULTS_MAX]
-        start = position.find_start(keys)
         for at in range(start, min(start + limit, len(keys))):
             if hit := self._render(reader, ranking, at, criteria):
                 response.hits.append(hit)
         if start + limit < len(keys):
-            self._rankings.put(ranking_key, ranking)
+            is_long = len(keys) > LONG_RANKING_HITS
+            (self._long_rankings if is_long else self._short_rankings).put(ranking_key, ranking)
             end = f"{start + limit}-{keys[start + limit - 1]:x}"
             response.next_page_token = f"{fingerprint}-{position.ranking_id}-{end}"
         return response
@@ -138,6 +156,14 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
     ) -> search_pb2.RebuildIndexResponse:
         self._indexer.request_rebuild()
         return search_pb2.RebuildIndexResponse()
+
+    async def _rank(
+        self, window: Candidates, criteria: Criteria, user_id: str, reader: IndexReader
+    ) -> Ranking:
+        signals = await self._signals.collect(user_id, reader)
+        if signals is None and criteria.sort:  # an explicit order does not need the history
+            signals = await self._signals.collect("", reader)
+        return rank(window, signals, criteria.sort, criteria.every_variant)
 
     def _get_reader(self) -> IndexReader:
         """Return the latest commit, dropping the cached matches of an earlier one."""
@@ -181,6 +207,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
             market,
             request.sort,
             request.all_facet_values,
+            request.every_variant,
         )
 
     def _render(
@@ -196,7 +223,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
             product=product,
             score=sum(factors),
             factors=factors._asdict(),
-            sold_out=key in self._signals.sold_out,
+            sold_out=key in self._signals.sold_out.keys,
             features=ranking.get_features(at) if is_for_training else (),
         )
 

@@ -15,7 +15,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from dynamo_client import Entry
-from dynamo_protos.shop import clickstream_pb2, events_pb2, inventory_pb2, order_pb2, order_pb2_grpc
+from dynamo_protos.shop import (
+    clickstream_pb2,
+    events_pb2,
+    inventory_pb2,
+    order_pb2,
+    order_pb2_grpc,
+    search_pb2,
+)
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.domain.orders import is_cancelled
 from dynamo_shop.domain.settings import LEARNED_RANKING, Feature
@@ -39,7 +46,8 @@ HISTORY_WAIT_S = 0.05
 """Raising it delays searches while the order service is slow; lowering it degrades more of them."""
 HISTORY_ORDERS, HISTORY_PRODUCTS = 20, 100
 HISTORIES_MAX, HISTORY_TTL_S = 1_000, 30.0
-BEST_SELLERS = 200
+BEST_SELLERS, SELLERS_MAX = 200, 10_000
+"""The products that sales can lift into the first window: in a ranking by score, and by sales."""
 SALES_PACE_S = 5.0
 """Raising it merges more orders into one write, and delays their effect on the ranking."""
 TIMEOUT_MS = 5_000
@@ -52,6 +60,35 @@ class _Update(NamedTuple):
     """Maps the stored value after its position (empty if there is none) to the new one."""
 
 
+class SoldOutKeys:
+    """The products that are sold out, and those for which that changed since the index asked."""
+
+    def __init__(self) -> None:
+        self.keys: set[int] = set()
+        self._changed: set[int] | None = None
+        """None until the existing signals are loaded."""
+        self._has_changes = asyncio.Event()
+
+    def put(self, key: int, is_sold_out: bool) -> None:
+        if is_sold_out != (key in self.keys):
+            self.keys ^= {key}
+            if self._changed is not None:
+                self._changed.add(key)
+                self._has_changes.set()
+
+    def finish_loading(self) -> None:
+        self._changed = self._changed or set()
+        self._has_changes.set()
+
+    async def wait_for_changes(self) -> None:
+        await self._has_changes.wait()
+
+    def take_changes(self) -> set[int]:
+        changed, self._changed = self._changed or set(), set()
+        self._has_changes.clear()
+        return changed
+
+
 class SignalStore:
     def __init__(self, host: ServiceHost) -> None:
         self._host, self._table = host, host.tables.table(SIGNALS.name)
@@ -61,15 +98,16 @@ class SignalStore:
         self._views: dict[int, RecentCount] = {}
         self._learned_weights = WEIGHTS
         self._best_sellers: list[int] | None = None
-        self.sold_out: set[int] = set()
+        self.sold_out = SoldOutKeys()
 
-    def list_best_sellers(self) -> list[int]:
+    def list_best_sellers(self, sort: search_pb2.SearchSort.ValueType) -> list[int]:
         if self._best_sellers is None:
             now_ms, sales = self._host.wall_ms(), self._sales
             self._best_sellers = heapq.nlargest(
-                BEST_SELLERS, sales, key=lambda key: sales[key].count_at(now_ms)
+                SELLERS_MAX, sales, key=lambda key: sales[key].count_at(now_ms)
             )
-        return self._best_sellers
+        is_by_sales = sort == search_pb2.SEARCH_SORT_BEST_SELLING
+        return self._best_sellers[: SELLERS_MAX if is_by_sales else BEST_SELLERS]
 
     async def collect(self, user_id: str, reader: IndexReader) -> Signals | None:
         """Return the signals for one search, or None if the user's history is late."""
@@ -82,7 +120,7 @@ class SignalStore:
             history = loaded
         weights = self._learned_weights if self._host.flags.get(LEARNED_RANKING) else WEIGHTS
         now_ms = self._host.wall_ms()
-        return Signals(self._sales, self._views, self.sold_out, history, now_ms, weights)
+        return Signals(self._sales, self._views, self.sold_out.keys, history, now_ms, weights)
 
     async def mirror_table(self) -> None:
         """A scan reads the existing items at a fifth of the stream's cost."""
@@ -90,6 +128,7 @@ class SignalStore:
         await changes.begin()
         async for entry in self._table.scan(timeout_ms=TIMEOUT_MS):
             self._mirror(entry)
+        self.sold_out.finish_loading()
         async for change in changes:
             self._mirror(change)
 
@@ -100,10 +139,8 @@ class SignalStore:
                 self._sales[key], self._best_sellers = RecentCount(orders, at_ms), None
             case b"views", [[_, views, at_ms]]:
                 self._views[key] = RecentCount(views, at_ms)
-            case b"stock", [[_, True]]:
-                self.sold_out.add(key)
-            case b"stock", _:
-                self.sold_out.discard(key)
+            case b"stock", values:
+                self.sold_out.put(key, any(is_sold_out for _, is_sold_out in values))
             case b"", [dict(learned)] if entry.key == WEIGHTS_KEY.encode():
                 self._learned_weights = Factors(*map(learned.get, Factors._fields, WEIGHTS))
 

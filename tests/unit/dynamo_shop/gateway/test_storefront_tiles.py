@@ -37,11 +37,11 @@ def test_a_tile_omits_the_options_from_the_name(name: str, expected: str) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("results_max", [1000, 3])
+@pytest.mark.parametrize("window", [1000, 3])
 async def test_a_product_has_one_tile_and_counts_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, results_max: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, window: int
 ) -> None:
-    monkeypatch.setattr("dynamo_shop.services.search.queries.RESULTS_MAX", results_max)
+    monkeypatch.setattr("dynamo_shop.services.search.windows.WINDOW_MATCHES", window)
     async with running_storefront(tmp_path) as web:
         wool = {"categories": ["wool"], "featured": True}
         jumpers = [

@@ -37,7 +37,7 @@ from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.events import build_event, publish
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.services.registry import SERVICES
-from dynamo_shop.services.search import facets, indexer, queries, signals
+from dynamo_shop.services.search import facets, indexer, queries, servicer, signals, windows
 from dynamo_shop.services.search.index import ProductIndex
 from dynamo_shop.services.search.ranking import (
     HALF_LIFE_MS,
@@ -235,6 +235,22 @@ async def test_pages_neither_repeat_nor_skip(shop: Any) -> None:
     assert await find(shop, page_token=token) == everything[2:]
 
 
+async def test_a_deep_page_needs_its_ranking(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(windows, "WINDOW_MATCHES", 1)
+    monkeypatch.setattr(servicer, "PAGE_WINDOWS_MAX", 3)
+    monkeypatch.setattr(servicer, "LONG_RANKING_HITS", 2)
+    pages = [await search(shop, limit=1)]
+    while token := pages[-1].next_page_token:
+        pages.append(await search(shop, limit=1, page_token=token))
+    assert len({page.hits[0].product.product_id for page in pages}) == len(pages) == 5
+    async with searching_shop(shop.tables) as other:
+        second = await search(other, limit=1, page_token=pages[0].next_page_token)
+        assert second.hits == pages[1].hits
+    async with searching_shop(shop.tables) as other:
+        last = search(other, limit=1, page_token=pages[-2].next_page_token)
+        assert (await refusal(last)).field == "page_token"
+
+
 async def test_the_index_follows_resumes_and_rebuilds(tmp_path: Path) -> None:
     async with searching_shop(directory=tmp_path / "first") as shop:
         await put_products(shop, product("pot", "Kettle"))
@@ -299,7 +315,7 @@ async def test_a_cancelled_order_counts_as_neither_a_sale_nor_history(shop: Any)
     assert (response.degraded, response.hits[0].factors["history"]) == (False, 0)
 
 
-async def test_a_best_seller_beyond_the_result_limit_is_ranked(
+async def test_a_best_seller_beyond_the_first_window_is_ranked(
     shop: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def is_counted() -> bool:
@@ -307,9 +323,9 @@ async def test_a_best_seller_beyond_the_result_limit_is_ranked(
 
     await sell(shop, "pot")
     await eventually(is_counted)
-    monkeypatch.setattr(queries, "RESULTS_MAX", 1)
+    monkeypatch.setattr(windows, "WINDOW_MATCHES", 1)
     response = await search(shop, "mug", sort=pb.SEARCH_SORT_BEST_SELLING)
-    assert (response.total, len(response.hits)) == (3, 2)
+    assert (response.total, len(response.hits)) == (3, 3)
     assert response.hits[0].product.product_id == "pot"
 
 
@@ -352,7 +368,7 @@ def score(
     bm25: float = 1, orders: float = 0, views: float = 0, now_ms: int = 0, **fields: Any
 ) -> Factors:
     given = Signals({1: RecentCount(orders)}, {1: RecentCount(views)}, set(), History(), now_ms)
-    candidates = Candidates([1, 9], [1, 9], [2, 0], [3, 0], [0, 0], [bm25, 9])
+    candidates = Candidates([1, 9], [1, 9], [2, 0], [3, 0], [0, 0], [bm25 / 9, 1])
     ranking = rank(candidates, given._replace(**fields), pb.SEARCH_SORT_UNSPECIFIED)
     return ranking.weigh(ranking.keys.index(1))
 
@@ -396,14 +412,15 @@ def test_a_broad_search_counts_products_exactly_and_samples_only_common_groups(
     monkeypatch: pytest.MonkeyPatch, categories: tuple[str, ...]
 ) -> None:
     monkeypatch.setattr(facets, "SAMPLE_PRODUCTS", 1_000)
+    monkeypatch.setattr(facets, "EXACT_VARIANTS", 1_000)
     index, products = ProductIndex(None), []
     for number in range(3_000):
         name, group_id = "rare" if number < 8 else "common", f"g{number // 4}" * (number < 2_000)
         products.append(product(f"p{number}", categories=[name], brand=name, group_id=group_id))
-    index.apply((each, 1.0) for each in products)
+    index.apply(products, set())
     index.commit(b"")
     products[-1].removed = True
-    index.apply([(products[-1], 1.0)])
+    index.apply(products[-1:], set())
     index.commit(b"")
     criteria = queries.Criteria(None, (categories, (), ()), (), "", pb.SEARCH_SORT_UNSPECIFIED)
     summary = index.reader.search(criteria, []).summary
@@ -412,6 +429,7 @@ def test_a_broad_search_counts_products_exactly_and_samples_only_common_groups(
     assert [each.count for each in summary.brands] == [2_991, 8][: 2 - len(categories)]
     for estimate in (summary.grouped_total, common.grouped_count):
         assert estimate == pytest.approx(1_498, rel=0.1)
+    assert (summary.estimated, common.estimated, rare.estimated) == (True, True, False)
 
 
 async def test_omitting_facets_changes_neither_the_hits_nor_later_searches(shop: Any) -> None:

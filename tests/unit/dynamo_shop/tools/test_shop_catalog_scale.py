@@ -57,7 +57,8 @@ async def load(office: BackOffice, folder: Path, rows: int, sale: str = ",") -> 
 
 async def build_index(office: BackOffice) -> None:
     """Leave no background work running."""
-    builder = indexer.ShortageIndexer(office.host)
+    stocks: Any = office.store.strong("shop_stock")
+    builder = indexer.ShortageIndexer(office.host, levels.LevelEvents(office.host, stocks))
     task = asyncio.create_task(builder.follow_catalog())
     await wait_until(lambda: builder.is_complete(Deadline(30_000)))
     task.cancel()

@@ -8,8 +8,11 @@ from typing import Any, NamedTuple
 from starlette.responses import Response
 
 from dynamo_protos.shop.catalog_pb2 import Product
+from dynamo_protos.shop.search_pb2 import FacetCount
 from dynamo_shop.domain.money import Money, as_message
-from dynamo_shop.domain.products.results import FACET_VALUES
+from dynamo_shop.domain.products.groups import drop_variants, group_key_of
+from dynamo_shop.domain.products.listings import NOT_FOR_SALE
+from dynamo_shop.domain.products.results import ALL_FACET_VALUES, FACET_VALUES
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.routes.catalog import LIST_FEATURED
 from dynamo_shop.gateway.routes.recommendation import FOR_YOU
@@ -24,14 +27,14 @@ from dynamo_shop.gateway.storefront.tiles import (
     build_hit_tiles,
     build_row,
     build_tiles,
-    drop_variants,
-    group_key_of,
     is_below,
 )
 from dynamo_shop.gateway.storefront.view import View
 from dynamo_shop.runtime.traffic import Traffic
 
 GET_RATINGS = find_route("GET /api/ratings")
+FEATURED_TILES, FEATURED_PAGES = 2 * ROW_LENGTH, 20
+"""The home page reads on, up to this many pages, while variants leave it short of tiles."""
 SORTS = {
     "": "Best match",
     "best_selling": "Best selling",
@@ -42,7 +45,7 @@ SORTS = {
 
 class Filter(NamedTuple):
     label: str
-    matches: int
+    matches: FacetCount
     is_active: bool
     url: str
     """Toggles the filter."""
@@ -51,13 +54,12 @@ class Filter(NamedTuple):
 async def show_home(view: View) -> Response:
     overview, featured, for_you = await asyncio.gather(
         view.optional(view.load_overview()),
-        view.attempt(view.run(LIST_FEATURED)),
+        view.attempt(_list_featured(view)),
         build_row(view, "Picked for you", view.run(FOR_YOU, limit=ROW_LENGTH)),
     )
     rows = []
-    if featured and featured.products:
-        products = drop_variants(featured.products)[: 2 * ROW_LENGTH]
-        rows.append(Row("Featured", await build_tiles(view, products)))
+    if featured:
+        rows.append(Row("Featured", await build_tiles(view, featured)))
     # A fallback row that only repeats what is on the page is left out.
     shown = {group_key_of(tile.product) for row in rows for tile in row.tiles}
     if for_you:
@@ -73,9 +75,24 @@ async def show_home(view: View) -> Response:
     return await view.render("home.html", rows=rows, is_down=overview is None and featured is None)
 
 
+async def _list_featured(view: View) -> list[Product]:
+    products, token = list[Product](), ""
+    for _ in range(FEATURED_PAGES):
+        page = await view.run(LIST_FEATURED, page_token=token)
+        for_sale = [each for each in page.products if NOT_FOR_SALE not in each.categories]
+        products, token = drop_variants([*products, *for_sale]), page.next_page_token
+        if len(products) >= FEATURED_TILES or not token:
+            break
+    return products[:FEATURED_TILES]
+
+
 async def show_categories(view: View) -> Response:
     found = await view.run(SEARCH, limit=1, all_facet_values=True)
-    return await view.render("categories.html", categories=found.categories)
+    return await view.render(
+        "categories.html",
+        categories=found.categories,
+        is_cut=len(found.categories) >= ALL_FACET_VALUES,
+    )
 
 
 async def show_results(view: View) -> Response:
@@ -156,12 +173,15 @@ def _build_facets(view: View, found: Any) -> dict[str, list[Filter]]:
     lists = {"category": found.categories, "brand": found.brands, "attribute": found.attributes}
     for name, counted in lists.items():
         active = view.query.getlist(name)
-        counts = {each.value: each.grouped_count or each.count for each in counted}
+        counts = {each.value: each for each in counted}
         for value in dict.fromkeys([*counts, *active]):
             heading, _, label = value.partition(":") if name == "attribute" else (name, "", value)
             toggled = sorted(set(active) ^ {value})
             choice = Filter(
-                label, counts.get(value, 0), value in active, view.link(**{name: toggled})
+                label,
+                counts.get(value, FacetCount()),
+                value in active,
+                view.link(**{name: toggled}),
             )
             facets.setdefault(heading, []).append(choice)
     for heading, choices in facets.items():

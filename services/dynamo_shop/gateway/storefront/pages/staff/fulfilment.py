@@ -8,9 +8,9 @@ from starlette.responses import Response
 
 from dynamo_shop.domain.order_numbers import derive_order_number
 from dynamo_shop.gateway.errors import HttpError
-from dynamo_shop.gateway.routes.search import SEARCH
 from dynamo_shop.gateway.routes.warehouse import COUNT_UNPACKED
 from dynamo_shop.gateway.storefront.page import build_action, declare_staff_page, find_route
+from dynamo_shop.gateway.storefront.pages.staff.finding import search_products
 from dynamo_shop.gateway.storefront.tiles import fetch_products
 from dynamo_shop.gateway.storefront.view import View
 
@@ -33,8 +33,8 @@ async def count_unpacked(view: View, ids: list[str]) -> Mapping[str, int] | None
 async def show_stock(view: View) -> Response:
     query, next_token = view.query.get("q", "").strip(), ""
     if query:
-        found = await view.run(SEARCH, query=query, page_token=view.page_token, omit_facets=True)
-        ids, next_token = [hit.product.product_id for hit in found.hits], found.next_page_token
+        found, next_token = await search_products(view, query)
+        ids = [product.product_id for product in found]
         stocks = (await view.run(GET_AVAILABILITY, product_ids=ids)).stocks if ids else []
     else:
         only_short = bool(view.query.get("short"))
@@ -42,6 +42,7 @@ async def show_stock(view: View) -> Response:
             LIST_STOCK,
             limit=200 if only_short else 25,
             only_short=only_short,
+            omit_removed=only_short,
             page_token=view.page_token,
         )
         stocks = listed.stocks
@@ -52,11 +53,13 @@ async def show_stock(view: View) -> Response:
         view.attempt(view.run(LIST_WAREHOUSES)),
         count_unpacked(view, ids),
     )
+    names = {product.product_id: product.name for product in products or ()}
     return await view.render(
         "staff/stock.html",
         stocks=stocks,
         unpacked=unpacked,
-        names={product.product_id: product.name for product in products or ()},
+        names=names,
+        withdrawn=() if products is None else set(ids) - names.keys(),
         warehouses={each.warehouse_id: each.name for each in locations.warehouses}
         if locations
         else {},

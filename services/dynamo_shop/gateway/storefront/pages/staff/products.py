@@ -1,6 +1,5 @@
 """The list of products, and the editor of one product or variant with its stock and photos."""
 
-import asyncio
 import base64
 from typing import Any
 from urllib.parse import quote
@@ -14,12 +13,7 @@ from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.gateway.errors import HttpError, invalid, not_found
-from dynamo_shop.gateway.routes.catalog import (
-    GET_STORED_PRODUCT,
-    PUT_PRODUCTS,
-    list_group,
-)
-from dynamo_shop.gateway.routes.search import SEARCH
+from dynamo_shop.gateway.routes.catalog import PUT_PRODUCTS, list_group
 from dynamo_shop.gateway.storefront.editing import (
     SEEN,
     Values,
@@ -28,6 +22,11 @@ from dynamo_shop.gateway.storefront.editing import (
     upload_image,
 )
 from dynamo_shop.gateway.storefront.page import Handler, declare_staff_page, find_route
+from dynamo_shop.gateway.storefront.pages.staff.finding import (
+    PAGE_LENGTH,
+    find_stored,
+    search_products,
+)
 from dynamo_shop.gateway.storefront.pages.staff.fulfilment import count_unpacked
 from dynamo_shop.gateway.storefront.product_forms import (
     DETAILS,
@@ -46,22 +45,14 @@ DELETE_PRODUCT = find_route("DELETE /api/admin/products/{product_id}")
 GET_AVAILABILITY = find_route("GET /api/admin/availability")
 ADJUST = find_route("POST /api/admin/stock/{product_id}/adjustments")
 PATH = "/staff/products"
-PAGE_LENGTH, SCANS = 40, 10
+SCANS = 10
 """A page scans on, at most SCANS times, while it has found only offers and removed products."""
 RACES = 3
 
 
 async def show_products(view: View) -> Response:
     if query := view.query.get("q", "").strip():
-        exact, found = await asyncio.gather(
-            _find_stored(view, query),
-            view.run(
-                SEARCH, query=query, limit=PAGE_LENGTH, page_token=view.page_token, omit_facets=True
-            ),
-        )
-        listed = [*([exact.product] if exact else []), *(hit.product for hit in found.hits)]
-        by_id = {each.product_id: each for each in listed if not is_offer(each.product_id)}
-        products, next_token = list(by_id.values()), found.next_page_token
+        products, next_token = await search_products(view, query)
     else:
         products, next_token = await _scan_products(view)
     ids = [product.product_id for product in products]
@@ -100,7 +91,7 @@ async def _create(view: View) -> Response:
     if group_id:
         others = [each for each in await _list_variants(view, base) if each.product_id != id]
         fields["name"] = name_variant(fields["name"], fields["attributes"], others)
-    if (existing := await _find_stored(view, id)) is None:
+    if (existing := await find_stored(view, id)) is None:
         if group_id and not base.group_id:
             name = name_variant(base.name, base.attributes, [sibling])
             await _write(view, stored, {"group_id": group_id, "name": name}, [])
@@ -203,19 +194,9 @@ async def _render_editor(
     )
 
 
-async def _find_stored(view: View, id: str) -> StoredProduct | None:
-    try:
-        stored: StoredProduct = await view.run(GET_STORED_PRODUCT, product_id=id)
-    except HttpError as error:
-        if error.status not in (404, 422):
-            raise
-        return None
-    return stored
-
-
 async def _read_own(view: View, id: str) -> StoredProduct:
     """Sellers edit their offers themselves."""
-    if is_offer(id) or (stored := await _find_stored(view, id)) is None:
+    if is_offer(id) or (stored := await find_stored(view, id)) is None:
         raise not_found()
     return stored
 
