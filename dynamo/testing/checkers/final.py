@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.records.codec import compute_mark, decode_record
+from dynamo.records.codec import compute_mark, decode_record, live_payloads
 from dynamo.records.markers import is_marker
 from dynamo.records.record import EMPTY_RECORD, Record, may_be_forgotten
 from dynamo.testing.checkers.guarantees import (
@@ -18,8 +18,10 @@ from dynamo.testing.checkers.guarantees import (
     check_record,
 )
 from dynamo.testing.checkers.history import KeyHistory, Write
+from dynamo.testing.checkers.lifetimes import ExpiringHistory
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
+from dynamo.testing.cluster.world import WallClock
 from dynamo.testing.workloads.client import Client
 
 OUTCOME_REQUESTS_MAX = 3
@@ -95,6 +97,14 @@ class FinalChecks:
                 if write.key is history:
                     empty = self._empty_records(history, item(history))
                     self._check_forgotten(write, [*records.values(), *empty])
+
+    def check_lifetimes(self, histories: dict[ItemKey, ExpiringHistory]) -> None:
+        """Raise Violation unless every owner holds the values that have not expired."""
+        wall_ms = WallClock(self._world).wall_ms()
+        for item, history in histories.items():
+            for node, record in self.records(history, item).items():
+                payloads = live_payloads(record, history.rule, wall_ms)
+                history.check_converged(payloads, self._world.now, f"{node} at the end")
 
     def _all_stages(self) -> Iterator[list[ClientStep]]:
         for attempt in range(OUTCOME_REQUESTS_MAX):

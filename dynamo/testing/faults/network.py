@@ -12,6 +12,8 @@ FLAP_MS = (15.0, 120.0)
 """How long a flapping link stays up, or down, at a time."""
 
 ECHO_MS = 1000.0
+ISOLATION_MS = (2000.0, 4000.0)
+"""Long enough for a value with a short TTL to expire on every clock."""
 
 Heal = Callable[[], None]
 Episode = tuple[float, Heal]
@@ -28,8 +30,9 @@ class NetworkFaults:
         "one-way",
         "flapping",
         "echo",
+        "isolation",
     )
-    OPTIONAL: ClassVar = ("echo",)
+    OPTIONAL: ClassVar = ("echo", "isolation")
     """Kinds that only some scenarios ask for."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -83,6 +86,12 @@ class NetworkFaults:
     def partition(self) -> Episode:
         """Split machines and clients into two groups."""
         return self._draw_duration_ms(), self._cut(self._draw_partition(), self.rng)
+
+    def isolation(self) -> Episode:
+        """Cut one machine off from the others, but not from the clients."""
+        alone = self._choose_machine()
+        pairs = [(alone, other) for other in self._machines if other != alone]
+        return self.rng.uniform(*ISOLATION_MS), self._cut(pairs, self.rng)
 
     def one_way(self) -> Episode:
         """Hold back one group's messages until the fault ends or the connection times out."""

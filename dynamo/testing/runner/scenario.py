@@ -31,6 +31,7 @@ from dynamo.testing.faults.schema import SchemaChanges, has_dropped_records
 from dynamo.testing.runner.script import Script
 from dynamo.testing.workloads import documents
 from dynamo.testing.workloads.client import Client
+from dynamo.testing.workloads.crossed import CROSSED_TABLES, CrossedClient
 from dynamo.testing.workloads.document_ttl import DOCUMENT_TTL_TABLE, DocumentTtlClient
 from dynamo.testing.workloads.documents import DocumentWorkload
 from dynamo.testing.workloads.queries import QUERY_ITEMS, QueryClient
@@ -100,6 +101,8 @@ class ScenarioConfig(NamedTuple):
     expiries: int = 2
     """Expiries that each TTL client waits for."""
     weak_touch_clients: int = 0
+    crossed_clients: int = 0
+    """Clients that draw every option of each write, on `expiries` partition keys each."""
     document_ttl_clients: int = 0
     """Clients that each update one expiring CRDT document."""
     wrong_clock: bool = False
@@ -342,6 +345,9 @@ class Scenario:
         dropped = "a dropped table's records are never removed"
         self._run_until(lambda: not has_dropped_records(self.cluster), dropped)
         final_checks.check(self.item)
+        expiring = {self.item(history): history for history in self.ttl_workload.histories}
+        self._run_until(lambda: replicas_agree(self.cluster, expiring), "expiries never agree")
+        final_checks.check_lifetimes(expiring)
         check_trees(self.cluster)
         for watcher in self.watchers:
             watcher.end()
@@ -400,7 +406,10 @@ def _build_ttl_clients(
         WeakTouchClient(i, cluster, counts, config.expiries)
         for i in range(config.weak_touch_clients)
     ]
-    return [*values, *crdts, *weak]
+    crossed = [
+        CrossedClient(i, cluster, counts, config.expiries) for i in range(config.crossed_clients)
+    ]
+    return [*values, *crdts, *weak, *crossed]
 
 
 def _spread_table(table: TableConfig, regions: tuple[str, ...]) -> TableConfig:
@@ -432,6 +441,7 @@ def build_cluster_config(config: ScenarioConfig, nodes: int) -> ClusterConfig:
         (DOCUMENT_TTL_TABLE,) if config.document_ttl_clients else ()
     )
     tables += WEAK_TOUCH_TABLES if config.weak_touch_clients else ()
+    tables += CROSSED_TABLES if config.crossed_clients else ()
     if config.regions:
         tables = tuple(_spread_table(table, config.regions) for table in tables)
     return ClusterConfig(

@@ -23,6 +23,7 @@ from dynamo.testing.workloads.workload import DEFAULT_MIX, Mix
 ALL_KINDS_SHARE = 0.25
 """Share of seeds with every kind of fault."""
 KINDS_MIN = 4
+CROSSED_CLIENTS = 90
 
 
 def draw_config(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
@@ -66,6 +67,23 @@ def draw_config(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
     return config._replace(**overrides)
 
 
+def add_crossed_clients(config: ScenarioConfig) -> ScenarioConfig:
+    """Add clients that cross all write options. They need intact disks and bounded clock skew.
+
+    With more than two tracks of faults, too few of their requests would succeed.
+    """
+    kinds = tuple(kind for kind in config.kinds if kind not in (*LOSES_DISKS, "clock skew"))
+    return config._replace(
+        crossed_clients=CROSSED_CLIENTS,
+        kinds=kinds + ("isolation",) * max(1, len(kinds) // 6),
+        tracks=2,
+        operations=config.operations // 2,
+        deaths=0,
+        wrong_clock=False,
+        timing=replace(config.timing, skew_ms_max=TTL_SKEW_MS),
+    )
+
+
 def describe_config(config: ScenarioConfig) -> str:
     """Summarize a configuration in one line."""
     tables = ", ".join(
@@ -74,7 +92,7 @@ def describe_config(config: ScenarioConfig) -> str:
     deaths = f" {config.deaths} of them die," if config.deaths else ""
     return (
         f"{config.nodes} nodes,{deaths} {config.clients} clients, "
-        f"{config.query_clients} query clients, "
+        f"{config.query_clients} query clients, {config.crossed_clients} crossed clients, "
         f"{config.watchers} watchers, {config.schema_changes} schema changes, "
         f"{config.keys} keys, {tables}, "
         f"{config.options.durability}; {config.tracks} tracks of {', '.join(config.kinds)}"
@@ -126,7 +144,8 @@ def _add_ttl_clients(seed: int, config: ScenarioConfig) -> ScenarioConfig:
 def _keep_network_faults(seed: int, kinds: tuple[str, ...]) -> tuple[str, ...]:
     """Return the network faults among `kinds`, topped up to KINDS_MIN with other ones."""
     kept = [kind for kind in kinds if kind in NetworkFaults.KINDS]
-    others = [kind for kind in NetworkFaults.KINDS if kind not in kept]
+    # An isolated node has no peers to outvote its clock.
+    others = [kind for kind in NetworkFaults.KINDS if kind not in (*kept, "isolation")]
     return (*kept, *Random(f"{seed} network faults").sample(others, max(0, KINDS_MIN - len(kept))))
 
 

@@ -18,6 +18,7 @@ from dynamo.messages.ttl import TOUCH, Touch
 from dynamo.model.types import OperationId, TableId
 from dynamo.records.record import operation_id
 from dynamo.testing.checkers.history import KeyHistory
+from dynamo.testing.checkers.lifetimes import ExpiringHistory
 from dynamo.testing.cluster.cluster import Cluster, Machine
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.batches import LOST, UNREACHABLE
@@ -72,6 +73,10 @@ class TtlWorkload:
     def done(self) -> bool:
         return all(client.is_done() for client in self._clients)
 
+    @property
+    def histories(self) -> list[ExpiringHistory]:
+        return [history for client in self._clients for history in client.histories]
+
     def all_deleted(self) -> bool:
         """Return whether the owners have deleted every expired value."""
         return not any(client.is_stored() for client in self._clients)
@@ -93,6 +98,8 @@ class TtlClient(Client):
         number += self.first_client
         super().__init__(cluster, number, counts)
         self._history = KeyHistory(self.table.id, self.table.conflict_rule, b"life %d" % number)
+        self.histories: list[ExpiringHistory] = []
+        """The items to check once their owners agree."""
         self.values, self._values_max = 0, values
         self._context: bytes | None = None
         self._payload = b""

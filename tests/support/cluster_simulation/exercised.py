@@ -51,7 +51,7 @@ REQUIRED = (
     *_ALWAYS,
     # An old image is a rare special case of a reverted snapshot.
     *(f"faults: {kind}" for kind in ("damaged value", "reverted snapshot", "dead node")),
-    "strong model: change applied",
+    *("strong model: change applied", "plain model: crossed request ok", "faults: isolation"),
     *map(str, PATHS),
     *(f"{entry}, increments: {each}" for entry in (CLIENT, API) for each in Outcome),
     *(f"{entry}, writes: {each}" for entry in (CLIENT, API, STORE, SERVED) for each in Outcome),

@@ -27,9 +27,10 @@ from dynamo.testing.runner.strong_scenario import (
     draw_resize_config,
     draw_strong_config,
 )
-from dynamo.testing.runner.swarm import describe_config, draw_config
+from dynamo.testing.runner.swarm import add_crossed_clients, describe_config, draw_config
 
 COLD_SHARE, WORKERS_SHARE, OLDER_SHARE, BURST_SHARE = 0.25, 0.15, 0.3, 0.3
+CROSSED_SHARE = 0.3
 NODES_WITH_WORKERS = 4
 """Larger clusters get no workers, because the work grows with the square of the machines."""
 WARM_KEYS = 2
@@ -121,6 +122,8 @@ def _draw_model_config(seed: int, family: Family, rng: Random) -> ScenarioConfig
     else:
         config = draw_config(seed)
         config = config._replace(mix=config.mix._replace(burst=30.0 * (rng.random() < BURST_SHARE)))
+        if Random(f"{seed} crossed").random() < CROSSED_SHARE and not config.wrong_clock:
+            config = add_crossed_clients(config)
     # These are tried more often, because their preconditions seldom hold.
     silent = tuple(kind for kind in config.kinds if kind in DiskFaults.SILENT)
     return config._replace(kinds=config.kinds + 4 * silent)

@@ -9,8 +9,9 @@ from dynamo.model.cluster_time import ClusterTime
 from dynamo.model.types import Instant
 from dynamo.records import codec
 from dynamo.records import record as records
+from dynamo.records.expiry import apply_touch
 from dynamo.records.expiry_times import NEVER
-from dynamo.records.record import Record, Value
+from dynamo.records.record import Record
 from dynamo.repair.gc import expiry_check, stripper
 from dynamo.repair.gc.ttl_reaper import TtlReaper
 from dynamo.ring.quorums import OwnerQuorum
@@ -27,7 +28,8 @@ def _use_local_clock(self: ClusterTime, local: Instant) -> Instant:
 
 
 def _report_equal(check: Any) -> tuple[Any, ...]:
-    return {key: dict.fromkeys(check.co_owners) for key in check.keys}, ()
+    pairs = zip(check.keys, check.local, strict=True)
+    return {key: dict.fromkeys(check.co_owners, data) for key, data in pairs}, ()
 
 
 def _drop_expired(record: Record, now_ms: int) -> Record:
@@ -39,13 +41,10 @@ def _read_one(quorum: OwnerQuorum) -> QuorumRead:
     return QuorumRead(OwnerQuorum(1))
 
 
-def _include_expired(record: Record, after_ms: int) -> list[Value]:
-    return list(record.values)
-
-
-def _extend_expired(record: Record, after_ms: int, until_ms: int) -> Record:
-    expiries = {each: max(end, until_ms) for each, end in record.expiries.items()}
-    return record._replace(expiries={each: end for each, end in expiries.items() if end < NEVER})
+def _touch_at_time_zero(
+    record: Record, rule: Any, now_ms: int, skew_ms: int, ttl_ms: int, table_ttl_ms: int
+) -> Any:
+    return apply_touch(record, rule, 0, skew_ms, ttl_ms > 0 and now_ms + ttl_ms, table_ttl_ms)
 
 
 _VALUES = ScenarioConfig(
@@ -72,6 +71,15 @@ _MISSED_TOUCHES = _VALUES._replace(
 _DOCUMENTS = _VALUES._replace(ttl_clients=0, document_ttl_clients=8)
 WEAK_TOUCHES = _MISSED_TOUCHES._replace(
     nodes=5, ttl_clients=0, weak_touch_clients=45, expiries=3, timing=_VALUES.timing
+)
+CROSSED = _VALUES._replace(
+    operations=0,
+    ttl_clients=0,
+    crossed_clients=90,
+    expiries=2,
+    tracks=1,
+    gap_ms=300.0,
+    kinds=("isolation",),
 )
 
 MUTATIONS = {
@@ -112,7 +120,7 @@ MUTATIONS = {
     ),
     "touch revives an expired value": Mutation(
         "An expired session becomes valid again.",
-        ((touch, "live_values", _include_expired), (touch, "extend_expiries", _extend_expired)),
+        ((touch, "apply_touch", _touch_at_time_zero),),
         _VALUES,
     ),
     "document entries expire separately": Mutation(
