@@ -5,6 +5,7 @@ import os
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from copy import copy
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -138,6 +139,12 @@ class Scanner:
         self._position = 0
         self._gap = GapMeter(source.name)
         self.name, self.line, self.marks_bad_records = source.name, 1, source.marks_bad_records
+
+    def copy_window(self) -> "Scanner":
+        """Return a scanner of the text that is in memory; reading it leaves this one unchanged."""
+        window = copy(self)
+        window._pieces, window._gap = iter(()), GapMeter(self.name)
+        return window
 
     def peek(self) -> str:
         """Return the next significant character, or "" at the end."""

@@ -13,6 +13,8 @@ from dynamo.inputs.tables import fold_name, read_table
 Record = dict[str, Any]
 
 _NAMES_SHOWN = 30
+_PADDING_CHARS = 1000
+"""How much longer another spelling of a name may be. Folding a name can make it 18 times longer."""
 
 
 def read_records(
@@ -35,8 +37,8 @@ def find_field(record: Record, name: str) -> str | None:
         return name
     if len(record) > COLUMNS_MAX:
         return None
-    folded = fold_name(name)
-    matches = [field for field in record if fold_name(field) == folded]
+    folded, chars_max = fold_name(name), len(name) + _PADDING_CHARS
+    matches = [field for field in record if len(field) <= chars_max and fold_name(field) == folded]
     return matches[0] if len(matches) == 1 else None
 
 

@@ -298,7 +298,7 @@ async def import_table(
     `encoding`: the text encoding; by default it is detected.
     `ignore_ttl`: True to drop the file's expiry times.
     `keep_totals`: True to also import rows that sum up others.
-    `rows`: the dotted path of the array that holds a JSON document's rows; by default, detected.
+    `rows`: the dotted path of a JSON array of rows, or object of rows by id; by default, detected.
     `skip_invalid`: True to log invalid rows and import the others.
     `dry_run`: True to check and count the rows without writing any.
     """

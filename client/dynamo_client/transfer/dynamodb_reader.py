@@ -6,6 +6,7 @@ from dynamo.codecs.values import MSGPACK
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.records import Record, find_field, list_fields, respell_fields
 from dynamo.inputs.source import Source
+from dynamo.inputs.wrapped_rows import KeyedRow
 from dynamo.table_model import DynamoDBModel
 from dynamo_client.transfer.key_fields import unwrap_id
 from dynamo_client.transfer.reader import ImportOptions, RowReader, parse_export_record
@@ -36,7 +37,9 @@ class DynamoDBReader(RowReader):
     def _build_row(self, source: Source, record: Record, is_item: bool) -> Row:
         if is_item:
             item = self._model.build_item(record)
-        elif self._is_export_row(source, record):
+        elif isinstance(record, KeyedRow) and find_field(record, self._names[0]) is None:
+            item = self._model.build_item(self._respell(source, record), (record.id, ""))
+        elif not isinstance(record, KeyedRow) and self._is_export_row(source, record):
             row = self._apply_options(parse_export_record(source, record))
             item = self._model.build_item(decode_row(row, self._model), row[:2])
         else:

@@ -15,13 +15,13 @@ from dynamo.inputs.records import Record, find_field, list_fields, read_records,
 from dynamo.inputs.source import Source, open_source
 from dynamo.inputs.tables import MissingColumns
 from dynamo.inputs.totals import Records, skip_totals
-from dynamo.inputs.wrapped_rows import read_wrapped
+from dynamo.inputs.wrapped_rows import KeyedRow, read_wrapped
 from dynamo_client.transfer.csv_format import parse_cells
 from dynamo_client.transfer.dynamodb import convert_item, is_delete_request, list_items
 from dynamo_client.transfer.export_files import STDIO, translate_os_errors
 from dynamo_client.transfer.key_fields import find_value, read_key
 from dynamo_client.transfer.parquet_format import parse_columns
-from dynamo_client.transfer.rows import FIELDS, Row, encode_field, parse_record
+from dynamo_client.transfer.rows import FIELDS, Row, encode_field, parse_key, parse_record
 
 TRACKED_KEYS_MAX = 1_000_000
 """Key hashes kept to report repeated keys. Repeats of later keys are applied but not reported."""
@@ -112,7 +112,7 @@ class RowReader:
         for number, record in self._drop_totals(source, self._read_records(source)):
             place = f"{source.name}, {unit} {number}"
             try:
-                items = list_items(record)
+                items = None if isinstance(record, KeyedRow) else list_items(record)
                 for each in [record] if items is None else items:
                     self._count += 1
                     row = self._read_row(source, place, each, is_item=items is not None)
@@ -147,7 +147,7 @@ class RowReader:
     def _read_row(self, source: Source, place: str, record: Any, is_item: bool) -> Row | None:
         """A wrong choice of key affects all rows, so its errors are never skipped."""
         problem = _find_problem(record)
-        if not (self._is_key_chosen or problem):
+        if not (self._is_key_chosen or problem or isinstance(record, KeyedRow)):
             self._choose_key(source, record, is_dynamodb=is_item)
         if self._count <= self._options.skip:
             return None
@@ -204,7 +204,9 @@ class RowReader:
 
     def _build_row(self, source: Source, record: Record, is_item: bool) -> Row:
         record = convert_item(record) if is_item else record
-        if self._key is None:
+        if isinstance(record, KeyedRow) and self._options.key is None:
+            row = _parse_keyed_row(record.id, self._respell(source, record))
+        elif self._key is None:
             row = parse_export_record(source, record)
         else:
             record = self._respell(source, record)
@@ -244,13 +246,21 @@ def _parse_own_record(record: Record, key_field: str, sort_field: str | None) ->
     if not key:
         raise InvalidRequest(f"the key field `{key_field}` is empty; every record needs a key")
     sort_key = b"" if sort_field is None else read_key(record, sort_field)
-    return Row(key, sort_key, (encode_field("value", record),))
+    return Row(key, sort_key, (encode_field("value", dict(record)),))
+
+
+def _parse_keyed_row(id: str, record: Record) -> Row:
+    if not id:
+        raise InvalidRequest("the row's id is empty; every record needs a key")
+    return Row(parse_key("id", id), b"", (encode_field("value", dict(record)),))
 
 
 def _find_problem(record: object) -> str:
     """Return why no table could store a record, or ""."""
     if isinstance(record, BadRecord):
         return record.error.problem
+    if isinstance(record, KeyedRow):
+        return ""
     if not isinstance(record, dict):
         return f"invalid DynamoDB JSON: expected an object, not {reprlib.repr(record)}"
     return "it is a DeleteRequest, but an import only writes" if is_delete_request(record) else ""

@@ -89,7 +89,9 @@ def import_(
     rows: Annotated[
         str | None,
         typer.Option(
-            metavar="PATH", help="The JSON array of rows, such as data.items (default: detected)."
+            metavar="PATH",
+            help="The JSON array of rows, or the object that has them by id, such as data.items; "
+            ". is the whole document (default: detected).",
         ),
     ] = None,
     skip_invalid: Annotated[

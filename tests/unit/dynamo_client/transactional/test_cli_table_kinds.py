@@ -276,6 +276,15 @@ def test_an_export_round_trips_exactly(
     assert (item["key"], item["sort_key"]) == (b64encode(b"\x00\xff=1").decode(), f"-{EXACT}")
 
 
+def test_an_id_supplies_the_partition_key_that_its_row_lacks(site: Site) -> None:
+    name = site.create("--kind dynamodb --key key:number")
+    rows = '{"rows": {"1": {"value": 5}, "2": {"value": {"N": "6"}}, "x": {"key": 3, "value": 7}}}'
+    site.run(f"import {name} -", rows)
+    items = site.aws.scan(TableName=name, ConsistentRead=True)["Items"]
+    expected = {"1": "5", "2": "6", "3": "7"}
+    assert {item["key"]["N"]: item["value"]["N"] for item in items} == expected
+
+
 def test_an_import_streams_only_changes_and_names_a_bad_line(site: Site) -> None:
     name = site.create("--kind dynamodb --key key:number --stream")
     rows = f'{{"key": 1, "value": {EXACT}}}\n'
