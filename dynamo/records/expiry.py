@@ -16,7 +16,7 @@ from dynamo.model.hlc import stamp_ms
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import OperationId
 from dynamo.records.expiry_times import NEVER
-from dynamo.records.markers import is_marker
+from dynamo.records.markers import is_marker, keep_markers_expiring
 from dynamo.records.record import (
     CausalContext,
     Record,
@@ -24,6 +24,8 @@ from dynamo.records.record import (
     Value,
     apply_write,
     highest_stamp,
+    list_write_expiries,
+    restore_payloads,
     siblings,
 )
 from dynamo.util.tuples import new_tuple
@@ -31,8 +33,7 @@ from dynamo.util.tuples import new_tuple
 
 def live_values(record: Record, now_ms: int) -> list[Value]:
     """Return the unexpired values, one per write and without tombstones."""
-    expiries = record.expiries
-    values = [value for value in siblings(record) if value.payload is not None]
+    expiries, values = record.expiries, siblings(record)
     return [v for v in values if expiries.get(v.operation, NEVER) > now_ms] if expiries else values
 
 
@@ -48,17 +49,21 @@ def find_last_expiry_ms(record: Record) -> int:
 
 
 def extend_expiries(record: Record, after_ms: int, until_ms: int) -> Record:
-    """Extend the values that expire after `after_ms` to at least `until_ms`."""
+    """Extend the writes that expire after `after_ms` to at least `until_ms`.
+
+    Every attempt gets its write's payload, so any copy of the extension can restore it.
+    """
     later = {
         operation: max(end, until_ms) if end > after_ms else end
-        for operation, end in record.expiries.items()
+        for operation, end in list_write_expiries(record).items()
     }
-    return record._replace(expiries={each: end for each, end in later.items() if end < NEVER})
+    expiries = {each: end for each, end in later.items() if end < NEVER}
+    return restore_payloads(record, record, from_earlier=True)._replace(expiries=expiries)
 
 
 def expired_operations(record: Record, now_ms: int) -> frozenset[OperationId]:
-    """Return the ids of the expired values."""
-    return frozenset([operation for operation, end in record.expiries.items() if end <= now_ms])
+    """Return the ids of all attempts of the expired writes."""
+    return frozenset([each for each, end in list_write_expiries(record).items() if end <= now_ms])
 
 
 def align_expiries(record: Record) -> Record:
@@ -73,6 +78,7 @@ def align_expiries(record: Record) -> Record:
     expiries = record.expiries
     if not expiries or (len(expiries) == len(record.values) and len(set(expiries.values())) == 1):
         return record
+    expiries = list_write_expiries(record)
     lifetimes = sorted(
         [(stamp_ms(v.stamp), expiries.get(v.operation, NEVER), v.operation) for v in record.values]
     )
@@ -108,6 +114,28 @@ def evaluation_time_ms(record: Record, now_ms: int) -> int:
     """
     expiries = {record.expiries.get(value.operation, NEVER) for value in record.values}
     return max([now_ms, *sorted(expiries)[-2:-1]])
+
+
+def apply_touch(
+    record: Record, rule: ConflictRule, now_ms: int, skew_ms: int, ttl_ms: int, table_ttl_ms: int
+) -> tuple[Record, int] | None:
+    """Extend the values that are live on every clock; a `ttl_ms` of 0 or less means for ever.
+
+    Return the record and the ms within which the touch must be acknowledged, or None if nothing is
+    live.
+    """
+    after_ms = cutoff_ms = now_ms + skew_ms
+    stored = record
+    if rule == "crdt":
+        after_ms += skew_ms  # a change this near the expiry starts a new generation
+        record = align_expiries(record)
+        cutoff_ms = evaluation_time_ms(record, after_ms)
+    if not (alive := live_values(record, cutoff_ms)):
+        return None
+    first_end = min([record.expiries.get(value.operation, NEVER) for value in alive])
+    later = extend_expiries(record, cutoff_ms, now_ms + ttl_ms if ttl_ms > 0 else NEVER)
+    marked_until_ms = now_ms + max(ttl_ms, table_ttl_ms)
+    return keep_markers_expiring(later, stored, marked_until_ms), first_end - after_ms
 
 
 def strip_expired(record: Record, now_ms: int) -> Record:

@@ -1,9 +1,9 @@
-"""Merging of expiry times, per operation.
+"""Expiry times, which a record stores by operation id.
 
     value absent  <  expires at 5  <  expires at 9  <  never expires (no entry)
 
-Invariant: the later expiry wins, so no merge order undoes an extension. All dots of one operation
-share one expiry.
+Invariant: the later expiry wins, among the copies of one attempt and among the attempts of one
+write. No merge order and no retry therefore undoes an extension.
 """
 
 from collections.abc import Mapping
@@ -11,6 +11,7 @@ from collections.abc import Set as AbstractSet
 from typing import Final, TypeAlias
 
 from dynamo.model.types import OperationId
+from dynamo.records.idempotency import list_unkeyed, write_identity
 
 Expiries: TypeAlias = Mapping[OperationId, int]
 """Live operation -> wall-clock ms, sorted by id. Never mutated."""
@@ -21,6 +22,19 @@ NEVER: Final = 1 << 62
 
 LiveExpiries: TypeAlias = tuple[AbstractSet[OperationId], Expiries]
 """A record's live operations and their expiries."""
+
+
+def share_expiries(operations: list[OperationId], expiries: Expiries) -> Expiries:
+    """Give each of a record's live `operations` the expiry of its write: that of the last attempt
+    to expire. Only an idempotency key gives a write several ids."""
+    if len(operations) < 2 or not expiries or list_unkeyed(operations) is operations:
+        return expiries
+    latest: dict[bytes, int] = {}
+    for operation in operations:
+        write = write_identity(operation)
+        latest[write] = max(latest.get(write, 0), expiries.get(operation, NEVER))
+    ends = [(operation, latest[write_identity(operation)]) for operation in expiries]
+    return {operation: end for operation, end in ends if end != NEVER}
 
 
 def merge_expiries(

@@ -4,9 +4,15 @@ Invariant: `merge` is commutative, associative and idempotent. A value survives 
 each side either holds the value or has not seen its dot, so siblings never outnumber concurrent
 writes (Preguiça et al., "Dotted Version Vectors", 2010; Dynamo paper, section 4.4).
 
-Retries through several coordinators give one operation several dots. The record keeps them all,
-readers see one, and replacing one replaces all. The ids of replaced values are kept for a bounded
-window; a retry at or below the low watermark (`floor`) is refused rather than applied twice.
+Retries through several coordinators give one write several *attempts*, each with a dot, and with an
+idempotency key each with an id. The record keeps them all, under one rule (decision 028):
+
+    A write has one value and one expiry. It has its payload if any attempt has it, and expires
+    with its last attempt. It is read, extended, stripped and reaped as a whole.
+
+Replacing one attempt replaces all, unless stamps decide (decision 064). The ids of replaced values
+are kept for a bounded window; a retry at or below the low watermark (`floor`) is refused rather
+than applied twice.
 
 A partitioned coordinator can deliver its attempt much later, when only the id shows that the value
 was replaced. Retried ids therefore have a separate, longer window (decision 018).
@@ -22,11 +28,13 @@ from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import Actor, OperationId, Stamp
 from dynamo.records.expiry_times import (
+    NEVER,
     NO_EXPIRIES,
     Expiries,
     expires_no_earlier,
     filter_expiries,
     merge_expiries,
+    share_expiries,
 )
 from dynamo.records.idempotency import is_increment, is_keyed, list_unkeyed, write_identity
 from dynamo.util.tuples import new_tuple
@@ -38,6 +46,8 @@ FENCED: Final = 2
 the fence then did not reach all owners in time."""
 
 OPERATION_BYTES: Final = 20
+NO_SESSION: Final = 0
+"""The session in the operation ids of the TTL reaper."""
 
 OPERATIONS_MIN: Final = 8
 """Ids kept regardless of age, so that outcome lookups on a cold item work hours later."""
@@ -146,6 +156,8 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         expiries = merge_expiries(
             _live_expiries(one), _live_expiries(other), _operation_ids(values)
         )
+        if rule == "lww" and len(values) > 1:
+            expiries = _extend_earlier_attempts(values, expiries)
     return prune_ids(history, floor, retired, values, window, retried, expiries)
 
 
@@ -184,13 +196,25 @@ def supersedes(one: Record, other: Record) -> bool:
     return not _select_covered(only_one, other)
 
 
-def restore_payloads(record: Record, source: Record) -> Record:
-    """Return `record` with the payloads that it has stripped and `source` still has."""
+def restore_payloads(record: Record, source: Record, *, from_earlier: bool = False) -> Record:
+    """Return `record` with the stripped payloads that an attempt in `source` still has.
+
+    A merge takes none `from_earlier` ids, which in another order of merges could be gone.
+    """
     if None not in map(_get_payload, record.values):
         return record
-    whole = {(each.actor, each.counter): each for each in source.values if each.payload is not None}
-    values = tuple([whole.get((each.actor, each.counter), each) for each in record.values])
-    return record if values == record.values else record._replace(values=values)
+    values = list(record.values)
+    attempts: dict[bytes, Value] | None = None
+    for at, value in enumerate(values):
+        if value.payload is None and operation_stamp(value.operation):  # not a marker
+            if attempts is None:
+                whole = [each for each in source.values if each.payload is not None]
+                whole.sort(key=_get_operation)
+                attempts = {write_identity(each.operation): each for each in whole}
+            latest = attempts.get(write_identity(value.operation))
+            if latest is not None and (from_earlier or latest.operation >= value.operation):
+                values[at] = value._replace(payload=latest.payload)
+    return record._replace(values=tuple(values)) if attempts else record
 
 
 def is_stripped(record: Record, value: Value) -> bool:
@@ -335,23 +359,43 @@ def may_be_forgotten(record: Record, operation: OperationId) -> bool:
 
 
 def siblings(record: Record) -> list[Value]:
-    """Return the live values, one per write and without the stripped ones."""
-    values = record.values
-    if record.expiries:
-        values = tuple([value for value in values if value.payload is not None])
+    """Return one value for each write that has a payload: the attempt that expires last.
+
+    Stripping needs an expiry that has passed, and an extension carries the payload. That attempt
+    therefore has the write's own expiry, unless the write has expired.
+    """
+    values = [value for value in record.values if value.payload is not None]
     if len(values) < 2:
-        return list(values)
-    first = {write_identity(value.operation): value for value in reversed(values)}
-    return list(first.values())[::-1]
+        return values
+    expiries, ordered = record.expiries, values
+    if expiries:
+        ordered = sorted(values, key=lambda value: -expiries.get(value.operation, NEVER))
+    last = {write_identity(value.operation): value for value in reversed(ordered)}
+    return values if len(last) == len(values) else sorted(last.values())
+
+
+def list_write_expiries(record: Record) -> Expiries:
+    """Return when the write of each value expires, by operation id."""
+    if len(record.values) < 2 or not record.expiries:
+        return record.expiries
+    return share_expiries([value.operation for value in record.values], record.expiries)
 
 
 def reader_context(record: Record) -> CausalContext:
-    """Return the context for a reader, which covers the whole record."""
+    """Return the context for a reader, which covers the whole record.
+
+    It names each write, so that a coordinator that lacks one still recognizes its retry. Stripped
+    values have no limit, so it names only as many of them as a record would remember.
+    """
     if len(record.values) == 1 and record.values[0].payload is not None:
         _, _, stamp, operation, _ = record.values[0]
         return new_tuple(CausalContext, (record.history, stamp, (operation,)))
-    operations = tuple(value.operation for value in siblings(record))
-    return CausalContext(record.history, highest_stamp(record), operations)
+    operations = [value.operation for value in siblings(record)]
+    if len(operations) < len(record.values):
+        bare = {value.operation for value in record.values if value.payload is None}
+        named = [each for each in bare.difference(operations) if operation_stamp(each)]
+        operations += sorted(named)[-RETRIED_MAX:]
+    return CausalContext(record.history, highest_stamp(record), tuple(operations))
 
 
 def writer_context(record: Record, seen: CausalContext, operation: OperationId) -> CausalContext:
@@ -407,6 +451,7 @@ def count_prunable(ordered: list[OperationId], newest: int, window: RetryWindow)
 _OPERATION: Final = struct.Struct(">QQI")
 _unpack_stamp: Final = struct.Struct(">Q").unpack_from
 _get_dot: Final = itemgetter(0, 1)
+_get_operation: Final = itemgetter(3)
 _get_payload: Final = itemgetter(4)
 
 
@@ -440,14 +485,47 @@ def _drop_replaced_attempts(
 
 
 def _keep_latest(values: list[Value], retired: dict[OperationId, int]) -> list[Value]:
-    """Return the dots of the `lww` winner and add the losers to `retired`."""
+    """Return the attempts of the `lww` winner, and add the losers to `retired`.
+
+    An earlier attempt may have the only copy of a touch. It stays unless another write came after
+    it, which in another order of merges would have replaced it.
+    """
     if len(values) < 2:
         return values
     latest = max(values, key=_lww_order).operation
+    write = write_identity(latest)
     for value in values:
-        if value.operation != latest:
+        if write_identity(value.operation) != write:
             retired[value.operation] = OVERWRITTEN
-    return [value for value in values if value.operation == latest]
+    for value in values:
+        if value.operation != latest and value.operation not in retired:
+            replaced = [each for each, state in retired.items() if state == OVERWRITTEN]
+            if any(_is_later_write(each, value) for each in replaced):
+                retired[value.operation] = OVERWRITTEN
+    return [
+        value for value in values if value.operation == latest or value.operation not in retired
+    ]
+
+
+def _is_later_write(operation: OperationId, value: Value) -> bool:
+    """The reaper's ids do not count, because its tombstones take the stamps of older values."""
+    stamp, session, _ = _OPERATION.unpack(operation)
+    is_other = session != NO_SESSION and write_identity(operation) != write_identity(
+        value.operation
+    )
+    return is_other and (stamp, operation) > _lww_order(value)
+
+
+def _extend_earlier_attempts(values: tuple[Value, ...], expiries: Expiries) -> Expiries:
+    """Let no attempt of an `lww` winner expire before a later one.
+
+    Releases before protocol 15 expect one attempt, and may read or reap by an earlier one's expiry.
+    """
+    ends: dict[OperationId, int] = {}
+    end = 0
+    for value in sorted(values, key=_lww_order, reverse=True):
+        ends[value.operation] = end = max(end, expiries.get(value.operation, NEVER))
+    return {each: ends[each] for each in sorted(ends) if ends[each] != NEVER}
 
 
 def _lww_order(value: Value) -> tuple[Stamp, OperationId]:

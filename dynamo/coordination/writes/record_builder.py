@@ -59,6 +59,7 @@ from dynamo.records.record import (
     apply_write,
     highest_stamp,
     is_below_watermark,
+    list_write_expiries,
     mark_retried,
     operation_stamp,
     operation_state,
@@ -82,6 +83,11 @@ whole values from this size on, and could block on the disk."""
 _EXPIRY_UNCHECKED = Failure(
     Code.NOT_SERVING,
     "the document has expired by this node's clock, which no other host has confirmed; retry",
+)
+_OLDER_THAN_TTL = Failure(
+    Code.WRITE_TOO_OLD,
+    "the operation is older than its TTL, so it cannot be deduplicated here; retry when an owner "
+    "is up",
 )
 _INCREMENT_IN_DOUBT: Final = (
     "an earlier attempt of this increment may have been applied; look up its outcome, and use a "
@@ -297,6 +303,8 @@ def build_record(
         request = request._replace(operation=operation)
     prior = operation_state(record, operation)
     base = b"" if data is None else data[:DIGEST_BYTES]
+    if prior is None and request.retried and _may_be_collected(state, key, operation, wall_ms):
+        record = record._replace(floor=max(record.floor, state.nothing(key).floor))
     if prior is None and not is_below_watermark(record, operation):
         if table.conflict_rule == "lww" and _loses_to_future(
             state, record, operation, seen, wall_ms
@@ -331,6 +339,18 @@ def build_record(
             record = mark_retried(record, each, state.window)
         data = encode_record(record)
     return _finish_record(state, table, request, key, record, seen, data, base, changes)
+
+
+def _may_be_collected(
+    state: CoordinatorState, key: ItemKey, operation: OperationId, wall_ms: int
+) -> bool:
+    """Return whether an earlier attempt may have been in a tombstone that is gone.
+
+    A record that a fence or a non-owner has begun since then lacks the partition's watermark.
+    """
+    floor = state.nothing(key).floor
+    is_covered = not is_keyed(operation) and operation_stamp(operation) <= floor
+    return is_covered and not is_future_stamp(state, floor, wall_ms)
 
 
 def _changes_lifetime(table: TableConfig, request: Put, record: Record) -> bool:
@@ -491,14 +511,20 @@ def _apply_put(
     )
     forgotten_up_to = identity.forgotten_up_to(partition, non_owner=non_owner)
     rule, window = table.conflict_rule, state.window
+    late_ms = 0
     if ttl_ms < KEEP_MS:
         ttl_ms = requested_ms = max(KEEP_MS - ttl_ms - wall_ms, 1)
     else:
         ttl_ms, requested_ms = state.choose_ttl_ms(table, ttl_ms), ttl_ms or table.ttl_ms
+        # The owners may reap an earlier attempt without seeing this one, so it must not outlive it.
+        if non_owner and ttl_ms > 0:
+            late_ms = max(wall_ms - stamp_ms(operation_stamp(operation)), 0)
     after: Record | Failure
     confirmed, shipped, increments = 0, 0, False
     if rule == "crdt" and payload is not None:
         expiry = compute_expiry(wall_ms, state.timing.skew_ms_max, ttl_ms, ttl_ms - requested_ms)
+        if late_ms and expiry.until_ms - late_ms <= expiry.after_ms:
+            return _OLDER_THAN_TTL
         seems_expired = 0 < find_last_expiry_ms(record) <= expiry.after_ms
         if seems_expired and not state.peers.clocks.is_checked():
             return _EXPIRY_UNCHECKED  # a new generation would discard the entries
@@ -535,7 +561,7 @@ def _apply_put(
             return after
     else:
         # Each attempt uses its coordinator's clock; merging keeps the latest expiry.
-        expires_ms = wall_ms + ttl_ms if ttl_ms > 0 and payload is not None else 0
+        expires_ms = wall_ms - late_ms + ttl_ms if ttl_ms > 0 and payload is not None else 0
         after = apply_write(
             record,
             seen,
@@ -638,7 +664,7 @@ def _finish_record(
     if request.ttl_ms or table.ttl_ms or record.expiries:
         # A value that has been replaced already has no entry, like one that never expires.
         missing_ms = 0 if (request.ttl_ms or table.ttl_ms) in (0, FOREVER_MS) else NOT_REPORTED
-        expiry_ms = record.expiries.get(request.operation, missing_ms)
+        expiry_ms = list_write_expiries(record).get(request.operation, missing_ms)
         built.expires_ms = 0 if expiry_ms == NEVER else expiry_ms
     return built
 

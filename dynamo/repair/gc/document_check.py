@@ -9,7 +9,7 @@ then the owners again, therefore finds every change, also during a ring change.
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial, reduce
+from functools import partial
 from typing import Any
 
 from dynamo.component import Component, Handler
@@ -26,8 +26,7 @@ from dynamo.messages.events import Effect, Send
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, OperationId
 from dynamo.records.codec import DIGEST_BYTES, decode_record
-from dynamo.records.expiry import align_expiries, expired_operations
-from dynamo.records.record import EMPTY_RECORD, merge
+from dynamo.records.reaping import find_extended
 from dynamo.repair.gc.expiry_check import TIMEOUT_MS, Copies, ExpiryCheck
 from dynamo.repair.gc.expiry_view import ExpiryView
 from dynamo.repair.gc.safety_check import GcSafetyCheck
@@ -36,7 +35,7 @@ from dynamo.repair.handoff.hints import HintStore
 Extended = dict[ItemKey, set[OperationId]]
 """For each document whose copies were all read, the entries that have not expired."""
 _Found = dict[ItemKey, list[bytes]]
-_Then = Callable[[_Found], list[Effect]]
+_Then = Callable[[_Found, dict[ItemKey, Copies]], list[Effect]]
 
 
 class DocumentCheck(Component):
@@ -66,16 +65,22 @@ class DocumentCheck(Component):
         place: Place,
         rows: Rows,
         over_ms: int,
-        reap: Callable[[Extended], list[Effect]],
+        reap: Callable[[dict[ItemKey, Copies], Extended], list[Effect]],
         now_ms: float,
     ) -> list[Effect]:
-        """Find the entries that outlive `over_ms`, a time that has passed on every clock."""
+        """Find the entries that outlive `over_ms`, a time that has passed on every clock.
+
+        `reap` gets the co-owners' copies too.
+        """
         holders, co_owners = self.list_holders(place), self.list_co_owners(place)
 
-        def finish(found: _Found) -> list[Effect]:
-            return reap(self._find_extended(found, over_ms))
+        def finish(found: _Found, items: dict[ItemKey, Copies]) -> list[Effect]:
+            extended = self._find_extended(found, over_ms)
+            return reap({key: items[key] for key in extended}, extended)
 
-        read_owners = partial(self._read, co_owners, finish, now_ms + TIMEOUT_MS)
+        def read_owners(found: _Found, _: dict[ItemKey, Copies]) -> list[Effect]:
+            return self._read(co_owners, finish, now_ms + TIMEOUT_MS, found)
+
         then = finish if holders == co_owners else read_owners
         return self._read(holders, then, now_ms, {key: [data] for key, data in rows})
 
@@ -90,22 +95,20 @@ class DocumentCheck(Component):
                 local, refusal = self._read_local(key)
                 if len(copies) == len(nodes) and not refusal:
                     found[key] = [*known[key], *filter(None, (local, *copies.values()))]
-            return then(found) if found else []
+            return then(found, items) if found else []
 
         if not nodes:
             return collect({key: {} for key in known})
-        digests = [copies[0][:DIGEST_BYTES] for copies in known.values()]
+        local = [copies[0] for copies in known.values()]
         request = partial(CopyGets, COPY_GETS, epoch=self._state.rings.epoch, absent=(), since_ms=0)
-        return [self._check.begin((*known,), digests, nodes, collect, now_ms, request)]
+        return [self._check.begin((*known,), local, nodes, collect, now_ms, request)]
 
     def _find_extended(self, found: _Found, over_ms: int) -> Extended:
-        join, extended = partial(merge, rule="crdt", window=self._state.window), Extended()
+        extended = Extended()
         for key, copies in found.items():
             with suppress(CorruptData):
                 records = map(decode_record, dict.fromkeys(copies))
-                merged = align_expiries(reduce(join, records, EMPTY_RECORD))
-                entries = {value.operation for value in merged.values}
-                extended[key] = entries - expired_operations(merged, over_ms)
+                extended[key] = find_extended(records, self._state.window, over_ms)
         return extended
 
     def _read_local(self, key: ItemKey) -> tuple[bytes | None, str]:

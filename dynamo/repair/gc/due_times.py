@@ -8,6 +8,7 @@ from msgspec.msgpack import Decoder
 from dynamo.due.index import DELETED_RECORD, EXPIRING_HINT, EXPIRING_RECORD, STRIPPED_RECORD, Due
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.records.codec import DIGEST_BYTES, EXPIRING_FORMAT, ends_with_payload
+from dynamo.records.expiry_times import share_expiries
 
 _FORMAT_AT: Final = DIGEST_BYTES + 1
 _unpack: Final = Decoder().decode
@@ -22,11 +23,13 @@ def find_record_due(data: bytes | None) -> Due | None:
     try:
         fields = _unpack(data[DIGEST_BYTES:])
         if fields[0] == EXPIRING_FORMAT:
-            expiries = fields[-2]
-            ends = [expiries[v[3]] for v in fields[-1] if v[4] is not None and v[3] in expiries]
+            expiries, values = fields[-2:]
+            if len(values) > 1:
+                expiries = share_expiries([v[3] for v in values], expiries)
+            ends = [expiries[v[3]] for v in values if v[4] is not None and v[3] in expiries]
             if ends:
                 return EXPIRING_RECORD, int(min(ends))
-            return STRIPPED_RECORD, int(min(expiries.values()))
+            return (STRIPPED_RECORD, int(min(expiries.values()))) if expiries else None
         stamp, newest = fields[4], max(fields[5]) if fields[5] else b""
         for value in fields[-1]:
             if value[4] is not None:
@@ -50,9 +53,10 @@ def find_stripped_due(data: bytes | None) -> Due | None:
         return None
     try:
         expiries, values = _unpack(data[DIGEST_BYTES:])[-2:]
+        expiries = share_expiries([v[3] for v in values], expiries)
         ends = [expiries[v[3]] for v in values if v[4] is None and v[3] in expiries]
         return (STRIPPED_RECORD, int(min(ends))) if ends else None
-    except (DecodeError, ArithmeticError, LookupError, TypeError, ValueError):
+    except (DecodeError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
         return None
 
 

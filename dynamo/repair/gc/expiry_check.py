@@ -17,12 +17,13 @@ from dynamo.messages.batch import REPLICA_GETS, ReplicaGets, ReplicaRecords
 from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.registry import Message
 from dynamo.model.types import ItemKey, NodeId
+from dynamo.records.codec import DIGEST_BYTES
 
 TIMEOUT_MS = 2000.0
 """A check is then abandoned, and its items are retried later."""
 
 Copies = dict[NodeId, bytes | None]
-"""An item's record on each owner that did not refuse it; None if it is absent or the local one."""
+"""An item's record on each owner that did not refuse it; None if it has none."""
 Reap = Callable[[dict[ItemKey, Copies]], list[Effect]]
 """Deletes or strips the expired values of some items."""
 BuildRequest = Callable[[int, int, tuple[ItemKey, ...]], Message]
@@ -32,8 +33,8 @@ _READ_REPLICAS: BuildRequest = partial(ReplicaGets, REPLICA_GETS)
 
 class _Check(NamedTuple):
     keys: tuple[ItemKey, ...]
-    digests: Sequence[bytes]
-    """Those of the local records; empty if whole records were requested."""
+    local: Sequence[bytes]
+    """The local records, whose digests were requested; empty if whole records were."""
     co_owners: tuple[NodeId, ...]
     reap: Reap
     until_ms: float
@@ -61,7 +62,7 @@ class ExpiryCheck(Component):
     def begin(
         self,
         keys: tuple[ItemKey, ...],
-        digests: Sequence[bytes],
+        local: Sequence[bytes],
         co_owners: tuple[NodeId, ...],
         reap: Reap,
         now_ms: float,
@@ -69,8 +70,8 @@ class ExpiryCheck(Component):
     ) -> Effect:
         """Read from these co-owners items whose expiry has passed on every clock."""
         id = self._next_id()
-        self._checks[id] = _Check(keys, digests, co_owners, reap, now_ms + TIMEOUT_MS, {}, request)
-        return Broadcast(co_owners, request(id, len(digests), keys))
+        self._checks[id] = _Check(keys, local, co_owners, reap, now_ms + TIMEOUT_MS, {}, request)
+        return Broadcast(co_owners, request(id, len(local), keys))
 
     def count_items(self, now_ms: float) -> int:
         """Abandon the checks that have timed out, and return the number of items in the others."""
@@ -94,7 +95,7 @@ class ExpiryCheck(Component):
         del self._checks[message.id]
         confirmed, undecided = _compare(check)
         effects = check.reap(confirmed) if confirmed else []
-        if undecided and (check.digests or confirmed):
+        if undecided and (check.local or confirmed):
             effects.append(
                 self.begin(undecided, (), check.co_owners, check.reap, now_ms, check.request)
             )
@@ -128,10 +129,10 @@ def _compare(check: _Check) -> tuple[dict[ItemKey, Copies], tuple[ItemKey, ...]]
     undecided = list(check.keys[answered:])
     for at, key in enumerate(check.keys[:answered]):
         found = {node: each.found[at] for node, each in responses.items() if at not in each.refused}
-        if not check.digests:
+        if not check.local:
             confirmed[key] = found
-        elif all(digest in (None, check.digests[at]) for digest in found.values()):
-            confirmed[key] = dict.fromkeys(found)
+        elif all(digest in (None, check.local[at][:DIGEST_BYTES]) for digest in found.values()):
+            confirmed[key] = {node: digest and check.local[at] for node, digest in found.items()}
         else:
             undecided.append(key)
     return confirmed, tuple(undecided)

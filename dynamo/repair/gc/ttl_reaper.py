@@ -1,7 +1,8 @@
 """Turns expired values into tombstones (decision 028).
 
 An owner confirms each expiry with all co-owners (`expiry_check`), deletes the value and replicates
-the delete. That has its own dot, and is collected like any other tombstone.
+the delete. That has its own dot, and is collected like any other tombstone. A value that an owner
+has never seen is first sent there, and deleted at the next visit (`dynamo.records.reaping`).
 
 A partition's first owner is in charge. The others follow later, for values that only they have.
 
@@ -24,9 +25,10 @@ from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId
 from dynamo.ports import COPIED, MEMORY_FULL
 from dynamo.protocol import PROTOCOL_14
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
-from dynamo.records.expiry import align_expiries, delete_expired, expired_operations
-from dynamo.records.markers import is_marker, keep_markers_expiring
-from dynamo.records.record import OPERATIONS_MIN, Record, adds_values, merge, operation_id
+from dynamo.records.expiry import align_expiries, delete_expired
+from dynamo.records.markers import is_marker
+from dynamo.records.reaping import find_expired, select_seen
+from dynamo.records.record import EMPTY_RECORD, NO_SESSION, OPERATIONS_MIN, Record, operation_id
 from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.gc.document_check import DocumentCheck, Extended
 from dynamo.repair.gc.due_times import find_expiry_due, find_stripped_due
@@ -37,8 +39,6 @@ from dynamo.repair.gc.stripper import Stripper
 
 NO_REQUEST_ID = 0
 """Acknowledgements are ignored; anti-entropy repairs a lost delete."""
-NO_SESSION = 0
-"""The session in operation ids that no client issued."""
 
 
 class TtlReaper(DueJob):
@@ -94,13 +94,13 @@ class TtlReaper(DueJob):
                 self._strip(key)
             return Progress([], started=keys)
         if self._has_documents(place) and self._state.protocol >= PROTOCOL_14:
-            reap = partial(self._reap_documents, place, over_ms)
+            reap = partial(self._reap, place, over_ms)
             return Progress(self._documents.begin(place, rows, over_ms, reap, now_ms), started=keys)
         finish = partial(self._finish, place, over_ms, now_ms)
         if not (co_owners := self._list_co_owners(place)):
             return Progress(finish({key: {} for key in keys}), started=keys)
-        digests = [data[:DIGEST_BYTES] for _, data in rows]
-        return Progress([self._check.begin(keys, digests, co_owners, finish, now_ms)], started=keys)
+        local = [data for _, data in rows]
+        return Progress([self._check.begin(keys, local, co_owners, finish, now_ms)], started=keys)
 
     def _can_confirm(self, place: Place, now_ms: float) -> bool:
         """Return whether this node is an owner, and all others are likely to report their items."""
@@ -138,12 +138,7 @@ class TtlReaper(DueJob):
             self._strip(key)
         if len(refused) == len(items):
             self._refused_ms[place] = began_ms
-        whole = {key: [*filter(None, items[key].values())] for key in items if key not in refused}
-        return self._reap(place, over_ms, whole, {})
-
-    def _reap_documents(self, place: Place, over_ms: int, extended: Extended) -> list[Effect]:
-        """Store none of the other copies: those of non-owners may be stale."""
-        return self._reap(place, over_ms, {key: [] for key in extended}, extended)
+        return self._reap(place, over_ms, {key: items[key] for key in items if key not in refused})
 
     def _strip(self, key: ItemKey) -> None:
         """Change streams report an expiry once, when the value is deleted."""
@@ -155,52 +150,47 @@ class TtlReaper(DueJob):
             self._trees.due_index.add(*due, key)  # its other values may be extended for ever
 
     def _reap(
-        self, place: Place, over_ms: int, items: dict[ItemKey, list[bytes]], extended: Extended
+        self,
+        place: Place,
+        over_ms: int,
+        items: dict[ItemKey, Copies],
+        extended: Extended | None = None,
     ) -> list[Effect]:
-        """Delete what had expired at `over_ms`, given the co-owners' differing records."""
+        """Delete what had expired at `over_ms`, given the co-owners' records.
+
+        `extended` comes from a `DocumentCheck`, whose copies may be stale and are not stored.
+        """
         if not self._may_delete(place):
             return []
         if self._trees.refusal() == MEMORY_FULL:
             return []  # deletes need memtable space too
-        deletes: list[tuple[ItemKey, bytes, bytes]] = []
+        puts: list[tuple[ItemKey, bytes, bytes]] = []
         size, rule = 0, self._tables[place.table].conflict_rule
         delete = partial(self._delete, place.partition, rule, self._over_ms() << LOGICAL_BITS)
-        for key, others in items.items():
+        for key, copies in items.items():
             try:
                 if (data := self._trees.get(key)) is None:
                     continue
-                record, expired = self._find_expired(rule, data, others, over_ms)
+                differing = [each for each in dict.fromkeys(copies.values()) if each != data]
+                owners = [decode_record(each) if each else EMPTY_RECORD for each in differing]
+                others = owners if extended is None else ()
+                record, expired = find_expired(
+                    decode_record(data), others, rule, self._window, over_ms
+                )
             except CorruptData:
                 continue
-            if expired := expired.difference(extended.get(key, ())):
-                after = delete(key, record, expired)
-                deletes.append((key, after, data[:DIGEST_BYTES]))
-                if (size := size + len(after)) >= BYTES_AT_ONCE_TARGET:
-                    break
-        if not deletes or not (co_owners := self._documents.list_co_owners(place)):
+            if not (expired := expired.difference(extended[key] if extended else ())):
+                continue
+            if seen := select_seen(record, expired, owners):
+                after, base = delete(key, record, seen), data[:DIGEST_BYTES]
+            else:
+                after, base = encode_record(record) if others else data, b""
+            puts.append((key, after if seen == expired else self._stripper.strip(key, after), base))
+            if (size := size + len(after)) >= BYTES_AT_ONCE_TARGET:
+                break
+        if not puts or not (co_owners := self._documents.list_co_owners(place)):
             return []
-        return [Broadcast(co_owners, ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(deletes)))]
-
-    def _find_expired(
-        self, rule: ConflictRule, data: bytes, others: list[bytes], over_ms: int
-    ) -> tuple[Record, frozenset[OperationId]]:
-        """Return the owners' merged record, and the values to delete. Raises CorruptData.
-
-        An item with a live value that this node lacks is left to repair.
-        """
-        local = record = decode_record(data)
-        for other in others:
-            record = merge(record, decode_record(other), rule, self._window)
-        aligned = align_expiries(record) if rule == "crdt" else record
-        record, expired = (
-            keep_markers_expiring(aligned, record),
-            expired_operations(aligned, over_ms),
-        )
-        if others:
-            kept = tuple([value for value in record.values if value.operation not in expired])
-            if adds_values(local, record._replace(values=kept)):
-                return record, frozenset()
-        return record, expired
+        return [Broadcast(co_owners, ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(puts)))]
 
     def _delete(
         self,

@@ -1,0 +1,51 @@
+"""Decides which expired values an owner may delete, given the other copies (decision 028).
+
+Invariant: a write is deleted only if no copy has extended it, and every owner has seen it. An owner
+that had not would take a retry for a new write, with a later expiry. That attempt could be touched
+before the delete arrives, and would then be deleted with the rest of its write.
+"""
+
+from collections.abc import Iterable, Sequence
+from functools import partial, reduce
+
+from dynamo.model.table_config import ConflictRule
+from dynamo.model.types import OperationId
+from dynamo.records.expiry import align_expiries, expired_operations
+from dynamo.records.idempotency import write_identity
+from dynamo.records.markers import keep_markers_expiring
+from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow, adds_values, merge
+
+
+def find_expired(
+    local: Record, others: Sequence[Record], rule: ConflictRule, window: RetryWindow, over_ms: int
+) -> tuple[Record, frozenset[OperationId]]:
+    """Return the merged record, and its values that had expired at `over_ms`.
+
+    An item with a live value that `local` lacks is left to repair.
+    """
+    record = reduce(partial(merge, rule=rule, window=window), others, local)
+    aligned = align_expiries(record) if rule == "crdt" else record
+    record, expired = keep_markers_expiring(aligned, record), expired_operations(aligned, over_ms)
+    if others:
+        kept = tuple([value for value in record.values if value.operation not in expired])
+        if adds_values(local, record._replace(values=kept)):
+            return record, frozenset()
+    return record, expired
+
+
+def find_extended(copies: Iterable[Record], window: RetryWindow, over_ms: int) -> set[OperationId]:
+    """Return the entries that outlive `over_ms` in the merge of all copies of a document."""
+    join = partial(merge, rule="crdt", window=window)
+    merged = align_expiries(reduce(join, copies, EMPTY_RECORD))
+    return {value.operation for value in merged.values} - expired_operations(merged, over_ms)
+
+
+def select_seen(
+    record: Record, expired: frozenset[OperationId], owners: Iterable[Record]
+) -> frozenset[OperationId]:
+    """Return the `expired` ids of whose write each of the owners has seen an attempt."""
+    for history in [owner.history for owner in owners]:
+        seen = [value for value in record.values if history.covers(value.actor, value.counter)]
+        writes = {write_identity(value.operation) for value in seen}
+        expired = frozenset([each for each in expired if write_identity(each) in writes])
+    return expired
