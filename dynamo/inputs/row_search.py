@@ -87,7 +87,7 @@ class RowSearch:
                 self._visit(inner, child, is_keyed, is_inside_row or is_row_value)
 
     def _add_array(self, place: Place, array: list[Any]) -> None:
-        objects = list(islice((each for each in array if isinstance(each, dict)), _SAMPLED))
+        objects = list(islice(filter(lambda each: isinstance(each, dict), array), _SAMPLED))
         if objects and self._is_row(objects[0]):
             _keep(self._row_arrays, place)
         elif any(map(self._is_row, objects[1:])):
