@@ -9,6 +9,7 @@ pytest.register_assert_rewrite(
     "application_sample",
     "describe_output",
     "dynamodb_sample",
+    "outage_sample",
     "regional_sample",
     "rest_sample",
     "store_sample",

@@ -11,6 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import outage_sample
 import shared_sample
 from catalog_sample import read_catalog, write_catalog
 from deployment import TIMEOUT_S, Deployment, extract, wait_until
@@ -28,7 +29,7 @@ from describe_protos import describe_protos
 from describe_python import describe_names
 from dynamodb_sample import open_clients, write_dynamodb
 from embedded_sample import DIRECTORY
-from expiry_sample import create_expiring_tables, write_expiring, write_expiring_dynamodb
+from expiry_sample import HOUR_S, create_expiring_tables, write_expiring, write_expiring_dynamodb
 from interface_facts import save_snapshot
 from regional_sample import ARCHIVE, GATEWAY_BACKUPS, write_regional_sample
 from rest_sample import read_rest_sample, write_rest_sample
@@ -233,11 +234,41 @@ def record_embedded(work: Path, output: Path) -> None:
     archive(work, output / "shared.tar.xz", shared_sample.DIRECTORY)
 
 
+def record_outage(work: Path, output: Path) -> None:
+    """Archive three nodes while n1 is apart, and again when it has met n2 and n3 is down."""
+    backups = work / outage_sample.BACKUPS
+    with Deployment(work, 3, START_S, PORT) as deployment:
+        deployment.start_nodes(bootstrap=True)
+        with deployment.connect() as db:
+            start_s = deployment.now_s()
+            outage_sample.write_together(deployment, db, start_s)
+            sync_backups.create_backup(db, backups, processes=3)
+        deployment.stop("n2", "n3")
+        outage_sample.send_attempts(deployment, "n1", start_s)
+        deployment.stop("n1")
+        deployment.start_nodes("n2", "n3")
+        outage_sample.send_attempts(deployment, "n2", start_s)
+        with deployment.connect() as db:
+            outage_sample.touch_without_n1(db)
+    later_s = start_s + 2 * HOUR_S
+    outage_sample.strip_store(work / "data" / "n1", later_s)
+    subprocess.run(["cp", "-a", "--sparse=always", "data", "apart-data"], cwd=work, check=True)
+    with Deployment(work, 3, later_s, PORT) as deployment:
+        deployment.environment["SLEPT_S"] = str(2 * HOUR_S)
+        deployment.start_nodes("n1", "n2")
+        for node in ("n1", "n2"):
+            outage_sample.wait_for_records(deployment, node, outage_sample.is_merged)
+        with deployment.connect() as db:
+            sync_backups.create_backup(db, backups, processes=2)
+    (output / "outage-state.json").write_text(json.dumps({"start_s": start_s}, indent=2) + "\n")
+    archive(work, output / "outage.tar.xz", "data", "apart-data", backups.name)
+
+
 def archive(work: Path, file: Path, *members: str) -> None:
     for segment in work.glob("*data/**/log-*"):
         subprocess.run(["fallocate", "--dig-holes", segment], check=True)
     tar = ["tar", "--sparse", "--numeric-owner", "--owner=0", "--group=0", f"--mtime=@{START_S}"]
-    subprocess.run([*tar, "-I", "xz -9e", "-cf", file, *members], cwd=work, check=True)
+    subprocess.run([*tar, "-I", "xz -9", "-cf", file, *members], cwd=work, check=True)
 
 
 def record_interface(work: Path, output: Path) -> None:
@@ -258,6 +289,7 @@ PARTS = {
     "secured": record_secured,
     "regional": record_regional,
     "embedded": record_embedded,
+    "outage": record_outage,
     "interface": record_interface,
 }
 

@@ -56,7 +56,7 @@ def relocate_claims(deployment: Deployment) -> None:
     """
     with deployment.connect() as db:
         running = identify(db.status()).stores
-    for file in deployment.directory.glob("*-backups/*/claim*"):
+    for file in deployment.directory.glob("*backups/*/claim*"):
         claim = json.loads(file.read_bytes())
         for actor, fields in claim.get("stores", {}).items():
             now = running[actor]

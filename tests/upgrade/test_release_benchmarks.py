@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 from cluster_process import run
+from short_suite import RELEASE
+from test_rolling_upgrade import RELEASES
 
 from dynamo_bench.cli import main
 from dynamo_bench.harness.cluster import Cluster
 from dynamo_bench.harness.releases import build_python_command, extract_release
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
-
-RELEASE = "40745a7"
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_every_case_has_its_ratios(
     assert [set(each) for each in ratios.values()] == [figures] * cases
 
 
-@pytest.mark.parametrize("release", ["3d7d69b", "1f54060", "6a54a96", "09652ea", RELEASE])
+@pytest.mark.parametrize("release", RELEASES)
 async def test_the_nodes_of_each_release_can_be_tuned(release: str, tmp_path: Path) -> None:
     python = build_python_command(extract_release(release, tmp_path, Path(__file__).parents[2]))
     program = str(Path(sys.executable).with_name("dynamo-bench"))

@@ -25,6 +25,7 @@ from dynamo.protocol import (
     PROTOCOL_11,
     PROTOCOL_12,
     PROTOCOL_13,
+    PROTOCOL_14,
     PROTOCOL_MAX,
     PROTOCOL_MIN,
 )
@@ -42,8 +43,10 @@ RELEASES = {
     "6a54a96": PROTOCOL_11,
     "09652ea": PROTOCOL_12,
     "40745a7": PROTOCOL_13,
+    "6d57f05": PROTOCOL_14,
 }
 """The protocol by commit."""
+WITH_REGIONS = [release for release, protocol in RELEASES.items() if protocol >= PROTOCOL_11]
 ROOT = Path(__file__).parents[2]
 NODES, US_NODES = ("n1", "n2", "n3"), ("us1", "us2", "us3")
 PLACEMENTS = {"cart": "eu:3,us:3", "document": "eu:3,us:3", "ledger": "eu:2,us:2"}
@@ -223,6 +226,7 @@ async def cluster(request, tmp_path, monkeypatch):
 async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster):
     await cluster.bootstrap()
     has_transactions = cluster.old_protocol >= PROTOCOL_10
+    needs_finalize = cluster.old_protocol < PROTOCOL_MAX
     gateway_urls = await cluster.start_transactions("old", "new") if has_transactions else [None]
     missed = await cluster.write_while_stopped("n3", gateway_urls[0])
     for name in NODES[:2]:
@@ -236,9 +240,12 @@ async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster
     assert await cluster.active_versions() == {cluster.old_protocol}
 
     await cluster.restart("n2", "old")
-    status, refusal = await cluster.dynamo("upgrade", "finalize")
-    assert status == 1
-    assert "n2" in refusal["reason"]
+    if needs_finalize:
+        status, refusal = await cluster.dynamo("upgrade", "finalize")
+        assert status == 1
+        assert "n2" in refusal["reason"]
+    else:
+        assert (await cluster.dynamo("upgrade", "status"))[1]["finalized"]
     for node in cluster.nodes.values():
         assert "protocol violation" not in node.all_output()
 
@@ -250,9 +257,14 @@ async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster
     assert await cluster.active_versions() == {PROTOCOL_MAX}
     assert (await cluster.dynamo("put", "added", "key", "value", release="old"))[0] == 0
 
-    # A rollback after finalize harms nothing, because the old release refuses the data.
-    with pytest.raises(AssertionError, match=f"the data is in format|uses protocol {PROTOCOL_MAX}"):
+    # A rollback after finalize harms nothing: the old release refuses the data, or can use it.
+    if needs_finalize:
+        newer_data = f"the data is in format|uses protocol {PROTOCOL_MAX}"
+        with pytest.raises(AssertionError, match=newer_data):
+            await cluster.restart("n3", "old")
+    else:
         await cluster.restart("n3", "old")
+        await cluster.stop("n3")
     await cluster.start("n3", "new")
     await cluster.wait_for_progress()
     assert '"partitions_missing": 0' in cluster.nodes["n3"].all_output(), "the node kept its data"
@@ -264,10 +276,10 @@ async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster
         if name != "n3":
             await cluster.start(name, "new")
 
-    # Without that data, an old node is refused by its peers.
-    await cluster.start("n3", "old", "--data", "data/n3-empty")
-    _, report = await cluster.dynamo("status")
-    assert report["nodes"]["n1"]["peers"]["n3"] == "down"
+    if needs_finalize:  # Without that data, an old node is refused by its peers.
+        await cluster.start("n3", "old", "--data", "data/n3-empty")
+        _, report = await cluster.dynamo("status")
+        assert report["nodes"]["n1"]["peers"]["n3"] == "down"
 
 
 @pytest.mark.parametrize("cluster", ["1f54060"], indirect=True)
@@ -286,7 +298,7 @@ async def test_an_upgraded_cluster_gains_regions_without_a_failed_operation(clus
     await cluster.stop_loads()
 
 
-@pytest.mark.parametrize("cluster", ["6a54a96", "09652ea", "40745a7"], indirect=True)
+@pytest.mark.parametrize("cluster", WITH_REGIONS, indirect=True)
 async def test_regions_workers_and_backups_go_on_through_an_upgrade(cluster):
     cluster.options["n3"] = ("--workers", "2")
     cluster.options["gateway"] = ("--backup-location", str(cluster.directory / "backups"))
