@@ -71,7 +71,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         self._prices, self._signals = PriceFilters(host.peers), SignalStore(host)
         self._indexer = Indexer(host.peers, index_directory, self._signals.sold_out)
         self._cached_reader: IndexReader | None = None
-        self._matches = Cache[tuple[Criteria, bool], Matches](CACHED_SEARCHES_MAX, CACHE_TTL_S)
+        self._matches = Cache[tuple[Criteria, bool, int], Matches](CACHED_SEARCHES_MAX, CACHE_TTL_S)
         self._short_rankings, self._long_rankings = (
             Cache[tuple[str, str, str], Ranking](size, CACHE_TTL_S)
             for size in (CACHED_SEARCHES_MAX, CACHED_LONG_RANKINGS_MAX)
@@ -104,11 +104,10 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         fingerprint = hashlib.sha256(repr(criteria).encode()).hexdigest()[:8]
         position = _parse_token(request.page_token, fingerprint)
         reader, omit_facets = self._get_reader(), request.omit_facets
+        sellers = self._signals.list_best_sellers(criteria.sort)
         matches = await self._matches.get(
-            (criteria, omit_facets),
-            lambda: asyncio.to_thread(
-                reader.search, criteria, self._signals.list_best_sellers(criteria.sort), omit_facets
-            ),
+            (criteria, omit_facets, len(sellers)),  # a product's first sale may change the window
+            lambda: asyncio.to_thread(reader.search, criteria, sellers, omit_facets),
         )
         ranking_key = (position.ranking_id, fingerprint, request.user_id)
         ranking = self._long_rankings.peek(ranking_key) or self._short_rankings.peek(ranking_key)

@@ -67,10 +67,12 @@ def draw_catalog() -> dict[str, Item]:
 
 
 async def import_items(web: Web, folder: Path, items: Iterable[Item]) -> None:
-    lines = ["sku,name,price,stock,category,size,group id,status,featured"]
+    """The lowest prices are those of a sale."""
+    lines = ["sku,name,price,sale price,stock,category,size,group id,status,featured"]
     for sku, group, category, size, price, stock, is_sold in items:
         status = "active" if is_sold else "archived"
-        cells = [sku, f"Plain {category}", price, stock, category, size, size and group, status]
+        prices = (25, price) if price < 12 else (price, "")
+        cells = [sku, f"Plain {category}", *prices, stock, category, size, size and group, status]
         lines.append(",".join(map(str, [*cells, "yes"])))
     (file := folder / "products.csv").write_text("\n".join(lines))
     loader = ProductLoader(web.gateway.peers, default_stock=None, reset_stock=True)
@@ -202,12 +204,12 @@ async def wait_for_indexes(web: Web, catalog: dict[str, Item]) -> None:
         if (reader := search._indexer.reader) is None:
             return False
         prices = {each.product_id: each.price.units for each in reader.list_products()}
-        first = await web.call("search.Search", sort="SEARCH_SORT_BEST_SELLING", limit=1)
+        sales = sum(each.amount for each in search._signals._sales.values())
         listed = await web.call("inventory.ListStock", limit=200, omit_removed=True)
         return (
             prices == {sku: item.price for sku, item in sold.items()}
             and reader.list_sold_out() == {hash_key(s) for s in sold if not sold[s].stock}
-            and first.hits[0].product.group_id == "g4"
+            and round(sales) == len(ORDERS)
             and len(listed.stocks) == len(sold)
         )
 
@@ -266,3 +268,21 @@ def test_groups_are_counted_exactly_in_a_large_index() -> None:
     assert (summary.total, summary.grouped_total, summary.estimated) == (3_100, 1_100, False)
     counts = [*summary.categories, *summary.attributes]
     assert [each.grouped_count for each in counts] == [1_100, 1_100, 1_100, 900]
+
+
+async def test_pages_say_when_a_count_is_estimated_or_a_list_is_cut(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("SAMPLE_PRODUCTS", "EXACT_VARIANTS"):
+        monkeypatch.setattr(facets, name, 20)
+    monkeypatch.setattr(windows, "WINDOW_MATCHES", 30)
+    monkeypatch.setattr("dynamo_shop.gateway.storefront.pages.browsing.ALL_FACET_VALUES", 2)
+    async with running_gateway(tmp_path) as web:
+        await import_items(web, tmp_path, draw_catalog().values())
+        async with background_work(web.shop, "search"):
+            ann = Shopper(web)
+            ann.url = "/search"
+            await ann.reload_until("All products About ")
+            assert re.search(r"Shirts about \d+ Vases 9 ", ann.page.text)
+            text = (await ann.open("/categories")).text
+            assert re.search(r"the 2 largest.* Shirts About \d+ products Vases 9 products", text)
