@@ -187,8 +187,8 @@ def test_merge_is_a_join(moves: list, rule: str) -> None:  # type: ignore[type-a
 def test_the_last_write_wins_whatever_clocks_and_retries_do(moves: list) -> None:  # type: ignore[type-arg]
     model = run_steps("lww", moves)
     for at in range(REPLICAS):
-        values = [value.payload for value in siblings(model.records[at])]
-        assert values == ([model.latest(at)] if model.seen[at] else [])
+        writes = {value.operation: value.payload for value in model.records[at].values}
+        assert list(writes.values()) == ([model.latest(at)] if model.seen[at] else [])
 
 
 @given(steps)

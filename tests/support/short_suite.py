@@ -27,6 +27,7 @@ SAMPLES = {
     "tests/guarantees/matrix/test_every_kind.py": "*",
     "tests/integration/test_ddb_local.py": "test_tables_streams_and_backups_survive_a_restart",
     "tests/integration/test_tutorial.py": "*",  # includes the tuning harness
+    "tests/properties/test_short_histories.py": "test_short_*",
     "tests/simulation/test_seeds.py": "test_guarantees_hold?0?",
     "tests/simulation/test_strong_tables.py": "test_items_are_linearizable_and_*_version?0?",
     "tests/unit/dynamo_shop/gateway/test_shop_gateway_rest.py": "test_purchase_with_a_challenge",

@@ -1,0 +1,126 @@
+"""Every short history of one item meets the specification. Run with `-s` for the state counts."""
+
+import pytest
+from short_histories import registers
+from short_histories.records import Bounds, RecordHistories
+from short_histories.search import search
+
+from dynamo.coordination.writes import record_builder
+from dynamo.records import expiry, reaping, record
+from dynamo.strong import receipts, register
+
+pytestmark = pytest.mark.slow
+
+KINDS = "siblings", "lww", "set", "counter", "register"
+TIMES_MS = 25, 45, 55
+"""After each, one more step is possible on only the faster or only the slower clock."""
+PACKED, KEYED = (False,), (True,)
+
+SMALL = {
+    "one write": (Bounds(7, writes=1, times_ms=TIMES_MS, skew=True, fallback=True), "touch"),
+    "two writes": (Bounds(5, touches=0, keys=PACKED), "reap"),
+    "two keys": (Bounds(4, keys=KEYED), "touch"),
+    "fences": (
+        Bounds(5, retries=0, times_ms=(), keys=PACKED, fences=True, collection=True),
+        "fence",
+    ),
+    "collection": (Bounds(7, times_ms=(), keys=PACKED, collection=True), "collect"),
+    "pruning": (Bounds(5, times_ms=(), skew=True, operations_max=0), "merge"),
+}
+"""The bounds, and a step that they must reach."""
+LARGE = {
+    "one write": Bounds(8, 3, 1, 2, 2, TIMES_MS, skew=True, fallback=True),
+    "two writes": Bounds(6),
+    "skew": Bounds(5, times_ms=(25, 55), skew=True, fallback=True),
+    "three writes": Bounds(4, writes=3, times_ms=(), skew=True),
+    "fences": Bounds(6, times_ms=(), fences=True, collection=True),
+    "collection": Bounds(8, writes=1, retries=2, fallback=True, collection=True),
+    "pruning": Bounds(5, skew=True, operations_max=0),
+}
+
+
+def run(kind, bounds, monkeypatch):
+    """Below the usual numbers of ids, a few writes are enough to prune them."""
+    if kind == "strong":
+        for name in "REMEMBERED_MIN", "RETRIED_MAX":
+            monkeypatch.setattr(register, name, bounds.remembered)
+        for name in "RECEIPTS_MIN", "RECEIPTS_MAX":
+            monkeypatch.setattr(receipts, name, bounds.remembered)
+    elif not bounds.operations_max:
+        monkeypatch.setattr(record, "OPERATIONS_MIN", 0)
+        monkeypatch.setattr(record, "RETRIED_MS", 0)
+    is_strong = kind == "strong"
+    found = search(
+        registers.RegisterHistories(bounds) if is_strong else RecordHistories(kind, bounds)
+    )
+    print(f"{kind}: {found.states} states")
+    return found
+
+
+@pytest.mark.parametrize("name", SMALL)
+@pytest.mark.parametrize("kind", KINDS)
+def test_short_record_histories(kind, name, monkeypatch):
+    bounds, step = SMALL[name]
+    found = run(kind, bounds, monkeypatch)
+    assert not found.problem, found.problem
+    assert step in found.steps or (kind, step) == ("register", "collect")  # it has no deletes
+
+
+@pytest.mark.parametrize("remembered", [1, 8])
+def test_short_register_histories(remembered, monkeypatch):
+    found = run("strong", registers.Bounds(6, 2, remembered), monkeypatch)
+    assert not found.problem, found.problem
+    assert found.steps >= {"increment", "send", "fence", "touch", "expire", "collect"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", LARGE)
+@pytest.mark.parametrize("kind", KINDS)
+def test_longer_record_histories(kind, name, monkeypatch):
+    found = run(kind, LARGE[name], monkeypatch)
+    assert not found.problem, found.problem
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("remembered", [1, 8])
+def test_longer_register_histories(remembered, monkeypatch):
+    found = run("strong", registers.Bounds(6, 3, remembered), monkeypatch)
+    assert not found.problem, found.problem
+
+
+def name_only_whole_values(stored):
+    operations = tuple(value.operation for value in record.siblings(stored))
+    return record.CausalContext(stored.history, record.highest_stamp(stored), operations)
+
+
+BUGS = {
+    "attempts expire separately": (expiry, "list_write_expiries", lambda stored: stored.expiries),
+    "an unseen write is reaped": (reaping, "select_seen", lambda _, expired, owners: expired),
+    "a non-owner restarts the TTL": (record_builder, "stamp_ms", lambda stamp: 1 << 60),
+    "a context omits stripped values": (record, "reader_context", name_only_whole_values),
+    "a fence loses the watermark": (record_builder, "_may_be_collected", lambda *_: False),
+    "a beaten attempt stays": (record, "_is_later_write", lambda *_: False),
+}
+
+
+@pytest.mark.parametrize(
+    ("bug", "kind", "name"),
+    [
+        ("attempts expire separately", "siblings", "one write"),
+        ("an unseen write is reaped", "lww", "one write"),
+        ("a non-owner restarts the TTL", "siblings", "one write"),
+        ("a context omits stripped values", "siblings", "two writes"),
+        ("a fence loses the watermark", "siblings", "fences"),
+        ("a beaten attempt stays", "lww", "two keys"),
+    ],
+)
+def test_the_small_bounds_find_a_planted_bug(bug, kind, name, monkeypatch):
+    monkeypatch.setattr(*BUGS[bug])
+    assert run(kind, SMALL[name][0], monkeypatch).problem
+
+
+def test_the_small_bounds_find_a_lost_receipt(monkeypatch):
+    monkeypatch.setattr(
+        receipts, "_prune", lambda kept, oldest: (kept[-receipts.RECEIPT_BYTES :], 0)
+    )
+    assert run("strong", registers.Bounds(6, 2, 1), monkeypatch).problem
