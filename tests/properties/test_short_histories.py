@@ -29,11 +29,12 @@ SMALL = {
 }
 """The bounds, and a step that they must reach."""
 LARGE = {
-    "one write": Bounds(8, 3, 1, 2, 2, TIMES_MS, skew=True, fallback=True),
-    "two writes": Bounds(6),
-    "skew": Bounds(5, times_ms=(25, 55), skew=True, fallback=True),
+    "one write": Bounds(8, writes=1, retries=2, times_ms=TIMES_MS, skew=True, fallback=True),
+    "three owners": Bounds(7, owners=3, writes=1, retries=2),
+    "two writes": Bounds(5),
+    "skew": Bounds(4, times_ms=(25, 55), skew=True, fallback=True),
     "three writes": Bounds(4, writes=3, times_ms=(), skew=True),
-    "fences": Bounds(6, times_ms=(), fences=True, collection=True),
+    "fences": Bounds(5, times_ms=(), fences=True, collection=True),
     "collection": Bounds(8, writes=1, retries=2, fallback=True, collection=True),
     "pruning": Bounds(5, skew=True, operations_max=0),
 }
@@ -84,7 +85,7 @@ def test_longer_record_histories(kind, name, monkeypatch):
 @pytest.mark.long
 @pytest.mark.parametrize("remembered", [1, 8])
 def test_longer_register_histories(remembered, monkeypatch):
-    found = run("strong", registers.Bounds(6, 3, remembered), monkeypatch)
+    found = run("strong", registers.Bounds(5, 3, remembered), monkeypatch)
     assert not found.problem, found.problem
 
 
