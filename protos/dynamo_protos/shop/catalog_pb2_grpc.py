@@ -44,6 +44,16 @@ class CatalogServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.StoredProduct.FromString,
                 _registered_method=True)
+        self.BatchGetStoredProducts = channel.unary_unary(
+                '/shop.v1.CatalogService/BatchGetStoredProducts',
+                request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetStoredProductsRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetStoredProductsResponse.FromString,
+                _registered_method=True)
+        self.PutImportRecords = channel.unary_unary(
+                '/shop.v1.CatalogService/PutImportRecords',
+                request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.PutImportRecordsRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.PutImportRecordsResponse.FromString,
+                _registered_method=True)
         self.GetFirstPrice = channel.unary_unary(
                 '/shop.v1.CatalogService/GetFirstPrice',
                 request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.SerializeToString,
@@ -103,6 +113,21 @@ class CatalogServiceServicer(object):
 
     def GetStoredProduct(self, request, context):
         """For editors: reads past the cache, and includes a removed product. NOT_FOUND if it is unknown.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BatchGetStoredProducts(self, request, context):
+        """For the importer: GetStoredProduct for up to 500 ids, without versions, and their import records.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PutImportRecords(self, request, context):
+        """For the importer: replaces what it remembers about up to 500 ids, which need not be products.
+        Safe to repeat.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -186,6 +211,16 @@ def add_CatalogServiceServicer_to_server(servicer, server):
                     servicer.GetStoredProduct,
                     request_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.StoredProduct.SerializeToString,
+            ),
+            'BatchGetStoredProducts': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchGetStoredProducts,
+                    request_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetStoredProductsRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetStoredProductsResponse.SerializeToString,
+            ),
+            'PutImportRecords': grpc.unary_unary_rpc_method_handler(
+                    servicer.PutImportRecords,
+                    request_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.PutImportRecordsRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.PutImportRecordsResponse.SerializeToString,
             ),
             'GetFirstPrice': grpc.unary_unary_rpc_method_handler(
                     servicer.GetFirstPrice,
@@ -287,6 +322,60 @@ class CatalogService(object):
             '/shop.v1.CatalogService/GetStoredProduct',
             dynamo__protos_dot_shop_dot_catalog__pb2.GetStoredProductRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_catalog__pb2.StoredProduct.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BatchGetStoredProducts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CatalogService/BatchGetStoredProducts',
+            dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetStoredProductsRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetStoredProductsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PutImportRecords(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CatalogService/PutImportRecords',
+            dynamo__protos_dot_shop_dot_catalog__pb2.PutImportRecordsRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_catalog__pb2.PutImportRecordsResponse.FromString,
             options,
             channel_credentials,
             insecure,

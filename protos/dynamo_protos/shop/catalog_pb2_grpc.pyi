@@ -39,6 +39,12 @@ class CatalogServiceStub:
     """NOT_FOUND if the product is unknown, or removed and `even_removed` is false."""
     GetStoredProduct: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.GetStoredProductRequest, _catalog_pb2.StoredProduct]
     """For editors: reads past the cache, and includes a removed product. NOT_FOUND if it is unknown."""
+    BatchGetStoredProducts: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.BatchGetStoredProductsRequest, _catalog_pb2.BatchGetStoredProductsResponse]
+    """For the importer: GetStoredProduct for up to 500 ids, without versions, and their import records."""
+    PutImportRecords: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.PutImportRecordsRequest, _catalog_pb2.PutImportRecordsResponse]
+    """For the importer: replaces what it remembers about up to 500 ids, which need not be products.
+    Safe to repeat.
+    """
     GetFirstPrice: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.GetStoredProductRequest, _catalog_pb2.ScheduledPrice]
     """Returns the time and the price of a product's creation. NOT_FOUND if the product is unknown, or
     if a release before 0.6.0 replaced that price.
@@ -71,6 +77,12 @@ class CatalogServiceAsyncStub(CatalogServiceStub):
     """NOT_FOUND if the product is unknown, or removed and `even_removed` is false."""
     GetStoredProduct: _aio.UnaryUnaryMultiCallable[_catalog_pb2.GetStoredProductRequest, _catalog_pb2.StoredProduct]  # type: ignore[assignment]
     """For editors: reads past the cache, and includes a removed product. NOT_FOUND if it is unknown."""
+    BatchGetStoredProducts: _aio.UnaryUnaryMultiCallable[_catalog_pb2.BatchGetStoredProductsRequest, _catalog_pb2.BatchGetStoredProductsResponse]  # type: ignore[assignment]
+    """For the importer: GetStoredProduct for up to 500 ids, without versions, and their import records."""
+    PutImportRecords: _aio.UnaryUnaryMultiCallable[_catalog_pb2.PutImportRecordsRequest, _catalog_pb2.PutImportRecordsResponse]  # type: ignore[assignment]
+    """For the importer: replaces what it remembers about up to 500 ids, which need not be products.
+    Safe to repeat.
+    """
     GetFirstPrice: _aio.UnaryUnaryMultiCallable[_catalog_pb2.GetStoredProductRequest, _catalog_pb2.ScheduledPrice]  # type: ignore[assignment]
     """Returns the time and the price of a product's creation. NOT_FOUND if the product is unknown, or
     if a release before 0.6.0 replaced that price.
@@ -112,6 +124,24 @@ class CatalogServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_catalog_pb2.StoredProduct, _abc.Awaitable[_catalog_pb2.StoredProduct]]:
         """For editors: reads past the cache, and includes a removed product. NOT_FOUND if it is unknown."""
+
+    @_abc_1.abstractmethod
+    def BatchGetStoredProducts(
+        self,
+        request: _catalog_pb2.BatchGetStoredProductsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_catalog_pb2.BatchGetStoredProductsResponse, _abc.Awaitable[_catalog_pb2.BatchGetStoredProductsResponse]]:
+        """For the importer: GetStoredProduct for up to 500 ids, without versions, and their import records."""
+
+    @_abc_1.abstractmethod
+    def PutImportRecords(
+        self,
+        request: _catalog_pb2.PutImportRecordsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_catalog_pb2.PutImportRecordsResponse, _abc.Awaitable[_catalog_pb2.PutImportRecordsResponse]]:
+        """For the importer: replaces what it remembers about up to 500 ids, which need not be products.
+        Safe to repeat.
+        """
 
     @_abc_1.abstractmethod
     def GetFirstPrice(

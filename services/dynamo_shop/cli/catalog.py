@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -26,10 +26,11 @@ from dynamo_shop.runtime.clients.currencies import list_currencies
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.services.registry import SHOP
 from dynamo_shop.tools.importer.cells import parse_currency
-from dynamo_shop.tools.importer.contents import FileContents, ReadOptions
+from dynamo_shop.tools.importer.contents import FileContents
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.images import copy_images
-from dynamo_shop.tools.importer.loading import TIMEOUT_MS, ProductLoader
+from dynamo_shop.tools.importer.loading import TIMEOUT_MS, ProductLoader, check_problems
+from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.progress import Progress
 
 SHOWN_PROBLEMS = 100
@@ -81,8 +82,9 @@ def import_products(
 ) -> None:
     """Import products from a merchant's file or from invoice lines.
 
-    Needs the columns name and price. Reads Shopify, WooCommerce, Magento and PrestaShop exports and
-    product feeds. Safe to repeat; a product that the file no longer publishes is removed.
+    New products need the columns name and price; an update needs sku and the columns to change.
+    Reads Shopify, WooCommerce, Magento and PrestaShop exports and product feeds. Safe to repeat; a
+    product that the file marks as unpublished is removed.
     """
     check_address(address)
     try:
@@ -98,6 +100,7 @@ def import_products(
         image_base,
         fetch_images,
         progress=Progress(partial(typer.echo, err=True)),
+        skips_invalid=skip_invalid,
     )
     needs_currency = not (currency or dry_run)
     if needs_currency and file.is_file() and file.stat().st_size > REREAD_BYTES:
@@ -108,11 +111,8 @@ def import_products(
         code = asyncio.run(_ask_shop(address)).shop_currency_code
         if code != SAMPLE_CURRENCY:
             contents = read_product_file(file, None, encoding, replace(options, shop_currency=code))
-    for message in (*contents.notes, *islice(contents.problems, SHOWN_PROBLEMS)):
-        typer.echo(escape_controls(f"{file}: {message}"), err=True)
-    if contents.problems and not skip_invalid:
-        problem = f"invalid rows: {len(contents.problems):,}; nothing was imported"
-        raise InvalidArgument("FILE", f"{problem}; correct them or pass --skip-invalid")
+    _report(file, contents.notes, contents.problems)
+    check_problems(len(contents.problems), skip_invalid)
     if not contents.products and not contents.withdrawn:
         raise InvalidArgument("FILE", f"{file} has no products to import")
     if dry_run:
@@ -120,18 +120,11 @@ def import_products(
             typer.echo("a dry run does not ask the shop for its currency; see --currency", err=True)
         _print_products(contents)
         return
-    counts = asyncio.run(_load(contents, address, stock, reset_stock, options))
-    counts["invalid"] = len(contents.problems)
-    names = ("created", "updated", "unchanged", "stocked", "invalid")
-    typer.echo(", ".join(f"{counts[name]:,} {name}" for name in names))
-    if counts["removed"]:
-        typer.echo(f"{counts['removed']:,} removed, because the file no longer sells them")
-    if contents.price_changes:
-        typer.echo(f"{len(contents.price_changes):,} will change price when a sale starts or ends")
-    if counts["kept"]:
-        typer.echo(f"{counts['kept']:,} kept their current stock; --reset-stock overwrites it")
-    if stock is None and (unknown := contents.without_stock):
-        typer.echo(f"{unknown:,} have no stock in the file; --stock N makes new ones available")
+    counts = asyncio.run(_load(file, contents, address, stock, reset_stock))
+    _print_summary(counts, contents, stock)
+    if counts["invalid"] and not skip_invalid:
+        problem = f"rows whose stock could not be set: {counts['invalid']:,}"
+        raise InvalidArgument("FILE", f"{problem}; the other rows were imported")
 
 
 def reindex(
@@ -170,23 +163,52 @@ def _print_products(contents: FileContents) -> None:
         typer.echo(json.dumps(printed, sort_keys=True))
 
 
+def _report(file: Path, notes: Iterable[str], problems: Iterable[str]) -> None:
+    for message in (*notes, *islice(problems, SHOWN_PROBLEMS)):
+        typer.echo(escape_controls(f"{file}: {message}"), err=True)
+
+
+def _print_summary(counts: Counter[str], contents: FileContents, stock: int | None) -> None:
+    counts["invalid"] += len(contents.problems)
+    names = ("created", "updated", "unchanged", "stocked", "invalid")
+    typer.echo(", ".join(f"{counts[name]:,} {name}" for name in names))
+    details = {
+        "removed": "removed, because the file no longer sells them",
+        "unsold": "stay off sale, because the file does not publish them",
+        "kept": "kept their current stock; --reset-stock overwrites it",
+    }
+    for name, text in details.items():
+        if counts[name]:
+            typer.echo(f"{counts[name]:,} {text}")
+    if contents.price_changes:
+        typer.echo(f"{len(contents.price_changes):,} will change price when a sale starts or ends")
+    if stock is None and counts["created"] and (unknown := contents.without_stock):
+        typer.echo(f"{unknown:,} have no stock in the file; --stock N makes new ones available")
+
+
 async def _load(
-    contents: FileContents, address: str, stock: int | None, reset_stock: bool, options: ReadOptions
+    file: Path, contents: FileContents, address: str, stock: int | None, reset_stock: bool
 ) -> Counter[str]:
-    _check_currencies((await _ask_shop(address)).known_currency_codes, contents)
+    options, currencies = contents.options, (await _ask_shop(address)).known_currency_codes
     async with Peers(address) as peers:
         if options.fetches_images:
             async with httpx.AsyncClient(timeout=TIMEOUT_MS / 1000) as http:
                 for failure in await copy_images(contents, peers, http, options.progress):
                     typer.echo(escape_controls(failure), err=True)
-        loader = ProductLoader(peers, default_stock=stock, reset_stock=reset_stock)
+        loader = ProductLoader(
+            peers, default_stock=stock, reset_stock=reset_stock, currencies=currencies
+        )
         try:
             await loader.load(contents, options.progress)
+        except InvalidArgument:
+            raise
         except BaseException:
             done = sum(loader.counts[name] for name in ("created", "updated", "unchanged"))
             stopped = f"stopped after {done:,} of {len(contents.products):,} products"
             typer.echo(f"{stopped}; repeat the command to import the rest", err=True)
             raise
+        finally:
+            _report(file, loader.plan.notes.render(), loader.plan.problems)
         return loader.counts
 
 
@@ -200,13 +222,6 @@ async def _ask_shop(address: str) -> ListCurrenciesResponse:
         problem = f"no shop answers at {address} ({error.code})"
         remedy = "start it with `dynamo-shop up`, or pass --address"
         raise InvalidArgument("--address", f"{problem}; {remedy}") from None
-
-
-def _check_currencies(known: Sequence[str], contents: FileContents) -> None:
-    """Fail early if the shop could not sell at the file's prices."""
-    if unknown := ", ".join(sorted(contents.currency_codes - set(known))):
-        remedy = f"use one of {', '.join(known)}"
-        raise InvalidArgument("FILE", f"the shop has no exchange rate for {unknown}; {remedy}")
 
 
 async def _reindex(address: str, verify: bool) -> search_pb2.IndexStatus:

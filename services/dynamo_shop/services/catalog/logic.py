@@ -140,12 +140,12 @@ def _check_details(product: Product) -> None:
             raise InvalidArgument("product.media.role", message)
 
 
-def check_batch(product_ids: Sequence[str]) -> None:
+def check_batch(product_ids: Sequence[str], limit: int = BATCH_MAX) -> None:
     if not product_ids:
         raise InvalidArgument("product_ids", "product_ids is empty; give at least one")
-    if len(product_ids) > BATCH_MAX:
+    if len(product_ids) > limit:
         raise LimitExceeded(
-            f"{len(product_ids)} products exceed the limit of {BATCH_MAX}; split the batch"
+            f"{len(product_ids)} products exceed the limit of {limit}; split the batch"
         )
     for product_id in product_ids:
         check_id("product_id", product_id)

@@ -175,6 +175,11 @@ class PriceSchedules:
         item = await self._table.get(id, timeout_ms=deadline.left_ms())
         return _from_value(item.values[0]) if item.values else None
 
+    async def read_all(self, ids: Sequence[str], deadline: Deadline) -> dict[str, PriceSchedule]:
+        """Return the schedules that exist, past the cache."""
+        items = await read_batch(self._table, ids, None, deadline) if ids else {}
+        return {id: _from_value(item.values[0]) for id, item in items.items() if item.values}
+
 
 def _as_value(schedule: PriceSchedule) -> list[Any]:
     rows = [(0, schedule.first_price), *schedule.changes]

@@ -3,7 +3,7 @@
     shop_product    product id              -> product (authoritative)
     shop_featured   "featured", product id  -> nothing (index of possibly featured products)
     shop_variant    group id, product id    -> nothing (index of possible variants)
-    shop_price_schedule  product id         -> future prices
+    shop_price_schedule  product id         -> future prices, the first price and the import record
 
 A write first reads N-W+1 replicas, so its stamps exceed those of every acknowledged write
 regardless of clock skew.
@@ -26,8 +26,9 @@ from dynamo_shop.domain.products.offers import OFFER_OF, is_offer
 from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
-from dynamo_shop.services.catalog.feed import read_changes
+from dynamo_shop.services.catalog.feed import RESPONSE_BYTES_MAX, read_changes
 from dynamo_shop.services.catalog.first_prices import read_first_price, save_first_prices
+from dynamo_shop.services.catalog.import_records import read_import_records, save_import_records
 from dynamo_shop.services.catalog.logic import Product, check_batch, check_product, parse_field_mask
 from dynamo_shop.services.catalog.merging import (
     NOTHING,
@@ -46,6 +47,7 @@ from dynamo_shop.services.catalog.reader import (
 from dynamo_shop.services.catalog.schedules import (
     SCHEDULES,
     WRITE_CONCURRENCY,
+    PriceSchedule,
     PriceSchedules,
     parse_schedules,
 )
@@ -81,7 +83,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._table = host.tables.table(PRODUCTS.name)
-        self._first_prices = host.tables.table(SCHEDULES.name)
+        self._side_items = host.tables.table(SCHEDULES.name)
         self._tables = host.tables
         self._keys = host.tables.strong(KEYS.name)
         self._r = host.tables.overlapping_r(PRODUCTS.name)
@@ -145,24 +147,62 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         id, deadline = request.product_id, Deadline(timeout_ms)
         check_id("product_id", id)
         item = await self._table.get(id, r=self._r, timeout_ms=timeout_ms)
-        first = await read_first_price(self._first_prices, resolve_stamped(item.values), deadline)
+        first = await read_first_price(self._side_items, resolve_stamped(item.values), deadline)
         if first is None:
             raise NotFound(f"the first price of {id!r} is not known")
         return catalog_pb2.ScheduledPrice(product_id=id, at_ms=first[0], price=as_message(first[1]))
 
     async def _find_stored(self, id: str, deadline: Deadline) -> catalog_pb2.StoredProduct | None:
         item = await self._table.get(id, r=self._r, timeout_ms=deadline.left_ms())
-        if (product := resolve_product(item.values)) is None:
+        if not (stamped := resolve_stamped(item.values)).product.name:
             return None
-        stored = catalog_pb2.StoredProduct(product=to_proto(product))
-        if schedule := await self.schedules.read(id, deadline):
+        stored = self._render_stored(id, stamped, await self.schedules.read(id, deadline))
+        stored.version = hash_message(stored)
+        return stored
+
+    def _render_stored(
+        self, id: str, stamped: StampedProduct, schedule: PriceSchedule | None
+    ) -> catalog_pb2.StoredProduct:
+        stored = catalog_pb2.StoredProduct(product=to_proto(stamped.product))
+        if schedule:
             now_ms = self._wall_ms()
-            current = schedule.find_due_price(resolve_stamped(item.values), now_ms) or product.price
+            current = schedule.find_due_price(stamped, now_ms) or stamped.product.price
             stored.product.price.CopyFrom(as_message(current))
             for at_ms, price in schedule.list_pending(current, now_ms):
                 stored.scheduled_prices.add(product_id=id, at_ms=at_ms, price=as_message(price))
-        stored.version = hash_message(stored)
         return stored
+
+    @read_rpc
+    async def BatchGetStoredProducts(
+        self, request: catalog_pb2.BatchGetStoredProductsRequest, timeout_ms: float
+    ) -> catalog_pb2.BatchGetStoredProductsResponse:
+        ids, deadline = list(dict.fromkeys(request.product_ids)), Deadline(timeout_ms)
+        check_batch(ids, PUT_BATCH_MAX)
+        items = await read_batch(self._table, ids, self._r, deadline)
+        found = {id: resolve_stamped(item.values) for id, item in items.items() if item.values}
+        schedules = await self.schedules.read_all(list(found), deadline)
+        records = await read_import_records(self._side_items, ids, deadline)
+        response, size = catalog_pb2.BatchGetStoredProductsResponse(), 0
+        for id in ids:
+            if size >= RESPONSE_BYTES_MAX:
+                response.unread.append(id)
+                continue
+            if id in records:
+                response.import_records[id] = records[id]
+                size += len(records[id].encode())
+            if id in found and found[id].product.name:
+                response.products.append(self._render_stored(id, found[id], schedules.get(id)))
+                size += response.products[-1].ByteSize()
+        return response
+
+    @write_rpc
+    async def PutImportRecords(
+        self, request: catalog_pb2.PutImportRecordsRequest, timeout_ms: float
+    ) -> catalog_pb2.PutImportRecordsResponse:
+        if len(request.records) > PUT_BATCH_MAX:
+            raise LimitExceeded(f"pass at most {PUT_BATCH_MAX} records, got {len(request.records)}")
+        await save_import_records(self._side_items, request.records, Deadline(timeout_ms))
+        return catalog_pb2.PutImportRecordsResponse()
 
     @read_rpc
     async def BatchGetProducts(
@@ -371,14 +411,14 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         await self._table.update(id, apply, r=self._r, timeout_ms=deadline.left_ms())
         await self._finish_write(id, before.product, after, deadline)
         with after_first_write():
-            await save_first_prices(self._first_prices, [(before, after)], deadline)
+            await save_first_prices(self._side_items, [(before, after)], deadline)
         return after.product
 
     async def _write_batch(
         self, writes: list[Write], edits: list[Edit], deadline: Deadline
     ) -> None:
         await self._index([new.product for _, new in edits], deadline)
-        await save_first_prices(self._first_prices, edits, deadline)
+        await save_first_prices(self._side_items, edits, deadline)
         results = await self._table.batch_put(writes, timeout_ms=deadline.left_ms())
         pairs = zip(edits, results, strict=True)
         done = [

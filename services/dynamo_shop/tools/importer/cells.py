@@ -43,12 +43,28 @@ def _cache_short(parse: Callable[..., T]) -> Callable[..., T]:
 
 
 def parse_id(text: str) -> str:
-    """Replace the characters that ids cannot have. A hash keeps lossy results distinct."""
+    """Replace the characters that ids cannot have. Long and non-ASCII texts get a hash."""
     if re.fullmatch(r"\d[.,]\d+E\+\d+", text):
         raise ValueError(f"a spreadsheet has rounded {text!r}; format the column as text")
-    id = re.sub(r"[^A-Za-z0-9._@+-]+", "-", text.lstrip("'"))
+    return spell_id(text)
+
+
+def spell_id(text: str) -> str:
+    """Like `parse_id`, but accept any text. An empty one has no id."""
+    if not text:
+        return ""
+    id = replace_characters(text)
     if text.isascii() and len(id) <= ID_CHARS_MAX and id.strip(".-"):
         return id
+    return distinguish_id(id, text)
+
+
+def replace_characters(text: str) -> str:
+    return re.sub(r"[^A-Za-z0-9._@+-]+", "-", text.lstrip("'"))
+
+
+def distinguish_id(id: str, text: str) -> str:
+    """Append a hash of the text, which tells it from other texts that have this id."""
     return f"{id[:50].strip('-')}-{hashlib.sha256(text.encode()).hexdigest()[:10]}".lstrip("-")
 
 

@@ -5,7 +5,8 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from dynamo.inputs.tables import fold_name
-from dynamo_shop.tools.importer.contents import ReadOptions
+from dynamo_shop.tools.importer.options import ReadOptions
+from dynamo_shop.tools.importer.rows import BadRow, Row
 
 _NAMES = {
     "sku": "sku,variant sku,product id,stock code,product code,item number,article number,"
@@ -92,8 +93,24 @@ _SIGNATURES = {
 HEADERS = [
     *([name] for name in ALIASES["name"]),
     *(["description", price] for price in ALIASES["price"]),
+    *([name] for name in (*ALIASES["sku"], "id", *_SIGNATURES["shopify"])),
     ["g:title"],
+    ["g:id"],
 ]
+SOURCES = {
+    "description": ("description",),
+    "picture": ("variant picture", "picture", "more pictures"),
+    "categories": ("categories", "type", "kind"),
+    "brand": ("brand", "more attributes"),
+    "weight_grams": ("weight",),
+    "featured": ("featured",),
+    "price": ("price", "other prices", "price per unit"),
+    "sale": ("sale price", "discount", "discount percent"),
+}
+"""The parts of a product, and the fields that can set each, in order of precedence."""
+_COUNTS = ("count", "stockcount", "units")
+"""Beside a price, these may be the size of a pack."""
+_ATTRIBUTES = ("option", "color", "size", "material", "variations", "more attributes", "features")
 
 _CONTROL = re.compile(r"\x1b\[[0-9;]*m|[\x00-\x08\x0e-\x1f\x7f]")
 _OPTION = re.compile(r"(?:option|attribute)(\d+)(name|value|value\(s\))")
@@ -111,7 +128,7 @@ class Columns:
     """Maps a file's header to fields. A title may end in a unit, as in `Weight (kg)`."""
 
     def __init__(self, titles: Sequence[str], options: ReadOptions) -> None:
-        """Raises ValueError for a header without one clear price column."""
+        """Raises ValueError for a header that has no clear meaning."""
         names = [fold_name(title).removeprefix("g:") for title in titles]
         self.platform = next(
             (name for name, signs in _SIGNATURES.items() if {*map(fold_name, signs)} & {*names}), ""
@@ -121,6 +138,21 @@ class Columns:
         """`included` or `excluded`, if the price column says so."""
         found = self._match(titles, names)
         self._choose_price(found, titles, options.tax)
+        if "price" not in found:
+            if not found.keys() & {"sku", "id", "group"}:
+                raise ValueError("there is no price column; name one `price`, or add `sku`")
+            if counts := [_Column(0, at, "") for at, name in enumerate(names) if name in _COUNTS]:
+                found.setdefault("stock", counts[:1])
+        for field in [each for each in found if each.startswith("option ")]:
+            if field.replace("name", "value") not in found:
+                del found[field]
+        self.ranked = {
+            part: [titles[each.place][:40] for field in fields for each in found.get(field, ())]
+            for part, fields in SOURCES.items()
+        }
+        """The titles of the columns that can set each part, in order of precedence."""
+        if self.platform == "shopify" and self.ranked["picture"]:  # the handle says whose they are
+            self.ranked["picture"].insert(0, titles[found["group"][0].place])
         for field in found.keys() & _MEASURES:
             del found[field][1:]
         self.units = {field: found[field][0].unit for field in found.keys() & _MEASURES}
@@ -130,11 +162,28 @@ class Columns:
                 del found["weight"]
                 self.notes.append("weights are left out: the file has no unit; pass --weight-unit")
         found.pop("price per unit", None)
+        found.pop("other prices", None)
         self.titles = {field: titles[each[0].place] for field, each in found.items()}
         self._indexes = [(field, each.place) for field in found for each in found[field]]
+        self.name_field = "name" if "name" in found else "description"
+        self.attribute_fields = sorted(each for each in found if each.startswith(_ATTRIBUTES))
         used = {index for _, index in self._indexes}
         if ignored := [title for at, title in enumerate(titles) if title and at not in used]:
             self.notes.insert(0, f"ignoring the columns {', '.join(ignored)}")
+        if "price" not in found and found.keys() <= {"sku", "id"}:
+            raise ValueError("no column has a price, a stock or another field of a product")
+
+    def read_name(self, row: Row) -> str:
+        return " ".join(row.cells.get(self.name_field, "").split())
+
+    def describe(self, line: int, error: BadRow) -> str:
+        field, problem = error.args
+        return f"line {line}, {self.titles.get(field, field)}: {problem}"
+
+    def list_parts(self) -> list[str]:
+        """Return the parts of SOURCES that have a column of their own."""
+        shared = {"kind", "more attributes", *(["type"] if self.platform == "woocommerce" else [])}
+        return [part for part, fields in SOURCES.items() if self.titles.keys() - shared & {*fields}]
 
     def _match(self, titles: Sequence[str], names: list[str]) -> dict[str, list[_Column]]:
         known = {
@@ -170,11 +219,11 @@ class Columns:
             self.tax = tax or offered[0]
             if self.tax not in offered:
                 raise ValueError(f"no column has prices with tax {tax}; export them too")
+            others = [each for name in offered if name != self.tax for each in taxed[name]]
+            found["other prices"] = others + found.get("price", [])
             found["price"] = taxed[self.tax]
             title = titles[found["price"][0].place]
             self.notes.append(f"reading {title}: the shop's tax rates must have tax {self.tax} too")
-        if "price" not in found:
-            raise ValueError("there is no price column; name one `price`")
 
     def read(self, cells: Sequence[Any]) -> dict[str, str]:
         """Return the row's filled fields."""
@@ -183,6 +232,12 @@ class Columns:
             if text := as_text(cells[index]):
                 fields.setdefault(field, text)
         return fields
+
+
+def name_column(field: str) -> str:
+    """Return a title by which users know the field."""
+    spellings = (ALIASES, *_PLATFORM_ALIASES.values())
+    return next((aliases[field][0] for aliases in spellings if field in aliases), field)
 
 
 def as_text(cell: Any) -> str:

@@ -1,32 +1,15 @@
 """What a product file contains."""
 
 from dataclasses import dataclass, field
-from datetime import datetime, tzinfo
 from typing import NamedTuple
 
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.money import Money
-from dynamo_shop.tools.importer.progress import Progress
+from dynamo_shop.tools.importer.columns import Columns
+from dynamo_shop.tools.importer.options import ReadOptions
+from dynamo_shop.tools.importer.prices import PriceParser
+from dynamo_shop.tools.importer.rows import BadRow, Row
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict
-
-
-@dataclass(frozen=True)
-class ReadOptions:
-    """What a merchant's file may leave unsaid."""
-
-    weight_unit: str = ""
-    tax: str = ""
-    """`included` or `excluded`: the column to read if the file has both prices."""
-    timezone: tzinfo | None = None
-    """Of sale dates without an offset. None means UTC."""
-    image_base: str = ""
-    """The URL that precedes image paths."""
-    fetches_images: bool = False
-    now: datetime | None = None
-    """Decides which sales are running. None means the clock's time."""
-    shop_currency: str = ""
-    """Of prices that name none, unless the user chose one. Empty until the shop has been asked."""
-    progress: Progress = field(default_factory=Progress)
 
 
 class StockedProduct(NamedTuple):
@@ -35,10 +18,27 @@ class StockedProduct(NamedTuple):
     """None if the file does not say."""
 
 
+class Origin(NamedTuple):
+    """The row behind a product or a withdrawn id."""
+
+    row: Row
+    sku: str
+    """Empty if the id is made of a name."""
+    id: str
+    """Unless another SKU has it already."""
+    other_id: str = ""
+    """The id that the row has in a file in which more, or fewer, rows have its SKU."""
+    update: StockedProduct | BadRow | None = None
+    """What a row states that may be left out only because the file lacks other rows or columns."""
+
+
 @dataclass
 class FileContents:
+    columns: Columns
+    prices: PriceParser
+    options: ReadOptions
     fields: list[str]
-    """The product fields that the file sets. Existing products keep their other fields."""
+    """The optional parts of a product for which the file has columns."""
     products: Spool[StockedProduct] = field(default_factory=Spool)
     price_changes: SpooledDict[tuple[tuple[int, Money], ...]] = field(default_factory=SpooledDict)
     """By product id, the future starts and ends of sales: the time in Unix ms and the new price."""
@@ -48,15 +48,18 @@ class FileContents:
     """By product id, the URLs of all its images, in display order."""
     withdrawn: Spool[str] = field(default_factory=Spool)
     """Ids of products that the file has but does not sell, such as drafts."""
+    origins: SpooledDict[Origin] = field(default_factory=SpooledDict)
+    """By the id in `products` or `withdrawn`."""
+    parents: SpooledDict[str] = field(default_factory=SpooledDict)
+    """The ids of rows that only describe a product's variants, and the field that says so."""
     problems: Spool[str] = field(default_factory=Spool)
     """One per invalid row, with its line and column."""
     notes: list[str] = field(default_factory=list)
     """Assumptions that the user should know about."""
-    currency_codes: set[str] = field(default_factory=set)
     without_stock: int = 0
     """The number of products for which the file has no stock."""
 
-    def add(self, stocked: StockedProduct) -> None:
+    def add(self, stocked: StockedProduct, origin: Origin) -> None:
         self.products.append(stocked)
-        self.currency_codes.add(stocked.product.price.currency_code)
+        self.origins[stocked.product.product_id] = origin
         self.without_stock += stocked.stock is None

@@ -77,7 +77,8 @@ class RowFamilies:
         sizes = Counter(row.cells.get("group") for row in resolved)
         by_place: dict[int, list[Row]] = {at: [] for at in family}
         for row in resolved:
-            row.is_variant = "group" in row.cells and sizes[row.cells["group"]] > 1
+            row.is_alone = sizes[row.cells.get("group")] == 1
+            row.is_variant = "group" in row.cells and bool(row.options or not row.is_alone)
             by_place[row.place].append(row)
         pickled = ((at, pickle.dumps(rows)) for at, rows in by_place.items())
         self._database.executemany("INSERT INTO resolved VALUES (?, ?)", pickled)

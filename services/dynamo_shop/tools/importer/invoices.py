@@ -5,20 +5,21 @@ quarter of its units sold as stock. Fees, and goods that were never sold for a p
 """
 
 import re
-from collections import Counter, defaultdict
+from collections import Counter
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from string import capwords
 
 from dynamo.inputs.numbers import parse_decimal, parse_integer
 from dynamo.inputs.tables import InputTable
-from dynamo_protos.shop import catalog_pb2
-from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.money import Money
 from dynamo_shop.domain.products.listings import NOT_FOR_SALE
-from dynamo_shop.tools.importer.cells import LARGEST, parse_id
+from dynamo_shop.tools.importer.cells import LARGEST
 from dynamo_shop.tools.importer.columns import as_text
-from dynamo_shop.tools.importer.contents import FileContents, StockedProduct
+from dynamo_shop.tools.importer.contents import FileContents
 from dynamo_shop.tools.importer.limits import check_held
+from dynamo_shop.tools.importer.merchant import read_products
+from dynamo_shop.tools.importer.options import ReadOptions
 
 HEADERS = [
     ("InvoiceNo", "StockCode", "Description", "Quantity", "UnitPrice"),
@@ -26,6 +27,7 @@ HEADERS = [
 ]
 STOCK_MIN = 10
 
+_COLUMNS = ["StockCode", "name", "description", "price", "category", "color", "stock"]
 _KEYWORDS = {
     "christmas": "christmas xmas advent santa reindeer snowflake bauble holly noel",
     "easter": "easter",
@@ -55,21 +57,21 @@ _GOODS = re.compile(r"\d{5}|DCGS")
 
 @dataclass
 class _Sales:
+    line: int
     names: Counter[str] = field(default_factory=Counter)
     prices: Counter[str] = field(default_factory=Counter)
     units: int = 0
 
 
-def derive_products(table: InputTable, currency: str | None) -> FileContents:
+def derive_products(table: InputTable, currency: str | None, options: ReadOptions) -> FileContents:
     """Prices are in `currency`, or else in the data set's pounds."""
-    contents = FileContents(["name", "description", "price", "categories", "attributes"])
-    sales: defaultdict[str, _Sales] = defaultdict(_Sales)
+    sales, problems, currency = dict[str, _Sales](), list[str](), currency or "GBP"
     header = next(filter(table.has, HEADERS))
     read_units = lru_cache(10_000)(partial(parse_integer, separator=table.separator))
     read_price = lru_cache(10_000)(partial(parse_decimal, separator=table.separator))
     chars = 0
     for line, (code, name, quantity, price) in table.select(header[1:]):
-        rows = len(sales) + len(contents.problems)
+        rows = len(sales) + len(problems)
         check_held(table.name, line, rows, chars, "a catalog from invoice lines")
         column = header[3]
         try:
@@ -77,12 +79,13 @@ def derive_products(table: InputTable, currency: str | None) -> FileContents:
             if abs(amount := read_price(price)) > LARGEST:
                 raise ValueError(f"{price!r} is not within 0 to {LARGEST:,}")
         except ValueError as error:
-            contents.problems.append(f"line {line}, {column}: {error}")
+            problems.append(f"line {line}, {column}: {error}")
             continue
         if not (code := as_text(code)):
-            contents.problems.append(f"line {line}, StockCode: the code is empty")
+            problems.append(f"line {line}, StockCode: the code is empty")
             continue
-        chars += 0 if code in sales else len(code)
+        if code not in sales:
+            sales[code], chars = _Sales(line), chars + len(code)
         each, is_sale = sales[code], units > 0 and amount > 0
         if is_sale or str(name).isupper():  # other lines carry remarks such as "damaged"
             chars += 0 if str(name) in each.names else len(str(name))
@@ -90,30 +93,25 @@ def derive_products(table: InputTable, currency: str | None) -> FileContents:
         if is_sale:
             each.prices[str(amount)] += 1
             each.units += units
-    for code, each in sales.items():
-        contents.add(_build(code, each, currency or "GBP"))
+    derived = ((each.line, _build_row(code, each, currency)) for code, each in sales.items())
+    contents = read_products(InputTable(table.name, _COLUMNS, derived, ","), currency, options)
+    for problem in problems:
+        contents.problems.append(problem)
     contents.notes.append("deriving products, prices and stock from invoice lines")
     return contents
 
 
-def _build(code: str, sales: _Sales, currency: str) -> StockedProduct:
+def _build_row(code: str, sales: _Sales, currency: str) -> list[str]:
     name = capwords(_most_frequent(sales.names)).strip(" .,*") or f"Item {code}"
     words = re.findall(r"[a-z-]+", name.lower())
     stems = {*words, *(word.removesuffix("s") for word in words)}
     category = next((each for each, known in _CATEGORIES.items() if known & stems), "gifts")
     is_sold = bool(sales.units and _GOODS.match(code))
-    color = next((word for word in words if word in _COLORS.split()), None)
-    product = catalog_pb2.Product(
-        product_id=parse_id(code),
-        name=name,
-        description=f"{name}. Stock code {code}.",
-        price=as_message(Money.of(currency, _most_frequent(sales.prices) or 0).rounded()),
-        categories=[category if is_sold else NOT_FOR_SALE],
-        attributes={"color": color} if color else {},
-    )
-    is_free = not (product.price.units or product.price.nanos)
-    stock = min(max(sales.units // 4, STOCK_MIN), LARGEST) if is_sold and not is_free else 0
-    return StockedProduct(product, stock)
+    color = next((word for word in words if word in _COLORS.split()), "")
+    price = Money.of(currency, _most_frequent(sales.prices) or 0).rounded()
+    stock = min(max(sales.units // 4, STOCK_MIN), LARGEST) if is_sold and price.nanos else 0
+    description, category = f"{name}. Stock code {code}.", category if is_sold else NOT_FOR_SALE
+    return [code, name, description, f"{price.amount:f}", category, color, str(stock)]
 
 
 def _most_frequent(counts: Counter[str]) -> str:

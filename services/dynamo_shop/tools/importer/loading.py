@@ -1,12 +1,13 @@
 """Write a file's products to a running shop.
 
-Stock is set before a product enters the catalog, and only if the product has never had any. An
-interrupted import can therefore be repeated, and a repeat does not restock what was sold meanwhile.
+Stock is set before a product enters the catalog, and only if the product has neither units nor
+sales. An interrupted import can therefore be repeated, and a repeat does not restock what was sold
+meanwhile. The counts come from the plan, so a retried write cannot distort them.
 """
 
 import secrets
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 
 from dynamo_protos.shop import (
@@ -17,81 +18,78 @@ from dynamo_protos.shop import (
     warehouse_pb2,
     warehouse_pb2_grpc,
 )
-from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
+from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.money import as_message
-from dynamo_shop.runtime.peers import Peers, call_with_retries, ignore_reasons
-from dynamo_shop.tools.importer.contents import FileContents, StockedProduct
+from dynamo_shop.runtime.peers import Peers, call_peer, call_with_retries, ignore_reasons
+from dynamo_shop.tools.importer.batching import BATCH, CALL_TIMEOUT_MS, BatchSizer, call_once
+from dynamo_shop.tools.importer.contents import FileContents
+from dynamo_shop.tools.importer.lookups import CatalogLookup
+from dynamo_shop.tools.importer.planning import Plan, Planner, Step
 from dynamo_shop.tools.importer.progress import Progress
-from dynamo_shop.tools.importer.spools import SpooledDict
+from dynamo_shop.tools.importer.rows import BadRow
 from dynamo_shop.util.concurrency import for_each, split_batches
 from dynamo_shop.util.deadline import Deadline
 
-BATCH, BATCH_BYTES = 500, 1 << 20
-"""A write ends at this many products, which is the services' limit, or at this size."""
+BATCH_BYTES = 1 << 20
+"""A write ends at BATCH products or at this size."""
 READ_BATCH = 50
-"""The limit of GetAvailability and BatchGetProducts."""
+"""The limit of GetAvailability."""
 CONCURRENT_BATCHES = 2
 """Raising it makes shoppers wait behind more of the import."""
 TIMEOUT_MS = 60_000
 
 
 class ProductLoader:
-    def __init__(self, peers: Peers, *, default_stock: int | None, reset_stock: bool) -> None:
+    """Loads one file. `currencies` are those in which the shop can sell; None means any."""
+
+    def __init__(
+        self,
+        peers: Peers,
+        *,
+        default_stock: int | None,
+        reset_stock: bool,
+        currencies: Collection[str] | None = None,
+    ) -> None:
         self._catalog = peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._inventory = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
         self._warehouse = peers.stub("warehouse", warehouse_pb2_grpc.WarehouseServiceStub)
+        self._lookup, self._currencies = CatalogLookup(peers), currencies
         self._default_stock, self._reset_stock = default_stock, reset_stock
+        self._request_id, self._sizer = secrets.token_hex(16), BatchSizer()
+        self.plan = Plan()
+        """Has the notes and the problems, including those of the writes."""
         self.counts: Counter[str] = Counter()
-        """Products that were `created`, `updated`, `unchanged`, `removed` and `stocked`, and those
-        whose stock was `kept` although the file's differs."""
+        """The outcomes of the finished steps, the products that were `stocked`, and those whose
+        stock was `kept` although the file's differs."""
 
     async def load(self, contents: FileContents, progress: Progress | None = None) -> None:
-        """Raises PeerFailed or Indeterminate."""
-        shares, progress = await self._limit_shared_stock(contents), progress or Progress()
-        products = progress.track("products imported", contents.products, len(contents.products))
-        has_sales = bool(contents.price_changes)
-        if shares:
-            products = (StockedProduct(p, shares.get(p.product_id, stock)) for p, stock in products)
+        """Raises PeerFailed, Indeterminate, or InvalidArgument before anything is written."""
+        progress = progress or Progress()
+        planner = Planner(contents, self._lookup, self._default_stock, self._currencies)
+        self.plan = await planner.plan(progress)
+        check_problems(len(self.plan.problems), contents.options.skips_invalid)
+        if not self._reset_stock:
+            await self._limit_shared_stock(contents.stock_pools.values())
 
-        async def load_batch(batch: Sequence[StockedProduct]) -> None:
-            deadline = Deadline(TIMEOUT_MS)
-            await self._set_stock(batch, deadline)
-            request = catalog_pb2.BatchPutProductsRequest(
-                products=[each.product for each in batch],
-                only=[*contents.fields, *(["media"] if batch[0].product.media else [])],
-            )
-            for id in (each.product.product_id for each in batch if has_sales):
-                for at_ms, price in contents.price_changes.get(id, ()):
-                    request.scheduled_prices.add(
-                        product_id=id, at_ms=at_ms, price=as_message(price)
-                    )
-            done = await call_with_retries(self._catalog.BatchPutProducts, request, deadline)
-            self.counts.update(created=done.created, updated=done.updated, unchanged=done.unchanged)
+        async def load_batch(batch: Sequence[Step]) -> None:
+            await self._sizer.run(batch, lambda steps: self._write(contents, steps))
 
-        await for_each(_split_products(products), load_batch, CONCURRENT_BATCHES)
-        ids = progress.track("unsold products checked", contents.withdrawn, len(contents.withdrawn))
-        batches = iter(lambda: list(islice(ids, READ_BATCH)), [])
-        await for_each(batches, self._remove, CONCURRENT_BATCHES)
+        steps = progress.track("products imported", self.plan.steps, len(self.plan.steps))
+        await for_each(_split_steps(steps), load_batch, CONCURRENT_BATCHES)
 
-    async def _limit_shared_stock(self, contents: FileContents) -> Mapping[str, int]:
+    async def _limit_shared_stock(self, all_pools: Iterable[list[int]]) -> None:
         """Give a new variant only the shared units that earlier imports left to no other."""
-        limited = SpooledDict[int]()
-
-        async def limit(pools: list[list[int]]) -> None:
-            products = {at: contents.products[at] for pool in pools for at in pool}
-            stocks = await self._read_stocks([p.product_id for p, _ in products.values()])
-            given = {each.product_id: each.on_hand + each.sold for each in stocks}
+        waiting = iter(all_pools)
+        while pools := list(islice(waiting, READ_BATCH)):
+            steps = {at: self.plan.steps[at] for pool in pools for at in pool}
+            stocks = await self._read_stocks([each.product.product_id for each in steps.values()])
+            given = {at: s.on_hand + s.sold for at, s in zip(steps, stocks, strict=True)}
             for pool in pools:
-                shares = {products[at].product.product_id: products[at].stock or 0 for at in pool}
-                left = max(0, sum(share - given[id] for id, share in shares.items()))
-                for id, share in shares.items():
-                    if share and not given[id]:
-                        limited[id], left = min(share, left), max(0, left - share)
-
-        waiting = iter(contents.stock_pools.values())
-        while not self._reset_stock and (pools := list(islice(waiting, READ_BATCH))):
-            await limit(pools)
-        return limited
+                left = max(0, sum((steps[at].stock or 0) - given[at] for at in pool))
+                for at in pool:
+                    if (share := steps[at].stock) and not given[at]:
+                        self.plan.steps[at] = steps[at]._replace(stock=min(share, left))
+                        left = max(0, left - share)
 
     async def _read_stocks(self, ids: Sequence[str]) -> list[inventory_pb2.Stock]:
         stocks: list[inventory_pb2.Stock] = []
@@ -103,57 +101,72 @@ class ProductLoader:
             stocks += found.stocks
         return stocks
 
-    async def _remove(self, ids: Sequence[str]) -> None:
-        """Their stock stays, and an import that publishes them again restores them."""
-        deadline, request = (
-            Deadline(TIMEOUT_MS),
-            catalog_pb2.BatchGetProductsRequest(product_ids=ids),
+    async def _write(self, contents: FileContents, steps: Sequence[Step]) -> None:
+        """Safe to repeat. A SKU has its record before its product, so no other takes its id."""
+        if records := {s.product.product_id: s.record for s in steps if s.record is not None}:
+            request = catalog_pb2.PutImportRecordsRequest(records=records)
+            await call_once(self._catalog.PutImportRecords, request, "catalog")
+        stocks = await self._set_stock(steps)
+        accepted = [each for each in steps if each.product.product_id not in stocks.refused]
+        await self._put_products([s for s in accepted if s.outcome in ("created", "updated")])
+        await for_each([s for s in accepted if s.outcome == "removed"], self._remove, READ_BATCH)
+        self.counts.update(each.outcome for each in accepted if each.outcome != "left out")
+        self.counts.update(stocked=stocks.stocked, kept=stocks.kept, invalid=len(stocks.refused))
+        for each in steps:
+            if cause := stocks.refused.get(each.product.product_id):
+                problem = contents.columns.describe(each.line, BadRow("stock", cause))
+                self.plan.problems.append(problem)
+
+    async def _put_products(self, steps: Sequence[Step]) -> None:
+        """An update writes only the fields that it changes, so concurrent edits survive."""
+        requests = defaultdict[tuple[str, ...], catalog_pb2.BatchPutProductsRequest](
+            catalog_pb2.BatchPutProductsRequest
         )
-        found = await call_with_retries(self._catalog.BatchGetProducts, request, deadline)
+        for step in steps:
+            requests[step.only].products.append(step.product)
+            for at_ms, price in step.changes:
+                requests[step.only].scheduled_prices.add(
+                    product_id=step.product.product_id, at_ms=at_ms, price=as_message(price)
+                )
+        for only, request in requests.items():
+            request.only.extend(only)
+            await call_once(self._catalog.BatchPutProducts, request, "catalog")
 
-        async def remove(product: catalog_pb2.Product) -> None:
-            removal = catalog_pb2.DeleteProductRequest(product_id=product.product_id)
-            await call_with_retries(self._catalog.DeleteProduct, removal, deadline)
-            self.counts["removed"] += 1
+    async def _remove(self, step: Step) -> None:
+        request = catalog_pb2.DeleteProductRequest(product_id=step.product.product_id)
+        await call_once(self._catalog.DeleteProduct, request, "catalog")
 
-        await for_each(found.products, remove, READ_BATCH)
-
-    async def _set_stock(self, batch: Sequence[StockedProduct], deadline: Deadline) -> None:
-        targets = {
-            product.product_id: units
-            for product, stock in batch
-            if (units := self._default_stock if stock is None else stock) is not None
-        }
+    async def _set_stock(self, steps: Sequence[Step]) -> inventory_pb2.BatchSetStockResponse:
+        targets = {s.product.product_id: s.stock for s in steps if s.stock is not None}
         if not targets:
-            return
-        sold: dict[str, int] = {}
+            return inventory_pb2.BatchSetStockResponse()
+        request = inventory_pb2.BatchSetStockRequest(request_id=self._request_id, skip_refused=True)
         if self._reset_stock:  # a count includes the sold units that are not packed
+            request.reset_id = self._request_id
             # Sales are read first, so that a concurrent one is subtracted at least once.
-            sold = {each.product_id: each.sold for each in await self._read_stocks(list(targets))}
+            request.sold.update({s.product_id: s.sold for s in await self._read_stocks([*targets])})
             with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
                 count = warehouse_pb2.CountUnpackedRequest(product_ids=list(targets))
-                unpacked = await call_with_retries(self._warehouse.CountUnpacked, count, deadline)
+                unpacked = await call_peer(self._warehouse.CountUnpacked, count, CALL_TIMEOUT_MS)
                 targets = {id: max(0, units - unpacked.units[id]) for id, units in targets.items()}
-        reset_id = secrets.token_hex(16) if self._reset_stock else ""
-        request = inventory_pb2.BatchSetStockRequest(units=targets, reset_id=reset_id, sold=sold)
-        try:
-            done = await call_with_retries(self._inventory.BatchSetStock, request, deadline)
-        except PeerFailed as error:
-            if error.code != "UNIMPLEMENTED":
-                raise
-            problem = "the shop has no inventory service of release 0.6.0 or later"
-            raise InvalidArgument("--address", f"{problem}; start or upgrade it") from None
-        self.counts.update(stocked=done.stocked, kept=done.kept)
+        request.units.update(targets)
+        return await call_once(self._inventory.BatchSetStock, request, "inventory")
 
 
-def _split_products(products: Iterable[StockedProduct]) -> Iterator[list[StockedProduct]]:
-    """Products without media get their own batches, and so keep what staff have uploaded."""
-    batches, sizes = dict[bool, list[StockedProduct]](), Counter[bool]()
-    for each in products:
-        has_media = bool(each.product.media)
-        batches.setdefault(has_media, []).append(each)
-        sizes[has_media] += each.product.ByteSize()
-        if len(batches[has_media]) == BATCH or sizes[has_media] >= BATCH_BYTES:
-            del sizes[has_media]
-            yield batches.pop(has_media)
-    yield from batches.values()
+def check_problems(count: int, skips_invalid: bool) -> None:
+    """Raise InvalidArgument if invalid rows forbid the import."""
+    if count and not skips_invalid:
+        problem = f"invalid rows: {count:,}; nothing was imported"
+        raise InvalidArgument("FILE", f"{problem}; correct them or pass --skip-invalid")
+
+
+def _split_steps(steps: Iterable[Step]) -> Iterator[list[Step]]:
+    batch, size = list[Step](), 0
+    for step in steps:
+        batch.append(step)
+        size += step.product.ByteSize() + len(step.record or "")
+        if len(batch) == BATCH or size >= BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch

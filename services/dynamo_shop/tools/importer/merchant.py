@@ -1,8 +1,7 @@
 """Read a merchant's file, which has one row per product or variant."""
 
-import re
-from collections import Counter, defaultdict
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from dynamo.inputs.errors import InputError
@@ -14,33 +13,18 @@ from dynamo_shop.services.catalog.logic import check_product
 from dynamo_shop.services.catalog.messages import from_proto
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.columns import Columns
-from dynamo_shop.tools.importer.contents import FileContents, ReadOptions, StockedProduct
+from dynamo_shop.tools.importer.contents import FileContents, Origin, StockedProduct
 from dynamo_shop.tools.importer.families import RowFamilies
+from dynamo_shop.tools.importer.names import name_variant
+from dynamo_shop.tools.importer.notes import LineNotes
+from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.platforms import woocommerce
-from dynamo_shop.tools.importer.prices import PriceParser, Prices
+from dynamo_shop.tools.importer.prices import PriceParser
 from dynamo_shop.tools.importer.rows import BadRow, Row
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict
 
-SHOWN_LINES = 10
-_SOURCES = {
-    "description": ("description",),
-    "picture": ("picture", "variant picture"),
-    "categories": ("categories", "type"),
-    "brand": ("brand",),
-    "weight_grams": ("weight",),
-    "featured": ("featured",),
-    "group_id": ("group", "variations"),
-    "attributes": (
-        "option 1 name",
-        "color",
-        "size",
-        "material",
-        "variations",
-        "more attributes",
-        "features",
-    ),
-}
-"""The optional product fields, and the columns that set them."""
+SKU_CHARS = 200
+"""Longer SKUs are told apart by the hash in their ids."""
 
 
 def read_products(table: InputTable, currency: str | None, options: ReadOptions) -> FileContents:
@@ -60,6 +44,14 @@ def read_products(table: InputTable, currency: str | None, options: ReadOptions)
     return _ProductBuilder(columns, rows, table.separator, currency, options).build()
 
 
+def check_row_product(product: catalog_pb2.Product) -> None:
+    """Raise BadRow if the catalog would refuse the product."""
+    try:
+        check_product(from_proto(product))
+    except ShopError as error:
+        raise BadRow("product", str(error)) from None
+
+
 class _ProductBuilder:
     def __init__(
         self,
@@ -69,78 +61,113 @@ class _ProductBuilder:
         currency: str | None,
         options: ReadOptions,
     ) -> None:
-        self._columns, self._separator, self._currency = columns, separator, currency
-        self._options = options
-        self._prices = PriceParser(columns, rows.list_cells(), separator, options)
-        self._rows = rows
-        self._name_field = "name" if "name" in columns.titles else "description"
-        self._noted: defaultdict[str, list[int]] = defaultdict(list)
-        """The first lines to which each note applies, and the last one."""
-        self._note_counts = Counter[str]()
+        self._columns, self._separator, self._options = columns, separator, options
+        self._prices = PriceParser(columns, rows.list_cells(), separator, currency, options)
+        self._rows, self._notes = rows, LineNotes()
+        self._contents = FileContents(columns, self._prices, options, columns.list_parts())
+        self._indexes = SpooledDict[int]()
+        """By id, the index in the contents' products."""
 
     def build(self) -> FileContents:
-        titles = self._columns.titles
-        fields = [name for name, sources in _SOURCES.items() if titles.keys() & sources]
-        contents = FileContents(["name", "price", *fields])
-        seen = SpooledDict[tuple[int, int]]()  # the line and the index of each id
-        withdrawn, invalid, problems = (SpooledDict[None]() for _ in range(3))
+        contents, withdrawn = self._contents, Spool[Origin]()
+        invalid, problems = SpooledDict[None](), SpooledDict[None]()
         for row in self._options.progress.track("products checked", self._rows.resolve()):
+            if row.parent_sku:
+                field = "kind" if self._columns.platform == "magento" else "type"
+                contents.parents[cells.spell_id(row.parent_sku)] = field
             if row.left_out:
-                self._note(f"left out ({row.left_out})", row)
-                withdrawn.update(dict.fromkeys(self._list_ids(row)))
+                with suppress(BadRow):
+                    withdrawn.append(self._leave_out(row))
                 continue
             try:
-                parsed, prices = self._parse(row)
-                id = parsed.product.product_id
-                if (first := seen.get(id)) is None:
-                    seen[id] = row.line, len(contents.products)
-                    self._add(contents, row, parsed, prices)
-                    if row.id_suffix:
-                        withdrawn.update(dict.fromkeys(self._list_ids(row)))
-                    continue
-                changes = contents.price_changes.get(id, ())
-                if (contents.products[first[1]], changes) != (parsed, prices.changes):
-                    raise BadRow("sku", f"line {first[0]} also has the id {id!r}; change one")
+                self._add(row)
+                if row.shares_sku:
+                    withdrawn.append(self._trace(replace(row, shares_sku=False, id_suffix="")))
             except BadRow as error:
-                field, problem = error.args
-                problems[f"line {row.line}, {titles.get(field, field)}: {problem}"] = None
-                invalid.update(dict.fromkeys(self._list_ids(row)))
+                problems[self._columns.describe(row.line, error)] = None
+                with suppress(BadRow):
+                    for each in (False, True):
+                        invalid[self._derive_id(replace(row, shares_sku=each))] = None
         for indexes in contents.stock_pools.values():
             _divide_stock(contents.products, indexes)
         for problem in problems:
             contents.problems.append(problem)
-        for id in withdrawn:
-            if id not in seen and id not in invalid:
-                contents.withdrawn.append(id)
+        for origin in withdrawn:
+            if origin.id not in invalid:
+                self._withdraw(origin)
         contents.notes = self._write_notes(contents)
         return contents
 
-    def _add(
-        self, contents: FileContents, row: Row, parsed: StockedProduct, prices: Prices
-    ) -> None:
-        id, pools = parsed.product.product_id, contents.stock_pools
+    def _add(self, row: Row) -> None:
+        """Raises BadRow."""
+        contents, pools = self._contents, self._contents.stock_pools
+        parsed, origin = self._parse(row), self._trace(row)
+        id = parsed.product.product_id = self._find_place(origin)
+        changes = self._prices.list_changes(row) if parsed.product.HasField("price") else ()
+        if (at := self._indexes.get(id)) is not None:
+            first = contents.origins[id].row
+            is_same = (contents.products[at], contents.price_changes.get(id, ())) == (
+                parsed,
+                changes,
+            )
+            if not is_same or not (parsed.product.HasField("price") or first.cells == row.cells):
+                raise BadRow("sku", f"line {first.line} also has the id {id!r}; change one")
+            return
+        self._indexes[id] = len(contents.products)
         if row.stock_pool:
             pools[row.stock_pool] = [*pools.get(row.stock_pool, ()), len(contents.products)]
         if row.pictures:
             contents.galleries[id] = self._list_pictures(row)
-        if prices.changes:
-            contents.price_changes[id] = prices.changes
-        contents.add(parsed)
+        if changes:
+            contents.price_changes[id] = changes
+        contents.add(parsed, origin)
 
-    def _parse(self, row: Row) -> tuple[StockedProduct, Prices]:
+    def _find_place(self, origin: Origin) -> str:
+        """Return the id under which the contents have the row. The shop may know a better one."""
+        earlier = self._contents.origins.get(origin.id)
+        is_other = earlier and earlier.sku and origin.sku not in ("", earlier.sku)
+        return cells.distinguish_id(origin.id, origin.sku) if is_other else origin.id
+
+    def _leave_out(self, row: Row) -> Origin:
         """Raises BadRow."""
+        may_be_variant = self._columns.platform == "magento" and row.left_out == "hidden"
+        may_be_variant &= not row.has_parent
+        exception = ", unless it is a variant in the shop" * may_be_variant
+        self._note(f"left out ({row.left_out}){exception}", row)
+        origin = self._trace(row)
+        if may_be_variant or row.left_out == woocommerce.OVERRIDDEN:
+            try:
+                update = self._parse(replace(row, stock_pool=""))
+                return origin._replace(
+                    update=update._replace(stock=None) if row.stock_pool else update
+                )
+            except BadRow as error:
+                return origin._replace(update=error)
+        return origin
+
+    def _withdraw(self, origin: Origin) -> None:
+        """Rows that have one SKU on Shopify may also be known by their longer ids."""
+        for id in filter(None, (self._find_place(origin), origin.other_id)):
+            if id not in self._contents.origins:
+                self._contents.origins[id] = origin
+                self._contents.withdrawn.append(id)
+                return
+
+    def _parse(self, row: Row) -> StockedProduct:
+        """Return the row as a new product, which may lack a name or a price. Raises BadRow."""
         if row.problem:
             raise row.problem
-        if not (name := self._read_name(row)):
-            raise BadRow(self._name_field, "the name is empty")
-        id, prices = self._derive_id(row), self._prices.parse(row, self._currency)
+        columns, name = self._columns, self._columns.read_name(row)
+        if not name and "group" not in row.cells:
+            if "name" in columns.titles:
+                raise BadRow("name", "the name is empty")
+            if not row.cells.keys() & {"sku", "id"}:
+                raise BadRow("sku", "the row has neither a SKU nor a name")
         product = catalog_pb2.Product(
-            product_id=id,
-            name=_name_variant(name, list(row.options.values()) if row.is_variant else []),
+            product_id=self._derive_id(row),
+            name=name and name_variant(name, [*row.options.values()] if row.is_variant else []),
             description=cells.strip_markup(row.cells.get("description", "")),
             picture=next(iter(self._list_pictures(row)), ""),
-            price=as_message(prices.current),
-            regular_price=prices.regular and as_message(prices.regular),
             categories=cells.parse_categories(row.cells.get("categories", "")),
             featured=row.parse("featured", cells.parse_flag) or False,
             brand=row.cells.get("brand", ""),
@@ -148,33 +175,33 @@ class _ProductBuilder:
             weight_grams=self._parse_weight(row),
             group_id=(row.parse("group", cells.parse_id) or "") if row.is_variant else "",
         )
-        try:
-            check_product(from_proto(product))
-        except ShopError as error:
-            raise BadRow("product", str(error)) from None
+        if "price" in columns.titles:
+            prices = self._prices.parse(row)
+            product.price.CopyFrom(as_message(prices.current))
+            if prices.regular:
+                product.regular_price.CopyFrom(as_message(prices.regular))
+        if name and "price" in columns.titles:
+            check_row_product(product)
         stock = row.parse("stock", cells.parse_stock, self._separator)
         if row.stock_pool and stock:
             self._note("variants cannot share stock, so it is divided among them", row)
         if row.read_word("backorders") in ("1", "2", "true", "notify", "continue"):
             self._note("the shop takes no back orders, so sales stop at zero stock", row)
-        return StockedProduct(product, stock), prices
+        return StockedProduct(product, stock)
 
-    def _read_name(self, row: Row) -> str:
-        return " ".join(row.cells.get(self._name_field, "").split())
+    def _trace(self, row: Row) -> Origin:
+        """Raises BadRow."""
+        sku = (row.cells.get("sku") or row.cells.get("id", "")).lstrip("'")[:SKU_CHARS]
+        has_two_ids = row.id_suffix and self._columns.platform == "shopify"
+        other_id = has_two_ids and self._derive_id(replace(row, shares_sku=not row.shares_sku))
+        return Origin(row, sku, self._derive_id(row), other_id or "")
 
     def _derive_id(self, row: Row) -> str:
         id = row.parse("sku", cells.parse_id) or row.parse("id", cells.parse_id)
         if not id:
-            words = [row.cells.get("group", self._read_name(row)), *row.options.values()]
-            return cells.parse_id(" ".join(words).lower())
-        return cells.parse_id(f"{id} {row.id_suffix.lower()}".strip()) if row.shares_sku else id
-
-    def _list_ids(self, row: Row) -> list[str]:
-        """Return the ids that an earlier import may have given to the row."""
-        try:
-            return [self._derive_id(replace(row, shares_sku=each)) for each in (False, True)]
-        except (BadRow, ValueError):
-            return []
+            words = [row.cells.get("group", self._columns.read_name(row)), *row.list_choices()]
+            return cells.spell_id(" ".join(words).lower())
+        return cells.spell_id(f"{id} {row.id_suffix.lower()}".strip()) if row.shares_sku else id
 
     def _parse_weight(self, row: Row) -> int:
         unit = self._columns.units.get("weight") or row.cells.get("weight unit", "")
@@ -194,17 +221,12 @@ class _ProductBuilder:
         return urls
 
     def _note(self, note: str, row: Row) -> None:
-        if (lines := self._noted[note])[-1:] != [row.line]:
-            lines[SHOWN_LINES:] = [row.line]
-            self._note_counts[note] += 1
+        self._notes.add(note, row.line)
 
     def _write_notes(self, contents: FileContents) -> list[str]:
-        notes = list(self._columns.notes)
-        for note, lines in self._noted.items():
-            shown = ", ".join(map(str, lines[:SHOWN_LINES]))
-            hidden = self._note_counts[note] - SHOWN_LINES
-            more = f" and {hidden:,} more" if hidden > 0 else ""
-            notes.append(f"line{'s' * (len(lines) > 1)} {shown}{more}: {note}")
+        notes = [*self._columns.notes, *self._notes.render()]
+        if "price" not in self._columns.titles:
+            notes.append("there is no price column, so the file only updates existing products")
         if self._prices.has_assumed_currency:
             code = self._options.shop_currency or "USD"
             notes.append(f"prices without a currency are in {code}; pass --currency to change it")
@@ -219,13 +241,3 @@ def _divide_stock(products: Spool[StockedProduct], indexes: Sequence[int]) -> No
         share, rest = divmod(units, len(indexes))
         for rank, index in enumerate(indexes):
             products[index] = products[index]._replace(stock=share + (rank < rest))
-
-
-def _name_variant(name: str, options: list[str]) -> str:
-    """Carts and orders show only the name, so it must tell variants apart."""
-    if all(re.search(rf"(?<!\w){re.escape(each)}(?!\w)", name) for each in options):
-        return name
-    stem, _, suffix = name.rpartition(" - ")
-    if stem and set(suffix.split(", ")) <= set(options):  # WooCommerce has appended some of them
-        name = stem
-    return f"{name} ({', '.join(options)})"

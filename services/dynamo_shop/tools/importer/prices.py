@@ -1,7 +1,7 @@
 """Read a row's regular price and its sale. A price that has two readings is a BadRow."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
@@ -11,10 +11,12 @@ from dynamo.inputs.dates import detect_day_first, parse_datetime
 from dynamo.inputs.numbers import parse_decimal
 from dynamo_shop.domain.money import Money
 from dynamo_shop.tools.importer import cells
-from dynamo_shop.tools.importer.columns import Columns
-from dynamo_shop.tools.importer.contents import ReadOptions
+from dynamo_shop.tools.importer.columns import SOURCES, Columns
+from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.rows import BadRow, Row
 
+PERIOD = ("sale start", "sale end", "sale period")
+_SALE = SOURCES["sale"]
 _DATES = ("sale start", "sale end", "created", "updated")
 _OFFSET = re.compile(r":\d\d(\.\d+)?\s*(Z|UTC|[-+]\d\d(:?\d\d)?)$")
 
@@ -26,6 +28,15 @@ class Prices(NamedTuple):
     regular: Money | None = None
     """Only with a running or future sale."""
 
+    @property
+    def listed(self) -> Money:
+        """The price without a sale."""
+        return max(self.current, self.regular or self.current)
+
+    @property
+    def has_sale(self) -> bool:
+        return bool(self.changes) or self.current != self.listed
+
 
 class PriceParser:
     def __init__(
@@ -33,25 +44,92 @@ class PriceParser:
         columns: Columns,
         rows: Iterable[Mapping[str, str]],
         separator: str,
+        currency: str | None,
         options: ReadOptions,
     ) -> None:
+        """`currency` applies if neither a row nor the column's title names one."""
+        self._currency = currency
         self._columns, self._separator, self._options = columns, separator, options
         self._now = options.now or datetime.now(UTC)
         dated = rows if columns.titles.keys() & _DATES else ()
         self._day_first = detect_day_first(row.get(name) for row in dated for name in _DATES)
         self.has_assumed_currency = False
 
-    def parse(self, row: Row, currency: str | None) -> Prices:
-        """`currency` applies if neither the row nor the column's title names one."""
+    def parse(self, row: Row) -> Prices:
+        """Return the prices of a new product."""
         if "price" not in row.cells:
-            if "sale price" not in row.cells or row.cells.keys() & {*_DATES[:2], "sale period"}:
+            if "sale price" not in row.cells or row.cells.keys() & PERIOD:
                 raise BadRow("price", "the price is empty")
-            return Prices(self._parse_money(row, "sale price", currency))
-        regular = self._parse_money(row, "price", currency)
-        if not row.cells.keys() & {"sale price", "discount", "discount percent"}:
+            return Prices(self._parse_money(row, "sale price", self._currency))
+        regular = self._parse_money(row, "price", self._currency)
+        if not row.cells.keys() & _SALE:
             return Prices(regular, regular=self._parse_compare_price(row, regular))
-        start, end = self._parse_period(row)
-        if (end and end <= self._now) or (sale := self._parse_sale(row, regular)) is None:
+        return self._schedule(row, regular, None, *self._parse_period(row))
+
+    def list_changes(self, row: Row) -> tuple[tuple[int, Money], ...]:
+        return self.parse(row).changes if row.cells.keys() & PERIOD else ()
+
+    def update(self, row: Row, old: Prices, stated: Set[str], is_compared: bool) -> Prices:
+        """Apply the `stated` fields. `is_compared` says that `old` has a compare-at price."""
+        price = None
+        if "price" in stated:
+            is_filled = "price" in row.cells
+            price = self._parse_own(row, "price" if is_filled else "sale price", old.current)
+            if not is_filled:
+                return Prices(price)
+        if stated & {*_SALE, *PERIOD}:
+            return self._update_sale(row, old, price or old.listed, stated)
+        if "compare price" in row.cells or ("compare price" in stated and not old.changes):
+            price = price or old.current
+            return Prices(price, regular=self._parse_compare_price(row, price))
+        if price is None or (price == old.current and not old.changes):
+            return old
+        is_selling = is_compared or (self._columns.platform == "shopify" and price != old.listed)
+        if not old.has_sale or (is_selling and not old.changes):
+            is_reduced = old.has_sale and price.currency_code == old.listed.currency_code
+            return Prices(price, regular=old.listed if is_reduced and price < old.listed else None)
+        if price == old.listed:
+            return old
+        for sale in {old.current, *dict(old.changes).values()}:
+            if sale < old.listed:
+                _check_kept_sale(sale, price)
+        current, *future = (
+            price if each == old.listed else each
+            for each in (old.current, *dict(old.changes).values())
+        )
+        changes = tuple(zip(dict(old.changes), future, strict=True))
+        return Prices(current, changes, old.regular and price)
+
+    def _update_sale(self, row: Row, old: Prices, regular: Money, stated: Set[str]) -> Prices:
+        """A sale's price, start and end each stay unless they are stated."""
+        steps = [(None, old.current), *((_to_datetime(ms), p) for ms, p in old.changes)]
+        at = next((at for at, (_, price) in enumerate(steps) if price < old.listed), len(steps))
+        (start, sale), (end, _) = [*steps[at:], (None, None), (None, None)][:2]
+        if stated & {*_SALE}:
+            if not row.cells.keys() & _SALE:
+                return Prices(regular, regular=self._parse_compare_price(row, regular))
+            if "sale price" in row.cells and "price" not in stated:
+                self._parse_own(row, "sale price", regular)
+            sale = None
+        elif sale is None:
+            return old if regular == old.listed else Prices(regular)
+        else:
+            _check_kept_sale(sale, regular)
+        period = self._parse_period(row)
+        start = period[0] if stated & {"sale start", "sale period"} else start
+        end = period[1] if stated & {"sale end", "sale period"} else end
+        return self._schedule(row, regular, sale, start, end)
+
+    def _schedule(
+        self,
+        row: Row,
+        regular: Money,
+        sale: Money | None,
+        start: datetime | None,
+        end: datetime | None,
+    ) -> Prices:
+        """Without a `sale`, the row has it."""
+        if (end and end <= self._now) or not (sale := sale or self._parse_sale(row, regular)):
             return Prices(regular)
         if start and end and end <= start:
             field = "sale period" if "sale period" in row.cells else "sale end"
@@ -60,6 +138,15 @@ class PriceParser:
         if start and start > self._now:
             return Prices(regular, ((round(start.timestamp() * 1000), sale), *ending), regular)
         return Prices(sale, ending, regular)
+
+    def _parse_own(self, row: Row, field: str, old: Money) -> Money:
+        """A product changes its currency only if the row or the user names the new one."""
+        if not self._currency and self._parse_money(row, field, old.currency_code) != (
+            assumed := self._parse_money(row, field, None)
+        ):
+            problem = f"the product's price is in {old.currency_code}, not {assumed.currency_code}"
+            raise BadRow(field, f"{problem}; add a `currency` column or pass --currency")
+        return self._parse_money(row, field, self._currency)
 
     def _parse_compare_price(self, row: Row, price: Money) -> Money | None:
         """Shopify shows it only above the price. Nobody pays it, so an unclear one is left out."""
@@ -142,3 +229,14 @@ class PriceParser:
         if includes_day and moment.time() == time() and moment.year < datetime.max.year:
             moment += timedelta(days=1)
         return moment.replace(tzinfo=self._options.timezone or UTC)
+
+
+def _check_kept_sale(sale: Money, regular: Money) -> None:
+    if sale.currency_code != regular.currency_code or sale >= regular:
+        problem = f"it is not above the sale price of {sale.rounded().amount} {sale.currency_code}"
+        raise BadRow("price", f"{problem}; add a `sale price` column to change or end the sale")
+
+
+def _to_datetime(at_ms: int) -> datetime:
+    last = datetime.max.replace(tzinfo=UTC, microsecond=0)
+    return datetime.fromtimestamp(min(at_ms / 1000, last.timestamp()), UTC)

@@ -14,10 +14,10 @@ from dynamo_protos.shop import inventory_pb2
 from dynamo_shop.domain.order_numbers import derive_order_number
 from dynamo_shop.gateway.storefront.pages.staff import order_list
 from dynamo_shop.runtime.flags import refresh_config
-from dynamo_shop.runtime.peers import call_with_retries
-from dynamo_shop.tools.importer.contents import ReadOptions
+from dynamo_shop.tools.importer.batching import call_once
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.loading import ProductLoader
+from dynamo_shop.tools.importer.options import ReadOptions
 
 pytestmark = pytest.mark.slow
 
@@ -230,12 +230,12 @@ async def test_gateway_forgets_the_former_store_and_tells_staff(tmp_path: Path) 
 async def test_an_imported_count_excludes_a_purchase_during_the_import(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def buy_before_the_write(method: Any, request: Any, deadline: Any) -> Any:
+    async def buy_before_the_write(method: Any, request: Any, service: str) -> Any:
         if isinstance(request, inventory_pb2.BatchSetStockRequest):
             await buy_as_guest(web)
-        return await call_with_retries(method, request, deadline)
+        return await call_once(method, request, service)
 
-    monkeypatch.setattr(f"{ProductLoader.__module__}.call_with_retries", buy_before_the_write)
+    monkeypatch.setattr(f"{ProductLoader.__module__}.call_once", buy_before_the_write)
     async with running_storefront(tmp_path) as web:
         await open_named_shop(web)
         await buy_as_guest(web)

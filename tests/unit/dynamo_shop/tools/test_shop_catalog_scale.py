@@ -18,9 +18,9 @@ from dynamo_shop.services.inventory.servicer import SET_BATCH_MAX
 from dynamo_shop.services.inventory.shortages import ShortageIndex
 from dynamo_shop.services.pricing import updates
 from dynamo_shop.tools.importer import limits, progress
-from dynamo_shop.tools.importer.contents import ReadOptions
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.loading import BATCH, ProductLoader
+from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.util.deadline import Deadline
 
 pytestmark = pytest.mark.slow
@@ -87,7 +87,7 @@ async def test_an_import_writes_in_batches(office: BackOffice, tmp_path: Path) -
 async def test_unchanged_rows_cause_no_write(office: BackOffice, tmp_path: Path) -> None:
     writes = count_requests(office, writes=True)
     await load(office, tmp_path, 40, "5,2999-01-01")
-    assert (writes["shop_price_schedule"], writes["shop_alarm"]) == (1, 3)
+    assert (writes["shop_price_schedule"], writes["shop_alarm"]) == (2, 3)
     writes.clear()
     assert await load(office, tmp_path, 40, "5,2999-01-01") == {"unchanged": 40}
     assert not writes

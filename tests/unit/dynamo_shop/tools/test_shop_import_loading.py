@@ -23,16 +23,17 @@ from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.catalog.servicer import CatalogService
 from dynamo_shop.services.registry import SERVICES
-from dynamo_shop.tools.importer.contents import ReadOptions
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.images import copy_images
 from dynamo_shop.tools.importer.loading import ProductLoader
+from dynamo_shop.tools.importer.options import ReadOptions
 
 START = datetime(2030, 6, 15, 12, tzinfo=UTC)
 SALE = (
     "sku,name,price,sale price,sale price effective date\n"
     "mug,Mug,20,15,2030-06-15T12:10Z/2030-06-15T12:20Z"
 )
+NO_SALE = "sku,name,price,sale price\nmug,Mug,20,"
 
 
 class ImportingShop:
@@ -96,11 +97,11 @@ async def test_an_edited_price_outlasts_the_sale(shop: ImportingShop) -> None:
 
 async def test_a_later_import_cancels_the_sale(shop: ImportingShop) -> None:
     await shop.load(SALE)
-    await shop.load("sku,name,price\nmug,Mug,20")
+    await shop.load(NO_SALE)
     assert await shop.read_price_at(11) == 20
 
 
-@pytest.mark.parametrize("text", ["sku,name,price\nmug,Mug,20", SALE.replace(",15,", ",17,")])
+@pytest.mark.parametrize("text", [NO_SALE, SALE.replace(",15,", ",17,")])
 async def test_a_sale_ends_although_a_later_import_was_interrupted(
     shop: ImportingShop, text: str
 ) -> None:

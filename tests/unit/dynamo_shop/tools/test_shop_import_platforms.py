@@ -13,8 +13,9 @@ from typer.testing import CliRunner
 from dynamo_shop.cli.commands import app
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.money import from_message
-from dynamo_shop.tools.importer.contents import FileContents, ReadOptions
+from dynamo_shop.tools.importer.contents import FileContents
 from dynamo_shop.tools.importer.files import read_product_file
+from dynamo_shop.tools.importer.options import ReadOptions
 
 NOW = datetime(2030, 6, 15, 12, tzinfo=UTC)
 

@@ -23,13 +23,18 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
             continue
         if first is not row:
             inherited = {k: text for k, text in first.cells.items() if _INHERITED.fullmatch(k)}
+            row.copied = frozenset(inherited.keys() - row.cells.keys())
+            row.first_sku = first.cells.get("sku") or first.cells.get("id", "")
             row.cells = inherited | row.cells
-        if row.read_word("status") in _UNPUBLISHED or row.read_flag("published") is False:
-            row.left_out = "unpublished"
+        if row.read_word("status") in _UNPUBLISHED:
+            row.leave_out("unpublished", "status")
+        elif row.read_flag("published") is False:
+            row.leave_out("unpublished", "published")
         elif row.read_word("visibility") == "hidden":
-            row.left_out = "hidden"
-        if "type" in row.cells:
-            row.cells.setdefault("categories", row.cells["type"])
+            row.leave_out("hidden", "visibility")
+        if "type" in row.cells and "categories" not in row.cells:
+            row.cells["categories"] = row.cells["type"]
+            row.copied |= {"categories"} if "type" in row.copied else set()
         row.options = {
             key: row.cells[key] for key in ("color", "size", "material") if key in row.cells
         }
@@ -41,15 +46,19 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
         _apply_availability(row)
         resolved.append(row)
     for row in resolved:
-        row.pictures = row.pictures or firsts.get(row.cells.get("group", ""), row).pictures
+        if not row.pictures:
+            row.pictures = firsts.get(row.cells.get("group", ""), row).pictures
+            row.copied |= {"picture"}
     return resolved
 
 
 def _apply_availability(row: Row) -> None:
     """The shop sells only what it has, so a pre-order has no stock."""
     availability = re.sub(r"[\s_-]", "", row.read_word("availability"))
-    if availability in _UNAVAILABLE or row.read_word("in stock") in ("0", "false", "no"):
-        row.cells["stock"] = "0"
+    if availability in _UNAVAILABLE:
+        row.overrule_stock("0", "availability")
+    elif row.read_word("in stock") in ("0", "false", "no"):
+        row.overrule_stock("0", "in stock")
     elif availability not in ("", *_AVAILABLE) and "stock" not in row.cells:
         problem = f"{row.cells['availability']!r} is unknown; write in_stock or out_of_stock"
         row.problem = BadRow("availability", problem)

@@ -2,7 +2,7 @@
 
 import re
 
-from dynamo_shop.tools.importer.rows import Row
+from dynamo_shop.tools.importer.rows import PARENT_ROW, Row
 
 _INHERITED = ("description", "categories", "brand")
 _UNSUPPORTED = {"bundle": "bundles", "grouped": "grouped", "giftcard": "gift cards"}
@@ -30,7 +30,7 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
                     row,
                     {k: v for k, v in options.items() if k not in ("default", "display")},
                 )
-    resolved = [row for row in rows if row.read_word("kind") != "configurable"]
+    resolved = [row for row in rows if not _is_parent(row)]
     for row in resolved:
         parent, row.options = parents.get(row.cells.get("sku", ""), (None, {}))
         if parent and (row.left_out == "hidden" or not parent.left_out):
@@ -40,28 +40,36 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
             if "name" in parent.cells:
                 row.cells["name"] = parent.cells["name"]
             if parent.read_word("in stock") == "0":
-                row.cells["stock"] = "0"
+                row.overrule_stock("0", "in stock", PARENT_ROW)
     return resolved
+
+
+def split_categories(paths: str) -> str:
+    """A path starts with the store's root category, which shoppers never see."""
+    names = [re.split(r"(?<!\\)/", path) for path in re.split(r"[,|]", paths)]
+    shown = [name for path in names for name in path[1:] or path if name != "Default Category"]
+    return ",".join(shown).replace("\\/", "/")
+
+
+def _is_parent(row: Row) -> bool:
+    return row.read_word("kind") == "configurable" or "variations" in row.cells
 
 
 def _normalize(row: Row) -> None:
     if row.read_word("published") == "2" or row.read_flag("published") is False:
-        row.left_out = "unpublished"
+        row.leave_out("unpublished", "published")
     elif row.read_word("kind") in _UNSUPPORTED:
-        row.left_out = _UNSUPPORTED[row.read_word("kind")]
+        row.leave_out(_UNSUPPORTED[row.read_word("kind")], "kind")
     elif "required=1" in row.cells.get("custom options", ""):
-        row.left_out = "with required custom options"
+        row.leave_out("with required custom options", "custom options")
     elif row.read_word("visibility") in ("not visible individually", "1"):
-        row.left_out = "hidden"
+        row.leave_out("hidden", "visibility")
     if row.read_flag("manages stock") is False:
-        row.cells.pop("stock", None)
+        row.overrule_stock(None, "manages stock")
     elif row.read_flag("in stock") is False:
-        row.cells["stock"] = "0"
+        row.overrule_stock("0", "in stock")
     if paths := row.cells.get("categories"):
-        # A path starts with the store's root category, which shoppers never see.
-        names = [re.split(r"(?<!\\)/", path) for path in re.split(r"[,|]", paths)]
-        shown = [name for path in names for name in path[1:] or path if name != "Default Category"]
-        row.cells["categories"] = ",".join(shown).replace("\\/", "/")
+        row.cells["categories"] = split_categories(paths)
     extra = _parse_pairs(row.cells.get("more attributes", ""))
     if brand := extra.get("manufacturer") or extra.get("brand"):
         row.cells.setdefault("brand", brand)

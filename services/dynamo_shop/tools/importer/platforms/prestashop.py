@@ -5,12 +5,14 @@ from dynamo_shop.tools.importer.rows import Row
 
 def resolve_rows(rows: list[Row]) -> list[Row]:
     for row in rows:
-        if row.read_flag("published") is False or row.read_flag("status") is False:
-            row.left_out = "unpublished"
+        if row.read_flag("published") is False:
+            row.leave_out("unpublished", "published")
+        elif row.read_flag("status") is False:
+            row.leave_out("unpublished", "status")
         elif row.read_flag("orderable") is False:
-            row.left_out = "not available for order"
+            row.leave_out("not available for order", "orderable")
         elif row.read_word("visibility") == "none":
-            row.left_out = "hidden"
+            row.leave_out("hidden", "visibility")
         if "reference" in row.cells:
             row.cells.setdefault("id", row.cells["reference"])
         for feature in row.cells.get("features", "").split(","):

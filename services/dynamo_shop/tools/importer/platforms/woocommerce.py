@@ -6,11 +6,12 @@ from dataclasses import replace
 from itertools import product
 from math import prod
 
-from dynamo_shop.tools.importer.rows import BadRow, Row
+from dynamo_shop.tools.importer.rows import PARENT_ROW, BadRow, Row
 
 TYPES = ("simple", "variable", "variation", "grouped", "external")
 COMBINATIONS_MAX = 250
 """Of one variation; the catalog lists no more variants of a group."""
+OVERRIDDEN = "overridden by an earlier variation"
 _INHERITED = ("name", "description", "categories", "brand", "featured", "weight")
 
 
@@ -32,8 +33,8 @@ def list_links(row: Row) -> list[str]:
 def resolve_rows(rows: list[Row]) -> list[Row]:
     parents: dict[str, Row] = {}
     for row in rows:
-        _unescape(row)
-        row.left_out = _find_obstacle(row)
+        row.cells = {name: unescape(name, text) for name, text in row.cells.items()}
+        _find_obstacle(row)
         if "variable" in read_types(row):
             row.cells["group"] = row.cells.get("sku") or row.cells.get("id", "")
             parents |= {row.cells["group"]: row, f"id:{row.cells.get('id')}": row}
@@ -60,7 +61,7 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
             choice = (each.cells.get("group", ""), frozenset(each.options.items()))
             if parent and each.options and not each.left_out:
                 if choice in taken:
-                    each.left_out = "overridden by an earlier variation"
+                    each.left_out, each.left_out_by = OVERRIDDEN, ("group", PARENT_ROW)
                 taken.add(choice)
             resolved.append(each)
     return sorted(resolved, key=lambda row: row.line)
@@ -76,24 +77,24 @@ def _read_position(row: Row) -> int:
     return int(text) if re.fullmatch(r"-?\d{1,9}", text) else 0
 
 
-def _unescape(row: Row) -> None:
+def unescape(name: str, text: str) -> str:
     """The exporter guards formulas with an apostrophe, and writes line breaks as `\\n`."""
-    for name, text in row.cells.items():
-        text = re.sub(r"^'(?=[-=+@])", "", text)
-        if name == "description":
-            text = re.sub(r"\\(\\?)n", lambda found: "\\n" if found[1] else "\n", text)
-        elif name in ("name", "brand") or name.startswith("option "):
-            text = re.sub(r"&#?\w+;", lambda found: html.unescape(found[0]), text)
-        row.cells[name] = text.replace("\\,", ",") if name == "brand" else text
+    text = re.sub(r"^'(?=[-=+@])", "", text)
+    if name == "description":
+        text = re.sub(r"\\(\\?)n", lambda found: "\\n" if found[1] else "\n", text)
+    elif name in ("name", "brand") or name.startswith("option "):
+        text = re.sub(r"&#?\w+;", lambda found: html.unescape(found[0]), text)
+    return text.replace("\\,", ",") if name == "brand" else text
 
 
-def _find_obstacle(row: Row) -> str:
+def _find_obstacle(row: Row) -> None:
     """`Published` is 0 for private, -1 for draft and 2 for pending products."""
     if row.read_word("published") == "2" or row.read_flag("published") is False:
-        return "unpublished"
-    if row.read_word("visibility") == "hidden":
-        return "hidden"
-    return next((kind for kind in ("external", "grouped") if kind in read_types(row)), "")
+        row.leave_out("unpublished", "published")
+    elif row.read_word("visibility") == "hidden":
+        row.leave_out("hidden", "visibility")
+    elif kinds := sorted({"external", "grouped"}.intersection(read_types(row))):
+        row.leave_out(kinds[0], "type")
 
 
 def _resolve_stock(row: Row, parent: Row | None) -> None:
@@ -104,7 +105,8 @@ def _resolve_stock(row: Row, parent: Row | None) -> None:
         elif row.cells.pop("stock", None):
             row.problem = BadRow("stock", "no parent row has the stock; export the parent too")
     if row.read_word("in stock") != "backorder" and row.read_flag("in stock") is False:
-        row.cells["stock"], row.stock_pool = "0", ""
+        row.overrule_stock("0", "in stock")
+        row.stock_pool = ""
 
 
 def _expand_any(row: Row, parent: Row | None) -> list[Row]:

@@ -1,0 +1,318 @@
+"""Compare a file with the catalog, and decide what to write for each row. Nothing is written here.
+
+Invariants: no two SKUs share an id, and a product keeps the id that it has.
+"""
+
+from collections.abc import AsyncIterator, Collection, Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Literal, NamedTuple, TypeVar
+
+from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
+from dynamo_shop.domain.money import Money, from_message
+from dynamo_shop.domain.products.offers import is_offer
+from dynamo_shop.tools.importer import cells
+from dynamo_shop.tools.importer.batching import BATCH
+from dynamo_shop.tools.importer.contents import FileContents, Origin, StockedProduct
+from dynamo_shop.tools.importer.lookups import CatalogLookup
+from dynamo_shop.tools.importer.merchant import check_row_product
+from dynamo_shop.tools.importer.names import fold_words, strip_options
+from dynamo_shop.tools.importer.notes import LineNotes
+from dynamo_shop.tools.importer.platforms.woocommerce import OVERRIDDEN
+from dynamo_shop.tools.importer.progress import Progress
+from dynamo_shop.tools.importer.records import ImportRecord, Known
+from dynamo_shop.tools.importer.rows import BadRow, Row
+from dynamo_shop.tools.importer.spools import Spool, SpooledDict, open_scratch
+from dynamo_shop.tools.importer.updates import RowContext, Update
+
+_MASKABLE = (
+    *("name", "description", "picture", "categories", "featured", "brand"),
+    *("attributes", "weight_grams", "group_id", "media"),
+)
+_UNKEYED = "CREATE TABLE unkeyed (name TEXT, at INTEGER, PRIMARY KEY (name, at)) WITHOUT ROWID"
+
+T = TypeVar("T")
+Outcome = Literal["created", "updated", "unchanged", "removed", "unsold", "invalid", "left out"]
+
+
+class Step(NamedTuple):
+    """The writes for one row. An `unsold` row is one whose product the file cannot publish."""
+
+    line: int
+    outcome: Outcome
+    product: Product
+    only: tuple[str, ...] = ()
+    """The fields that an update changes."""
+    changes: tuple[tuple[int, Money], ...] = ()
+    stock: int | None = None
+    record: str | None = None
+    """The encoded import record, if it changes."""
+
+
+@dataclass
+class Plan:
+    steps: Spool[Step] = field(default_factory=Spool)
+    """Begins with one step for each of the file's products."""
+    problems: Spool[str] = field(default_factory=Spool)
+    notes: LineNotes = field(default_factory=LineNotes)
+
+
+class Planner:
+    """Makes one plan. `currencies` are those in which the shop can sell; None means any."""
+
+    def __init__(
+        self,
+        contents: FileContents,
+        lookup: CatalogLookup,
+        default_stock: int | None,
+        currencies: Collection[str] | None,
+    ) -> None:
+        self._contents, self._lookup = contents, lookup
+        self._default_stock, self._currencies = default_stock, currencies
+        self._plan = Plan()
+        self._taken = SpooledDict[str]()
+        """The SKU of the row that has each id."""
+        self._split_pools = SpooledDict[None]()
+        """Pools of stock with a variant that the file seems to leave out, but does not."""
+        self._unkeyed = open_scratch(self, _UNKEYED)
+        """The steps that create a product which the shop may have under another id."""
+
+    async def plan(self, progress: Progress) -> Plan:
+        """Raises PeerFailed or InvalidArgument."""
+        contents, steps = self._contents, self._plan.steps
+        products = progress.track("products compared", contents.products, len(contents.products))
+        async for parsed, origin in self._prefetch((p, p.product.product_id) for p in products):
+            steps.append(await self._plan_row(parsed, origin))
+        ids = progress.track("unsold products checked", contents.withdrawn, len(contents.withdrawn))
+        async for _, origin in self._prefetch((None, id) for id in ids):
+            if step := await self._plan_withdrawal(origin):
+                steps.append(step)
+        await self._remember_parents()
+        await self._refuse_namesakes()
+        for name, indexes in contents.stock_pools.items():
+            await self._check_pool(indexes, name not in self._split_pools)
+        return self._plan
+
+    async def _prefetch(self, items: Iterable[tuple[T, str]]) -> AsyncIterator[tuple[T, Origin]]:
+        waiting = ((item, self._contents.origins[id]) for item, id in items)
+        while batch := list(islice(waiting, BATCH)):
+            await self._lookup.prefetch(id for _, each in batch for id in (each.id, each.other_id))
+            for pair in batch:
+                yield pair
+
+    async def _find_id(self, origin: Origin) -> str:
+        """Return the id that the row's product has, or gets."""
+        row, id = origin.row, origin.id
+        if origin.other_id:
+            long, plain = (id, origin.other_id) if row.shares_sku else (origin.other_id, id)
+            known, sold = await self._lookup.get(long), (await self._lookup.get(plain)).sold
+            if known.sold or known.record.left_out_by or (row.left_out and plain in self._taken):
+                id = long
+            elif row.shares_sku and sold and plain not in self._taken and self._fits(row, sold):
+                id = plain
+        owner = (await self._lookup.get(id)).record.sku or self._taken.get(id, "")
+        # An id that is more than a spelling of its SKU may be used as the SKU.
+        is_own = owner in ("", origin.sku) or (origin.sku == id != cells.spell_id(owner))
+        return id if is_own or not origin.sku else cells.distinguish_id(id, origin.sku)
+
+    def _fits(self, row: Row, product: Product) -> bool:
+        """Return whether the row's name and options, as far as it has any, are the product's."""
+        name, values = self._contents.columns.read_name(row), product.attributes.values()
+        known = self._list_names(product)
+        is_named = not name or fold_words(strip_options(name, values)) in known
+        return is_named and {*row.options.values()} <= {*values}
+
+    def _list_names(self, product: Product) -> set[str]:
+        """A file without a name column may have the product's description instead."""
+        names = {fold_words(strip_options(product.name, product.attributes.values()))}
+        if self._contents.columns.name_field == "description" and product.description:
+            names.add(fold_words(product.description))
+        return names
+
+    async def _plan_row(self, parsed: StockedProduct, origin: Origin) -> Step:
+        id = parsed.product.product_id = await self._find_id(origin)
+        try:
+            if id in self._taken:
+                raise BadRow("sku", f"an earlier line also has the id {id!r}; change one")
+            self._check_owner(origin, known := await self._lookup.get(id))
+            self._taken[id] = origin.sku
+            return await self._compare(parsed, origin, known)
+        except BadRow as error:
+            if origin.other_id:  # its product stays, whichever id it has
+                self._taken.setdefault(origin.other_id, origin.sku)
+            return self._refuse(origin.row.line, parsed.product, error)
+
+    def _check_owner(self, origin: Origin, known: Known) -> None:
+        """A product without a record may have another SKU or name that yields the same id."""
+        row, sold = origin.row, known.sold
+        if sold is None or not (name := self._contents.columns.read_name(row).lower()):
+            return
+        id, is_grouped = sold.product_id, "group" in row.cells
+        problem = f"the id {id!r} belongs to {sold.name!r}"
+        if not origin.sku:
+            is_respelled = name != sold.name.lower() and cells.spell_id(sold.name.lower()) == id
+            if is_respelled and not is_grouped and not row.options:
+                raise BadRow("name", f"{problem}; add a `sku` column")
+        elif not known.record.sku and origin.sku != id == cells.replace_characters(origin.sku):
+            is_comparable = is_grouped or not sold.group_id
+            if is_comparable and not self._fits(row, sold):
+                raise BadRow("sku", f"{problem}; import it under that name once, or change the SKU")
+
+    async def _compare(self, parsed: StockedProduct, origin: Origin, known: Known) -> Step:
+        (product, stock), row, stored = parsed, origin.row, known.stored
+        id, record = product.product_id, known.record
+        if stored is None and row.shares_sku and not record.left_out_by:
+            record = record._replace(
+                left_out_by=(await self._lookup.get(origin.other_id)).record.left_out_by
+            )
+        context = RowContext(self._contents, row, record, self._plan.notes)
+        if not known.sold and not context.may_publish(is_removed=stored is not None):
+            return Step(row.line, "unsold", product)
+        if stored is None:
+            update, only = self._create(product, origin, record), tuple[str, ...]()
+        else:
+            first = (await self._lookup.get(cells.spell_id(row.first_sku))).sold
+            update = context.update(stored, product, first, await self._joins(row, product, stored))
+            if only := _list_changed(stored, update):
+                check_row_product(update.product)
+        if not known.sold or "price" in only:
+            self._check_currency(update.product)
+        record = context.remember(product, update.product)
+        if "-" in id and not record.sku and (not known.sold or product.name):
+            record = record._replace(sku=origin.sku)
+        stock = self._default_stock if stock is None else stock
+        return Step(
+            row.line,
+            "created" if not known.sold else "updated" if only else "unchanged",
+            update.product,
+            only if known.sold else (),
+            update.changes if not known.sold or "price" in only else (),
+            stock if context.states_stock() else None,
+            _encode_change(known.record, record),
+        )
+
+    def _create(self, product: Product, origin: Origin, record: ImportRecord) -> Update:
+        row, contents = origin.row, self._contents
+        if not (product.name and product.HasField("price")):
+            problem = f"the shop has no product {origin.sku or origin.id!r}"
+            if record.has_shared_sku:
+                raise BadRow("sku", f"several products have the SKU {origin.sku!r}; use their ids")
+            raise BadRow("sku", f"{problem}; a new one needs a name and a price")
+        is_local = origin.sku.isdecimal() or contents.columns.platform == "prestashop"
+        is_keyed = "sku" in row.cells or (origin.sku and not is_local)
+        if not is_keyed or row.shares_sku or record.has_shared_sku:
+            entry = fold_words(contents.columns.read_name(row)), len(self._plan.steps)
+            self._unkeyed.execute("INSERT INTO unkeyed VALUES (?, ?)", entry)
+        return Update(product, contents.prices.list_changes(row))
+
+    async def _joins(self, row: Row, parsed: Product, stored: StoredProduct) -> bool:
+        """A single row makes a product a variant only if the shop has others of its group."""
+        if not row.is_variant or not row.is_alone or stored.product.group_id:
+            return row.is_variant
+        return bool(await self._lookup.list_variant_ids(parsed.group_id))
+
+    def _check_currency(self, product: Product) -> None:
+        known, code = self._currencies, product.price.currency_code
+        if known is not None and code not in known:
+            remedy = f"use one of {', '.join(known)}"
+            raise BadRow("price", f"the shop has no exchange rate for {code}; {remedy}")
+
+    def _refuse(self, line: int, product: Product, error: BadRow) -> Step:
+        self._plan.problems.append(self._contents.columns.describe(line, error))
+        return Step(line, "invalid", Product(product_id=product.product_id))
+
+    async def _plan_withdrawal(self, origin: Origin) -> Step | None:
+        """A removed product keeps its stock, and an import that publishes it restores it."""
+        row, id = origin.row, await self._find_id(origin)
+        if id in self._taken:
+            return None
+        known = await self._lookup.get(id)
+        if origin.update and (sold := known.sold):
+            unseen = sold.attributes.keys() - row.options.keys() - row.attributes.keys()
+            if unseen if row.left_out == OVERRIDDEN else sold.group_id:
+                if isinstance(origin.update, BadRow):
+                    return self._refuse(row.line, sold, origin.update)
+                self._split_pools[row.stock_pool] = None
+                return await self._plan_row(origin.update, origin)
+        self._taken[id] = origin.sku
+        record = known.record._replace(sku=known.record.sku or origin.sku * ("-" in id))
+        if not row.left_out:
+            record = record._replace(has_shared_sku=True)
+        elif known.sold or not record.left_out_by:
+            is_copied = row.left_out_by[0] in row.copied
+            record = record._replace(
+                left_out_by=(*row.left_out_by, *[f"{row.left_out_by[0]} cell"] * is_copied)
+            )
+        try:
+            self._check_owner(origin, known)
+        except BadRow as error:
+            return self._refuse(row.line, Product(product_id=id), error)
+        outcome: Outcome = "removed" if known.sold else "left out"
+        change = _encode_change(known.record, record)
+        return Step(row.line, outcome, Product(product_id=id), record=change)
+
+    async def _remember_parents(self) -> None:
+        """Without its type, a parent's row looks like a product's."""
+        waiting = (id for id in self._contents.parents if id not in self._taken)
+        while ids := list(islice(waiting, BATCH)):
+            await self._lookup.prefetch(ids)
+            for id in ids:
+                if await self._lookup.get(id) == Known():
+                    record = ImportRecord(left_out_by=[self._contents.parents[id]]).encode()
+                    step = Step(0, "left out", Product(product_id=id), record=record)
+                    self._plan.steps.append(step)
+
+    async def _refuse_namesakes(self) -> None:
+        """A row that has lost its SKU must not create a copy of its product.
+
+        If such a file has no SKU column, its other new products may be copies or drafts too.
+        """
+        columns, remedy = self._contents.columns, "give the row its SKU, or a new one"
+        if not self._unkeyed.execute("SELECT 1 FROM unkeyed").fetchone():
+            return
+        query = "SELECT at FROM unkeyed WHERE name BETWEEN ?1 AND ?1 || char(1114111)"
+        has_namesakes = False
+        async for sold in self._lookup.scan():
+            if sold.product_id in self._taken or is_offer(sold.product_id):
+                continue
+            for name in self._list_names(sold):
+                for (at,) in self._unkeyed.execute(query, (name,)):
+                    id = self._contents.products[at].product.product_id
+                    if self._fits(self._contents.origins[id].row, sold):
+                        has_namesakes = True
+                        self._revoke(at, f"the product {sold.product_id!r} has this name; {remedy}")
+        if has_namesakes and "sku" not in columns.titles:
+            for (at,) in self._unkeyed.execute("SELECT at FROM unkeyed ORDER BY at"):
+                self._revoke(at, f"the file's other products have SKUs in the shop; {remedy}")
+
+    def _revoke(self, at: int, problem: str) -> None:
+        if (step := self._plan.steps[at]).outcome == "created":
+            error = BadRow(self._contents.columns.name_field, problem)
+            self._plan.steps[at] = self._refuse(step.line, step.product, error)
+
+    async def _check_pool(self, indexes: list[int], is_whole: bool) -> None:
+        """Shared units can be divided only among all the variants that share them."""
+        steps = {at: self._plan.steps[at] for at in indexes}
+        group_id = next(filter(None, (step.product.group_id for step in steps.values())), "")
+        ids = await self._lookup.list_variant_ids(group_id) if group_id else []
+        sold = [step for step in steps.values() if step.outcome in ("updated", "unchanged")]
+        is_whole &= all(step.stock is not None for step in sold)
+        if not is_whole or any(id not in self._taken for id in ids):
+            for at, step in steps.items():
+                if step.stock is not None:
+                    note = "the shared stock stays; it needs the rows of all variants in the shop"
+                    self._plan.notes.add(note, step.line)
+                    self._plan.steps[at] = step._replace(stock=None)
+
+
+def _list_changed(stored: StoredProduct, update: Update) -> tuple[str, ...]:
+    old, new = stored.product, update.product
+    changed = [name for name in _MASKABLE if getattr(old, name) != getattr(new, name)]
+    future = tuple((p.at_ms, from_message("price", p.price)) for p in stored.scheduled_prices)
+    if (old.price, old.regular_price, future) != (new.price, new.regular_price, update.changes):
+        changed.append("price")
+    return tuple(changed)
+
+
+def _encode_change(old: ImportRecord, new: ImportRecord) -> str | None:
+    return None if (text := new.encode()) == old.encode() else text
