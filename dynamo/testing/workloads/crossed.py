@@ -22,6 +22,8 @@ from dynamo.messages.kv import FAILED, GET, PUT, Get, Put
 from dynamo.messages.ttl import FOREVER_MS, KEEP_MS, TOUCH, Touch
 from dynamo.model.hlc import HybridClock
 from dynamo.model.types import NodeId, TableId
+from dynamo.records.codec import decode_record
+from dynamo.records.expiry import align_expiries, expired_operations
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.restamping import compute_value_stamp
 from dynamo.testing.checkers.history import BLIND, Context
@@ -90,7 +92,14 @@ class CrossedClient(TtlClient):
         return super().is_done() and not self._late_retries
 
     def is_stored(self) -> bool:
-        return False  # even a failed request may keep a value
+        """Return whether a value with a short TTL is left, whose reaping could harm another."""
+        soon_ms = self.clock.wall_ms() + HOUR_MS // 2
+        stored = (data for history in self.histories for data in self._read_owners(history))
+        records = (decode_record(data) for data in stored if data)
+        return any(
+            expired_operations(align_expiries(each) if self._is_document else each, soon_ms)
+            for each in records
+        )
 
     def next(self) -> None:
         self.world.at(self.rng.random() * self.rng.choice(PAUSES_MS), self._act)

@@ -122,11 +122,14 @@ class TtlClient(Client):
         return True
 
     def _find_copies(self, history: KeyHistory) -> Iterator[bool]:
+        return (b"life value" in data for data in self._read_owners(history))
+
+    def _read_owners(self, history: KeyHistory) -> Iterator[bytes]:
         self.refresh_ring(newest=True)
         for owner in self.owners(history):
             process = self._cluster.machines[owner].process
             assert process is not None, "every node is up"
-            yield b"life value" in (process.store.engine.get(self.item(history)) or b"")
+            yield process.store.engine.get(self.item(history)) or b""
 
     def next(self) -> None:
         """Schedule the next operation after a think time."""
