@@ -184,8 +184,8 @@ class Deployment:
         wait_until(lambda: self._is_listening(port), "`dynamo-ddb serve` listens")
 
     def start_archiver(self, *arguments: str) -> None:
-        """Start a continuous backup."""
-        command = ("dynamo_client.cli", f"--seeds={self.seeds}", "backup", "schedule")
+        """Start a continuous backup in eu, which stores every table."""
+        command = "dynamo_client.cli", f"--seeds={self.seeds}", "--region=eu", "backup", "schedule"
         self._spawn("archiver", *command, "--continuous", *arguments, shifts_every_clock=True)
 
     def start_embedded(
