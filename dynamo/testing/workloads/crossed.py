@@ -11,6 +11,7 @@ that receives it. The gRPC server marks every attempt whose id the caller chose.
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import product
 from math import inf
 from typing import Any, NamedTuple
 
@@ -47,7 +48,7 @@ from dynamo.testing.workloads.write_options import CALL_OPTIONS, HOUR_MS, WriteO
 _RULES: tuple[ConflictRule, ...] = ("siblings", "lww", "crdt")
 CROSSED_TABLES = tuple(
     TableConfig(f"crossed-{at}", TableId(95 + at), 3, 2, 2, rule, sloppy=True, ttl=ttl)
-    for at, (ttl, rule) in enumerate((ttl, rule) for ttl in (None, "2s") for rule in _RULES)
+    for at, (ttl, rule) in enumerate(product((None, "2s"), _RULES))
 )
 SORT_KEYS = (b"", b"second")
 REQUESTS_MAX = 4
