@@ -58,7 +58,7 @@ def extend_expiries(record: Record, after_ms: int, until_ms: int) -> Record:
         for operation, end in list_write_expiries(record).items()
     }
     expiries = {each: end for each, end in later.items() if end < NEVER}
-    return restore_payloads(record, record, from_earlier=True)._replace(expiries=expiries)
+    return restore_payloads(record, from_earlier=True)._replace(expiries=expiries)
 
 
 def expired_operations(record: Record, now_ms: int) -> frozenset[OperationId]:

@@ -127,9 +127,10 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         return one
     if supersedes(other, one):
         return other
-    one, other = restore_payloads(one, other), restore_payloads(other, one)
     retired = _joined_operations(one.operations, other.operations)
-    only_one, only_other = _split_unshared(one.values, other.values)
+    only_one, only_other, fuller = _compare_values(one.values, other.values)
+    if fuller:
+        one = one._replace(values=tuple([fuller.get(each, each) for each in one.values]))
     if FENCED in retired.values():
         for value in (*one.values, *other.values):
             if retired.get(value.operation) == FENCED:
@@ -158,7 +159,8 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         )
         if rule == "lww" and len(values) > 1:
             expiries = _extend_earlier_attempts(values, expiries)
-    return prune_ids(history, floor, retired, values, window, retried, expiries)
+    joined = prune_ids(history, floor, retired, values, window, retried, expiries)
+    return joined if rule == "crdt" else restore_payloads(joined)
 
 
 def supersedes(one: Record, other: Record) -> bool:
@@ -184,7 +186,9 @@ def supersedes(one: Record, other: Record) -> bool:
         return False
     if one.values == other.values:
         return True
-    only_one, only_other = _split_unshared(one.values, restore_payloads(other, one).values)
+    only_one, only_other, fuller = _compare_values(one.values, other.values)
+    if fuller and not fuller.keys().isdisjoint(one.values):
+        return False
     for value in only_other:
         operation = value.operation
         if operation not in operations and operation_stamp(operation) > one.floor:
@@ -196,30 +200,52 @@ def supersedes(one: Record, other: Record) -> bool:
     return not _select_covered(only_one, other)
 
 
-def restore_payloads(record: Record, source: Record, *, from_earlier: bool = False) -> Record:
-    """Return `record` with the stripped payloads that an attempt in `source` still has.
+def restore_payloads(record: Record, *, from_earlier: bool = False) -> Record:
+    """Give each stripped attempt the payload that another attempt of its write still has.
 
     A merge takes none `from_earlier` ids, which in another order of merges could be gone.
     """
-    if None not in map(_get_payload, record.values):
+    if len(record.values) < 2 or None not in map(_get_payload, record.values):
         return record
+    whole = sorted([each for each in record.values if each.payload is not None], key=_get_operation)
+    latest = {write_identity(each.operation): each for each in whole}
     values = list(record.values)
-    attempts: dict[bytes, Value] | None = None
     for at, value in enumerate(values):
-        if value.payload is None and operation_stamp(value.operation):  # not a marker
-            if attempts is None:
-                whole = [each for each in source.values if each.payload is not None]
-                whole.sort(key=_get_operation)
-                attempts = {write_identity(each.operation): each for each in whole}
-            latest = attempts.get(write_identity(value.operation))
-            if latest is not None and (from_earlier or latest.operation >= value.operation):
-                values[at] = value._replace(payload=latest.payload)
-    return record._replace(values=tuple(values)) if attempts else record
+        source = latest.get(write_identity(value.operation)) if value.payload is None else None
+        if source is not None and (from_earlier or source.operation >= value.operation):
+            values[at] = value._replace(payload=source.payload)
+    return record._replace(values=tuple(values))
 
 
 def is_stripped(record: Record, value: Value) -> bool:
     """Return whether a value has lost its payload to expiry. A tombstone has no expiry."""
     return value.payload is None and value.operation in record.expiries
+
+
+def _compare_values(
+    one: tuple[Value, ...], other: tuple[Value, ...]
+) -> tuple[list[Value], list[Value], dict[Value, Value]]:
+    """Return the dots that only `one` has, those that only `other` has, and a map from the weaker
+    to the fuller copy of each shared dot whose payloads differ.
+
+    Such copies must not seem to have replaced each other. A payload beats none. Two payloads differ
+    only if a caller sent one id with two, and the larger then wins.
+    """
+    mine, theirs = _split_unshared(one, other)
+    fuller: dict[Value, Value] = {}
+    if not mine or not theirs:
+        return mine, theirs, fuller
+    by_dot = {value[:4]: value for value in theirs}
+    only_mine: list[Value] = []
+    for value in mine:
+        copy = by_dot.pop(value[:4], None)
+        if copy is None:
+            only_mine.append(value)
+        elif copy.payload is None or (value.payload is not None and value.payload > copy.payload):
+            fuller[copy] = value
+        else:
+            fuller[value] = copy
+    return only_mine, list(by_dot.values()), fuller
 
 
 def _split_unshared(

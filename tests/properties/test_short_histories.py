@@ -18,6 +18,7 @@ PACKED, KEYED = (False,), (True,)
 
 SMALL = {
     "one write": (Bounds(7, writes=1, times_ms=TIMES_MS, skew=True, fallback=True), "touch"),
+    "upgrade": (Bounds(7, writes=1, old_merges=True), "touch"),
     "two writes": (Bounds(5, touches=0, keys=PACKED), "reap"),
     "two keys": (Bounds(4, keys=KEYED), "touch"),
     "fences": (
@@ -30,7 +31,7 @@ SMALL = {
 """The bounds, and a step that they must reach."""
 LARGE = {
     "one write": Bounds(8, writes=1, retries=2, times_ms=TIMES_MS, skew=True, fallback=True),
-    "three owners": Bounds(7, owners=3, writes=1, retries=2),
+    "three owners": Bounds(7, owners=3, writes=1, retries=2, old_merges=True),
     "two writes": Bounds(5),
     "skew": Bounds(4, times_ms=(25, 55), skew=True, fallback=True),
     "three writes": Bounds(4, writes=3, times_ms=(), skew=True),

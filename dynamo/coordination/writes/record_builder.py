@@ -516,7 +516,8 @@ def _apply_put(
         ttl_ms = requested_ms = max(KEEP_MS - ttl_ms - wall_ms, 1)
     else:
         ttl_ms, requested_ms = state.choose_ttl_ms(table, ttl_ms), ttl_ms or table.ttl_ms
-        # The owners may reap an earlier attempt without seeing this one, so it must not outlive it.
+        # The owners may reap an earlier attempt without seeing this one. A plain value therefore
+        # expires no later than that. A document's hints are read first, so only its age is limited.
         if non_owner and ttl_ms > 0:
             late_ms = max(wall_ms - stamp_ms(operation_stamp(operation)), 0)
     after: Record | Failure
@@ -560,6 +561,8 @@ def _apply_put(
         if isinstance(after, Failure):
             return after
     else:
+        if payload is not None and 0 < ttl_ms <= late_ms:
+            return _OLDER_THAN_TTL
         # Each attempt uses its coordinator's clock; merging keeps the latest expiry.
         expires_ms = wall_ms - late_ms + ttl_ms if ttl_ms > 0 and payload is not None else 0
         after = apply_write(

@@ -2,7 +2,7 @@
 
 An owner confirms each expiry with all co-owners (`expiry_check`), deletes the value and replicates
 the delete. That has its own dot, and is collected like any other tombstone. A value that an owner
-has never seen is first sent there, and deleted at the next visit (`dynamo.records.reaping`).
+has never seen is stripped, and waits until that owner has it (`dynamo.records.reaping`).
 
 A partition's first owner is in charge. The others follow later, for values that only they have.
 
@@ -140,14 +140,15 @@ class TtlReaper(DueJob):
             self._refused_ms[place] = began_ms
         return self._reap(place, over_ms, {key: items[key] for key in items if key not in refused})
 
-    def _strip(self, key: ItemKey) -> None:
-        """Change streams report an expiry once, when the value is deleted."""
+    def _strip(self, key: ItemKey) -> bytes | None:
+        """Return the stored record. Change streams report an expiry once, when it is deleted."""
         data = self._trees.held(key)
         if data is None or (after := self._stripper.strip(key, data)) is data:
-            return
+            return data
         self._trees.put(key, after, COPIED)
         if (due := find_stripped_due(after)) is not None and due != find_expiry_due(after):
             self._trees.due_index.add(*due, key)  # its other values may be extended for ever
+        return after
 
     def _reap(
         self,
@@ -182,12 +183,11 @@ class TtlReaper(DueJob):
             if not (expired := expired.difference(extended[key] if extended else ())):
                 continue
             if seen := select_seen(record, expired, owners):
-                after, base = delete(key, record, seen), data[:DIGEST_BYTES]
-            else:
-                after, base = encode_record(record) if others else data, b""
-            puts.append((key, after if seen == expired else self._stripper.strip(key, after), base))
-            if (size := size + len(after)) >= BYTES_AT_ONCE_TARGET:
-                break
+                puts.append((key, delete(key, record, seen), data[:DIGEST_BYTES]))
+                if (size := size + len(puts[-1][1])) >= BYTES_AT_ONCE_TARGET:
+                    break
+            elif (bare := self._strip(key)) and not _has_payload(bare):
+                puts.append((key, bare, b""))  # which even a full owner takes
         if not puts or not (co_owners := self._documents.list_co_owners(place)):
             return []
         return [Broadcast(co_owners, ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, tuple(puts)))]
@@ -219,3 +219,7 @@ class TtlReaper(DueJob):
         markers = [value.operation for value in record.values if is_marker(value)]
         self._state.metrics.values_expired += len(expired.difference(markers))
         return after
+
+
+def _has_payload(data: bytes) -> bool:
+    return any(value.payload is not None for value in decode_record(data).values)

@@ -48,7 +48,7 @@ from dynamo.model.keys import is_register_key
 from dynamo.model.load import Caller
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.codec import decode_record
-from dynamo.records.record import restore_payloads, supersedes
+from dynamo.records.record import is_stripped, supersedes
 from dynamo.repair.recovery.boot import (
     FORGOT,
     IDENTITY,
@@ -415,7 +415,9 @@ def _covers(key: ItemKey, recovered: bytes, durable: bytes) -> bool:
     if is_register_key(key):
         return Acceptor.decoded(recovered)[:2] >= Acceptor.decoded(durable)[:2]
     newer, older = decode_record(recovered), decode_record(durable)
-    return supersedes(restore_payloads(newer, older) if newer.expiries else newer, older)
+    stripped = {value[:2]: value for value in newer.values if is_stripped(newer, value)}
+    values = tuple([stripped.get(value[:2], value) for value in older.values])
+    return supersedes(newer, older._replace(values=values))
 
 
 def _handle(core: NodeCore, event: Event, now: Instant) -> list[Effect]:

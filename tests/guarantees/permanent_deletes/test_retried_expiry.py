@@ -10,6 +10,7 @@ from dynamo.messages.batch import ReplicaPuts
 from dynamo.messages.kv import PutResponse, failure_of
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch
 from dynamo.model.hlc import stamp_ms
+from dynamo.ports import DISK_FULL
 from dynamo.records.codec import decode_record
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.idempotency import keyed_operation
@@ -28,14 +29,16 @@ class Cluster(MembershipCluster):
     """Sends one put with a TTL, any number of times."""
 
     def __init__(self, rule, nodes=3, *, has_key=False):
-        self.loses_batches, self.table, self.has_key = False, TABLES[rule], has_key
+        self.table, self.has_key = TABLES[rule], has_key
+        self.batches, self.loses_batches = 0, False
         super().__init__(nodes, 16 if nodes < 5 else 32, exchange_interval_ms=200, skew_ms_max=10)
         value = encode_change(Entry(("f",), Kind.SET, b"v")) if rule == "crdt" else b"v"
         self.first = self.put_message(KEY, value)._replace(table=self.table, ttl_ms=TTL_MS, w=1)
 
     def receive(self, envelope):
-        is_lost = self.loses_batches and isinstance(envelope[2], ReplicaPuts)
-        return not is_lost and super().receive(envelope)
+        is_batch = isinstance(envelope[2], ReplicaPuts)
+        self.batches += is_batch
+        return not (is_batch and self.loses_batches) and super().receive(envelope)
 
     def send_put(self, at):
         put = self.first._replace(id=self.next_id(), retried=True)
@@ -77,7 +80,7 @@ def test_a_touch_outlasts_the_other_attempt(rule, order, has_key, ttl_ms):
 
 
 @pytest.mark.parametrize("has_key", [False, True], ids=["packed", "keyed"])
-@pytest.mark.parametrize("rule", ["siblings", "lww", "crdt"])
+@pytest.mark.parametrize("rule", ["siblings", "lww"])
 def test_a_write_is_reaped_only_once_every_owner_has_seen_it(rule, has_key, monkeypatch):
     monkeypatch.setattr(Replica, "repair", lambda *_: False)  # no anti-entropy
     cluster = Cluster(rule, has_key=has_key)
@@ -112,7 +115,22 @@ def test_a_non_owner_counts_a_ttl_from_the_first_attempt():
     assert response.expires_ms == sent_ms + TTL_MS
 
 
-def test_a_non_owner_refuses_a_change_that_is_older_than_its_ttl():
-    assert isinstance(send_late_to_a_non_owner("crdt", 500)[0], PutResponse)
-    response, _ = send_late_to_a_non_owner("crdt", TTL_MS + 50)
+@pytest.mark.parametrize("rule", ["lww", "crdt"])
+def test_a_non_owner_refuses_a_write_that_is_older_than_its_ttl(rule):
+    assert isinstance(send_late_to_a_non_owner(rule, 500)[0], PutResponse)
+    response, _ = send_late_to_a_non_owner(rule, TTL_MS + 50)
     assert failure_of(response).code == Code.WRITE_TOO_OLD
+
+
+@pytest.mark.parametrize("rule", ["siblings", "crdt"])
+def test_no_payload_is_pushed_to_a_full_owner(rule, monkeypatch):
+    cluster = Cluster(rule)
+    monkeypatch.setattr(cluster.stores[N3], "refusal", lambda: DISK_FULL)
+    cluster.send_put(N1)
+    cluster.ask(N1, cluster.put_message(KEY, b"sibling"))
+    cluster.pass_ms(3000, 100)
+    assert cluster.batches == 0
+    assert (decode_record(cluster.list_copies()[0]).values[0].payload is None) == (rule != "crdt")
+    monkeypatch.undo()
+    cluster.pass_ms(5000, 100)
+    assert [decode_record(data).expiries for data in cluster.list_copies()] == [{}] * 3

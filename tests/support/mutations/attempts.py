@@ -10,11 +10,6 @@ from mutations.mutation import Mutation
 from mutations.ttl import CROSSED
 
 
-def _restore_by_dot(record: Record, source: Record, **_: bool) -> Record:
-    whole = {value[:2]: value for value in source.values if value.payload is not None}
-    return record._replace(values=tuple(whole.get(value[:2], value) for value in record.values))
-
-
 def _read_first_attempts(record: Record) -> list[Value]:
     values = [v for v in record.values if v.payload is not None or not record.expiries]
     first = {write_identity(value.operation): value for value in reversed(values)}
@@ -31,7 +26,7 @@ MUTATIONS = {
     "stripped attempt hides its retry": Mutation(
         "A retried put that was made permanent vanishes when an isolated node returns.",
         (
-            (records, "restore_payloads", _restore_by_dot),
+            (records, "restore_payloads", lambda record: record),
             (expiry, "siblings", _read_first_attempts),
         ),
         CROSSED,

@@ -90,7 +90,7 @@ MUTATIONS = {
     ),
     "merge does not restore a stripped payload": Mutation(
         "A stripped value and its touched copy replace each other.",
-        ((records, "restore_payloads", lambda record, _: record),),
+        ((records, "_compare_values", lambda *both: (*records._split_unshared(*both), {})),),
         WEAK_TOUCHES,
     ),
     "nodes use their own clocks": Mutation(

@@ -122,6 +122,12 @@ class Nodes:
     def merge(self, one, other):
         return _encode(records.merge(self.decode(one), self.decode(other), self.rule, self.window))
 
+    def merge_by_dot(self, one, other):
+        whole = {v[:2] for data in (one, other) for v in self.decode(data).values if v.payload}
+        record = self.decode(self.merge(one, other))
+        values = [v if v[:2] in whole else v._replace(payload=None) for v in record.values]
+        return _encode(record._replace(values=tuple(values)))
+
     def touch(self, data, now_ms, ttl_ms):
         touched = expiry.apply_touch(self.decode(data), self.rule, now_ms, SKEW_MS, ttl_ms, 0)
         return touched and _encode(touched[0])

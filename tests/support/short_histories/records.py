@@ -37,6 +37,8 @@ class Bounds(NamedTuple):
     fences: bool = False
     collection: bool = False
     """Whether tombstones are collected, and the first record may arrive again at any time."""
+    old_merges: bool = False
+    """Whether a merge may restore only the payloads of shared dots, as in release 0.6.0."""
     operations_max: int = 64
 
 
@@ -79,7 +81,10 @@ class RecordHistories:
 
         def count_versions(*results):
             marks = [each[codec.MARK_AT : codec.MARK_AT + codec.MARK_BYTES] for each in results]
-            return len({*zip(marks, [self.code.decode(d).values for d in results], strict=True)})
+            found = [self.code.decode(each) for each in results]
+            if self.bounds.old_merges:
+                found = [records.restore_payloads(each) for each in found]
+            return len({*zip(marks, [each.values for each in found], strict=True)})
 
         for a, b in combinations(copies, 2):
             if count_versions(ab := join(a, b), join(b, a), join(ab, a), join(ab, b)) > 1:
@@ -228,6 +233,9 @@ class RecordHistories:
         ):
             if data and name != node.name:
                 yield f"merge from {name}", _store(state, at, self.code.receive(node, data), known)
+            if data and node.data and self.bounds.old_merges and not self.is_document:
+                after = node._replace(data=self.code.merge_by_dot(node.data, data))
+                yield f"old merge from {name}", _store(state, at, after, known)
         if self.kind == "counter" and all(each.data == node.data for each in owners):
             yield "confirm", _store(state, at, node._replace(confirmed=node.issued))
 

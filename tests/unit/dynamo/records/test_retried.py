@@ -1,5 +1,8 @@
 """Retried operation ids have a longer, bounded window."""
 
+from functools import partial, reduce
+from itertools import permutations
+
 import pytest
 
 from dynamo.model.causal_history import NO_GAPS, History
@@ -22,6 +25,7 @@ from dynamo.records.record import (
     operation_id,
     operation_state,
     reader_context,
+    siblings,
     supersedes,
 )
 
@@ -115,3 +119,17 @@ def test_smallest_window_keeps_the_newest_ids(most: int) -> None:
         )
         assert len(record.operations) <= max(most, OPERATIONS_MIN) + len(record.retried)
         assert ms == 1 or operation_state(record, operation(ms - 1)) == OVERWRITTEN
+
+
+@pytest.mark.parametrize("rule", ["siblings", "lww"])
+@pytest.mark.parametrize("retried_payload", [b"5", b"another"])
+def test_copies_that_disagree_on_a_payload_keep_the_write(rule, retried_payload):
+    """Release 0.6.0 stored `hidden`, and a caller may send one id with two payloads."""
+    first, retry = value(N1, 1, 5), value(N2, 1, 5)._replace(payload=retried_payload)
+    bare, ends = first._replace(payload=None), {first.operation: 10}
+    whole = Record(History({N1: 1}, NO_GAPS), 0, {}, (first,), (), ends)
+    hidden = Record(History({N1: 1, N2: 1}, NO_GAPS), 0, {}, (bare, retry), (first.operation,))
+    touched = hidden._replace(history=History({N2: 1}, NO_GAPS), values=(retry,))
+    for copies in permutations([whole, whole._replace(values=(bare,)), hidden, touched], 3):
+        joined = reduce(partial(merge, rule=rule, window=WINDOW), copies)
+        assert (len(siblings(joined)), joined.expiries) == (1, {})
