@@ -162,7 +162,9 @@ class RecordHistories:
             return _store(state, at, after, writes=tuple(writes))
         seen_stamp = codec.parse_context(write.context).stamp if write.context else 0
         rank = max(stamp, seen_stamp + 1), stamp
-        writes[number] = write._replace(stamps=tuple(sorted({*write.stamps, rank})))
+        is_reapplied = write.is_reapplied or (write.has_key and number in state.known[at])
+        stamps = tuple(sorted({*write.stamps, rank}))
+        writes[number] = write._replace(stamps=stamps, is_reapplied=is_reapplied)
         until_ms = end_ms = now_ms + TTL_MS if write.has_ttl else NEVER
         if at == self.bounds.owners and write.has_ttl:  # it counts from the first attempt
             until_ms = min(end_ms, (stamp >> LOGICAL_BITS) + TTL_MS) - SKEW_MS
@@ -190,7 +192,8 @@ class RecordHistories:
         if self.is_document:  # a fast clock may start the next generation this early
             promise = promise._replace(until_ms=promise.until_ms - 2 * SKEW_MS)
         gone_from_ms = max(write.gone_from_ms, end_ms)
-        return write._replace(promises=write.promises | {promise}, gone_from_ms=gone_from_ms)
+        promises = write.promises if write.is_reapplied else write.promises | {promise}
+        return write._replace(promises=promises, gone_from_ms=gone_from_ms)
 
     def _list_expiry_steps(self, state, at):
         node, now_ms, owners = state.nodes[at], self._read_clock(state, at), self.bounds.owners

@@ -33,6 +33,10 @@ class Write(NamedTuple):
     is_ruled_out: bool = False
     """An outcome lookup has reported it as not applied."""
 
+    is_reapplied: bool = False
+    """A node that had removed its key and forgotten it applied a repeat. A node that remembers
+    the key may still discard that as a duplicate, so it carries no promise."""
+
     def is_retry_forgotten(self, watermark):
         stamps = self.first_stamp, *[stamp for _, stamp in self.stamps]
         return self.sent > 1 and min(stamps) <= watermark
