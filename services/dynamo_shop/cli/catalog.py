@@ -121,7 +121,8 @@ def import_products(
         _print_products(contents)
         return
     counts = asyncio.run(_load(file, contents, address, stock, reset_stock))
-    _print_summary(counts, contents, stock)
+    counts["invalid"] += len(contents.problems)
+    _print_summary(counts)
     if counts["invalid"] and not skip_invalid:
         problem = f"rows whose stock could not be set: {counts['invalid']:,}"
         raise InvalidArgument("FILE", f"{problem}; the other rows were imported")
@@ -168,22 +169,19 @@ def _report(file: Path, notes: Iterable[str], problems: Iterable[str]) -> None:
         typer.echo(escape_controls(f"{file}: {message}"), err=True)
 
 
-def _print_summary(counts: Counter[str], contents: FileContents, stock: int | None) -> None:
-    counts["invalid"] += len(contents.problems)
+def _print_summary(counts: Counter[str]) -> None:
     names = ("created", "updated", "unchanged", "stocked", "invalid")
     typer.echo(", ".join(f"{counts[name]:,} {name}" for name in names))
     details = {
         "removed": "removed, because the file no longer sells them",
         "unsold": "stay off sale, because the file does not publish them",
+        "scheduled": "will change price when a sale starts or ends",
         "kept": "kept their current stock; --reset-stock overwrites it",
+        "without_stock": "have no stock in the file; --stock N makes new ones available",
     }
     for name, text in details.items():
         if counts[name]:
             typer.echo(f"{counts[name]:,} {text}")
-    if contents.price_changes:
-        typer.echo(f"{len(contents.price_changes):,} will change price when a sale starts or ends")
-    if stock is None and counts["created"] and (unknown := contents.without_stock):
-        typer.echo(f"{unknown:,} have no stock in the file; --stock N makes new ones available")
 
 
 async def _load(
@@ -209,7 +207,8 @@ async def _load(
             raise
         finally:
             _report(file, loader.plan.notes.render(), loader.plan.problems)
-        return loader.counts
+        plan = loader.plan
+        return loader.counts + Counter(scheduled=plan.scheduled, without_stock=plan.without_stock)
 
 
 async def _ask_shop(address: str) -> ListCurrenciesResponse:

@@ -56,10 +56,7 @@ class FileContents:
     """One per invalid row, with its line and column."""
     notes: list[str] = field(default_factory=list)
     """Assumptions that the user should know about."""
-    without_stock: int = 0
-    """The number of products for which the file has no stock."""
 
     def add(self, stocked: StockedProduct, origin: Origin) -> None:
         self.products.append(stocked)
         self.origins[stocked.product.product_id] = origin
-        self.without_stock += stocked.stock is None

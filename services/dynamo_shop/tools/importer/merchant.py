@@ -1,5 +1,6 @@
 """Read a merchant's file, which has one row per product or variant."""
 
+import unicodedata
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -175,7 +176,7 @@ class _ProductBuilder:
             weight_grams=self._parse_weight(row),
             group_id=(row.parse("group", cells.parse_id) or "") if row.is_variant else "",
         )
-        if "price" in columns.titles:
+        if "price" in columns.titles and (name or "price" in row.cells):
             prices = self._prices.parse(row)
             product.price.CopyFrom(as_message(prices.current))
             if prices.regular:
@@ -192,6 +193,7 @@ class _ProductBuilder:
     def _trace(self, row: Row) -> Origin:
         """Raises BadRow."""
         sku = (row.cells.get("sku") or row.cells.get("id", "")).lstrip("'")[:SKU_CHARS]
+        sku = unicodedata.normalize("NFC", sku)
         has_two_ids = row.id_suffix and self._columns.platform == "shopify"
         other_id = has_two_ids and self._derive_id(replace(row, shares_sku=not row.shares_sku))
         return Origin(row, sku, self._derive_id(row), other_id or "")

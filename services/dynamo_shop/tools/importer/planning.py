@@ -3,6 +3,7 @@
 Invariants: no two SKUs share an id, and a product keeps the id that it has.
 """
 
+import unicodedata
 from collections.abc import AsyncIterator, Collection, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
@@ -15,10 +16,11 @@ from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.batching import BATCH
 from dynamo_shop.tools.importer.contents import FileContents, Origin, StockedProduct
 from dynamo_shop.tools.importer.lookups import CatalogLookup
-from dynamo_shop.tools.importer.merchant import check_row_product
+from dynamo_shop.tools.importer.merchant import SKU_CHARS, check_row_product
 from dynamo_shop.tools.importer.names import fold_words, strip_options
 from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.platforms.woocommerce import OVERRIDDEN
+from dynamo_shop.tools.importer.prices import PERIOD
 from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.records import ImportRecord, Known
 from dynamo_shop.tools.importer.rows import BadRow, Row
@@ -55,6 +57,10 @@ class Plan:
     """Begins with one step for each of the file's products."""
     problems: Spool[str] = field(default_factory=Spool)
     notes: LineNotes = field(default_factory=LineNotes)
+    without_stock: int = 0
+    """The number of new products for which neither the file nor the user gives a stock."""
+    scheduled: int = 0
+    """The number of products whose rows have a sale that has yet to start or end."""
 
 
 class Planner:
@@ -96,7 +102,9 @@ class Planner:
     async def _prefetch(self, items: Iterable[tuple[T, str]]) -> AsyncIterator[tuple[T, Origin]]:
         waiting = ((item, self._contents.origins[id]) for item, id in items)
         while batch := list(islice(waiting, BATCH)):
-            await self._lookup.prefetch(id for _, each in batch for id in (each.id, each.other_id))
+            await self._lookup.prefetch(
+                id for _, each in batch for id in (each.id, each.other_id, *_list_respellings(each))
+            )
             for pair in batch:
                 yield pair
 
@@ -110,6 +118,9 @@ class Planner:
                 id = long
             elif row.shares_sku and sold and plain not in self._taken and self._fits(row, sold):
                 id = plain
+        elif not (await self._lookup.get(id)).stored:
+            for other in _list_respellings(origin):
+                id = other if (await self._lookup.get(other)).stored else id
         owner = (await self._lookup.get(id)).record.sku or self._taken.get(id, "")
         # An id that is more than a spelling of its SKU may be used as the SKU.
         is_own = owner in ("", origin.sku) or (origin.sku == id != cells.spell_id(owner))
@@ -181,6 +192,8 @@ class Planner:
         if "-" in id and not record.sku and (not known.sold or product.name):
             record = record._replace(sku=origin.sku)
         stock = self._default_stock if stock is None else stock
+        self._plan.without_stock += stored is None and stock is None
+        self._plan.scheduled += bool(update.changes and row.cells.keys() & PERIOD)
         return Step(
             row.line,
             "created" if not known.sold else "updated" if only else "unchanged",
@@ -303,6 +316,13 @@ class Planner:
                     note = "the shared stock stays; it needs the rows of all variants in the shop"
                     self._plan.notes.add(note, step.line)
                     self._plan.steps[at] = step._replace(stock=None)
+
+
+def _list_respellings(origin: Origin) -> list[str]:
+    """Return the ids of both encodings of a SKU's accents."""
+    if origin.sku.isascii() or origin.row.shares_sku or len(origin.sku) >= SKU_CHARS:
+        return []
+    return [cells.spell_id(unicodedata.normalize(form, origin.sku)) for form in ("NFC", "NFD")]
 
 
 def _list_changed(stored: StoredProduct, update: Update) -> tuple[str, ...]:

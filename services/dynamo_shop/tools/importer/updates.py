@@ -246,6 +246,8 @@ class RowContext:
         for part in ("price", "sale"):
             if self._is_outranked(part, bool(row.cells.keys() & SOURCES[part])):
                 stated -= {*SOURCES[part]}
+        if "price" not in row.cells and not self._columns.read_name(row):
+            stated.discard("price")
         sale = {*self._list_sale_cells()}
         if sale and sale <= {*record.ending_sale} and not stated & {*PERIOD[1:]}:
             self._note("the sale keeps its dates, because the file has no column for its end")

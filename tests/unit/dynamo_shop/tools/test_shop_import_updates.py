@@ -47,6 +47,7 @@ async def describe(merchant: Merchant) -> dict[str, str]:
         ("sku,name,price\nM,Shirt,32", "Shirt (M)|shirt|32.00|20"),
         ("sku,price\nM,32", "Shirt (M)|shirt|32.00|20"),
         ("sku,stock\nM,7", "Shirt (M)|shirt|30.00|7"),
+        ("sku,price,stock\nM,,7", "Shirt (M)|shirt|30.00|7"),
         ("SKU;Count\nM;7", "Shirt (M)|shirt|30.00|7"),
         ("sku,size\nM,XL", "Shirt (XL)|shirt|30.00|20"),
         ("sku,name,group id\nM,Blouse,shirt", "Blouse (M)|shirt|30.00|20"),
@@ -153,6 +154,12 @@ async def test_skus_with_one_spelling_stay_apart(
     assert (stored.pop("PIPE-1-2").units, [each.units for each in stored.values()]) == (7, [8])
     await merchant.load("sku,status", f"{skus[1]},draft")
     assert list(await merchant.read()) == ["PIPE-1-2"]
+
+
+async def test_a_skus_accents_may_have_either_encoding(merchant: Merchant) -> None:
+    await merchant.load("sku,name,price", "Caf\u00e9,Coffee,5", "The\u0301,Tea,5")
+    result = await merchant.load("sku,price", "Cafe\u0301,6", "Th\u00e9,6")
+    assert result.counts == {"updated": 2}
 
 
 async def test_a_product_without_a_record_keeps_its_id(merchant: Merchant) -> None:
