@@ -306,7 +306,7 @@ class Planner:
     async def _check_pool(self, indexes: list[int], is_whole: bool) -> None:
         """Shared units can be divided only among all the variants that share them."""
         steps = {at: self._plan.steps[at] for at in indexes}
-        group_id = next(filter(None, (step.product.group_id for step in steps.values())), "")
+        group_id = max(step.product.group_id for step in steps.values())
         ids = await self._lookup.list_variant_ids(group_id) if group_id else []
         sold = [step for step in steps.values() if step.outcome in ("updated", "unchanged")]
         is_whole &= all(step.stock is not None for step in sold)
