@@ -26,6 +26,7 @@ from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import decode_record
 from dynamo.records.expiry import align_expiries, expired_operations
 from dynamo.records.idempotency import keyed_operation
+from dynamo.records.record import Record
 from dynamo.records.restamping import compute_value_stamp
 from dynamo.testing.checkers.history import BLIND, Context
 from dynamo.testing.checkers.lifetimes import ExpiringHistory, Extension, Lifetime
@@ -94,13 +95,17 @@ class CrossedClient(TtlClient):
 
     def is_stored(self) -> bool:
         """Return whether a value with a short TTL is left, whose reaping could harm another."""
-        soon_ms = self.clock.wall_ms() + HOUR_MS // 2
         stored = (data for history in self.histories for data in self._read_owners(history))
-        records = (decode_record(data) for data in stored if data)
-        return any(
-            expired_operations(align_expiries(each) if self._is_document else each, soon_ms)
-            for each in records
-        )
+        return any(self._awaits_reaping(decode_record(data)) for data in stored if data)
+
+    def _awaits_reaping(self, record: Record) -> bool:
+        """A value that arrived stripped may be reaped only with a sibling that expires later."""
+        soon_ms = self.clock.wall_ms() + HOUR_MS // 2
+        if self._is_document:
+            return bool(expired_operations(align_expiries(record), soon_ms))
+        expired = expired_operations(record, soon_ms)
+        expiring = {v.operation for v in record.values if v.payload} & record.expiries.keys()
+        return bool(expired & expiring if expiring else expired)
 
     def next(self) -> None:
         self.world.at(self.rng.random() * self.rng.choice(PAUSES_MS), self._act)
