@@ -115,6 +115,7 @@ EXPORTS = {
 }
 """The text, the number of products that it sells, and the options that it needs."""
 KEYS = ("sku", "SKU", "Variant SKU", "Handle", "Product ID", "id")
+STATUSES = ("status", "Status", "Published", "product_online", "Active (0/1)")
 
 
 def draw_subsets(text: str, rng: Random) -> Iterator[str]:
@@ -127,10 +128,10 @@ def draw_subsets(text: str, rng: Random) -> Iterator[str]:
         row_share, column_share = rng.choice((0.2, 0.5, 1)), rng.choice((0.2, 0.5, 0.85))
         kept = [at for at in columns if rng.random() < column_share]
         parts.append(([row for row in rows if rng.random() < row_share], kept))
-    keys = {header.index(title) for title in KEYS if title in header}
+    for key in filter(header.__contains__, KEYS):
+        kept = [at for at in columns if header[at] != key and header[at] not in STATUSES]
+        parts += [([row], kept) for row in rows]
     for chosen, kept in parts:
-        # Without what identifies it, a draft's row alone is a valid file of another product.
-        chosen = chosen if keys <= {*kept} else rows
         csv.writer(file := io.StringIO()).writerows(
             [r[at] for at in kept] for r in (header, *chosen)
         )

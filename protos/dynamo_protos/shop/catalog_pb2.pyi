@@ -458,10 +458,13 @@ class BatchPutProductsRequest(_message.Message):
     ONLY_FIELD_NUMBER: _builtins.int
     SCHEDULED_PRICES_FIELD_NUMBER: _builtins.int
     EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
+    KEEP_REMOVED_FIELD_NUMBER: _builtins.int
     expected_version: _builtins.str
     """Optional, for a batch of one: the version from GetStoredProduct, or empty for an unknown product.
     FAILED_PRECONDITION with reason VERSION_CHANGED if it differs. Such calls take turns.
     """
+    keep_removed: _builtins.bool
+    """With `only`, a removed product gets those fields and stays removed."""
     @_builtins.property
     def products(self) -> _containers.RepeatedCompositeFieldContainer[Global___Product]:
         """1 to 500, each once."""
@@ -481,10 +484,11 @@ class BatchPutProductsRequest(_message.Message):
         only: _abc.Iterable[_builtins.str] | None = ...,
         scheduled_prices: _abc.Iterable[Global___ScheduledPrice] | None = ...,
         expected_version: _builtins.str | None = ...,
+        keep_removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version", "only", b"only", "products", b"products", "scheduled_prices", b"scheduled_prices"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version", "keep_removed", b"keep_removed", "only", b"only", "products", b"products", "scheduled_prices", b"scheduled_prices"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_version: _TypeAlias = _typing.Literal["expected_version"]  # noqa: Y015
     _WhichOneofArgType__expected_version: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version"]  # noqa: Y015

@@ -322,6 +322,9 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
             before = merge_siblings(item.values)
             if fields and before.product.is_on_sale:
                 after = before.put(updates[id], fields, self._wall_ms())
+            elif fields and request.keep_removed and before.product.name:
+                after = before.apply_change(updates[id], fields, self._wall_ms())
+                check_product(after.product)
             else:  # `_parse_batch` has checked it
                 after = before.replace(updates[id], self._wall_ms())
             if after.product != before.product:
@@ -331,7 +334,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         async with self.schedules.replacing(list(priced), schedules, edited, deadline):
             if writes:
                 await self._write_batch(writes, edits, deadline)
-        created = sum(not old.product.is_on_sale for old, _ in edits)
+        created = sum(new.product.is_on_sale and not old.product.is_on_sale for old, new in edits)
         return catalog_pb2.BatchPutProductsResponse(
             created=created, updated=len(edits) - created, unchanged=len(updates) - len(edits)
         )

@@ -50,8 +50,10 @@ class FileContents:
     """Ids of products that the file has but does not sell, such as drafts."""
     origins: SpooledDict[Origin] = field(default_factory=SpooledDict)
     """By the id in `products` or `withdrawn`."""
-    parents: SpooledDict[str] = field(default_factory=SpooledDict)
-    """The ids of rows that only describe a product's variants, and the field that says so."""
+    non_products: SpooledDict[tuple[str, ...]] = field(default_factory=SpooledDict)
+    """The ids of parent rows and of drafts' names, and the fields that keep each off sale."""
+    draft_cells: SpooledDict[list[int]] = field(default_factory=SpooledDict)
+    """As in `ImportRecord`, by the id in `products`."""
     problems: Spool[str] = field(default_factory=Spool)
     """One per invalid row, with its line and column."""
     notes: list[str] = field(default_factory=list)

@@ -118,7 +118,7 @@ class ProductLoader:
                 self.plan.problems.append(problem)
 
     async def _put_products(self, steps: Sequence[Step]) -> None:
-        """An update writes only the fields that it changes, so concurrent edits survive."""
+        """An update writes only the changed fields, so concurrent edits and removals survive."""
         requests = defaultdict[tuple[str, ...], catalog_pb2.BatchPutProductsRequest](
             catalog_pb2.BatchPutProductsRequest
         )
@@ -130,6 +130,7 @@ class ProductLoader:
                 )
         for only, request in requests.items():
             request.only.extend(only)
+            request.keep_removed = True
             await call_once(self._catalog.BatchPutProducts, request, "catalog")
 
     async def _remove(self, step: Step) -> None:

@@ -15,6 +15,7 @@ from dynamo_shop.services.catalog.messages import from_proto
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.columns import Columns
 from dynamo_shop.tools.importer.contents import FileContents, Origin, StockedProduct
+from dynamo_shop.tools.importer.drafts import HASHES_MAX, derive_draft_id, hash_cells
 from dynamo_shop.tools.importer.families import RowFamilies
 from dynamo_shop.tools.importer.names import name_variant
 from dynamo_shop.tools.importer.notes import LineNotes
@@ -75,7 +76,7 @@ class _ProductBuilder:
         for row in self._options.progress.track("products checked", self._rows.resolve()):
             if row.parent_sku:
                 field = "kind" if self._columns.platform == "magento" else "type"
-                contents.parents[cells.spell_id(row.parent_sku)] = field
+                contents.non_products[cells.spell_id(row.parent_sku)] = (field,)
             if row.left_out:
                 with suppress(BadRow):
                     withdrawn.append(self._leave_out(row))
@@ -95,6 +96,7 @@ class _ProductBuilder:
             contents.problems.append(problem)
         for origin in withdrawn:
             if origin.id not in invalid:
+                self._describe_draft(origin)
                 self._withdraw(origin)
         contents.notes = self._write_notes(contents)
         return contents
@@ -145,6 +147,20 @@ class _ProductBuilder:
             except BadRow as error:
                 return origin._replace(update=error)
         return origin
+
+    def _describe_draft(self, origin: Origin) -> None:
+        """Keep what tells the row from a product's if a later file lacks its SKU or its handle."""
+        row, contents = origin.row, self._contents
+        if not row.left_out or origin.update:
+            return
+        if id := derive_draft_id(self._columns.read_name(row)):
+            contents.non_products[id] = row.left_out_by
+        id = self._find_place(origin)
+        if origin.other_id and id in self._indexes:
+            own = hash_cells(row) - hash_cells(contents.origins[id].row)
+            contents.draft_cells[id] = sorted({*own, *contents.draft_cells.get(id, ())})[
+                :HASHES_MAX
+            ]
 
     def _withdraw(self, origin: Origin) -> None:
         """Rows that have one SKU on Shopify may also be known by their longer ids."""

@@ -15,6 +15,7 @@ from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.batching import BATCH
 from dynamo_shop.tools.importer.contents import FileContents, Origin, StockedProduct
+from dynamo_shop.tools.importer.drafts import derive_draft_id, hash_cells
 from dynamo_shop.tools.importer.lookups import CatalogLookup
 from dynamo_shop.tools.importer.merchant import SKU_CHARS, check_row_product
 from dynamo_shop.tools.importer.names import fold_words, strip_options
@@ -80,6 +81,8 @@ class Planner:
         """The SKU of the row that has each id."""
         self._split_pools = SpooledDict[None]()
         """Pools of stock with a variant that the file seems to leave out, but does not."""
+        self._has_whole_group = SpooledDict[bool]()
+        """By group id, whether the file has every variant that the shop sells."""
         self._unkeyed = open_scratch(self, _UNKEYED)
         """The steps that create a product which the shop may have under another id."""
 
@@ -93,7 +96,7 @@ class Planner:
         async for _, origin in self._prefetch((None, id) for id in ids):
             if step := await self._plan_withdrawal(origin):
                 steps.append(step)
-        await self._remember_parents()
+        await self._remember_non_products()
         await self._refuse_namesakes()
         for name, indexes in contents.stock_pools.items():
             await self._check_pool(indexes, name not in self._split_pools)
@@ -102,11 +105,26 @@ class Planner:
     async def _prefetch(self, items: Iterable[tuple[T, str]]) -> AsyncIterator[tuple[T, Origin]]:
         waiting = ((item, self._contents.origins[id]) for item, id in items)
         while batch := list(islice(waiting, BATCH)):
-            await self._lookup.prefetch(
-                id for _, each in batch for id in (each.id, each.other_id, *_list_respellings(each))
-            )
+            await self._lookup.prefetch(id for _, each in batch for id in self._list_ids(each))
             for pair in batch:
                 yield pair
+
+    def _list_ids(self, origin: Origin) -> list[str]:
+        return [
+            origin.id,
+            origin.other_id,
+            self._derive_draft_id(origin),
+            *_list_respellings(origin),
+        ]
+
+    def _is_keyed(self, origin: Origin) -> bool:
+        """A platform's own numbers identify a product only if it has no SKU."""
+        is_local = origin.sku.isdecimal() or self._contents.columns.platform == "prestashop"
+        return "sku" in origin.row.cells or bool(origin.sku and not is_local)
+
+    def _derive_draft_id(self, origin: Origin) -> str:
+        name = "" if self._is_keyed(origin) else self._contents.columns.read_name(origin.row)
+        return derive_draft_id(name)
 
     async def _find_id(self, origin: Origin) -> str:
         """Return the id that the row's product has, or gets."""
@@ -141,13 +159,14 @@ class Planner:
         return names
 
     async def _plan_row(self, parsed: StockedProduct, origin: Origin) -> Step:
+        drafts = self._contents.draft_cells.get(parsed.product.product_id)
         id = parsed.product.product_id = await self._find_id(origin)
         try:
             if id in self._taken:
                 raise BadRow("sku", f"an earlier line also has the id {id!r}; change one")
             self._check_owner(origin, known := await self._lookup.get(id))
             self._taken[id] = origin.sku
-            return await self._compare(parsed, origin, known)
+            return await self._compare(parsed, origin, known, drafts)
         except BadRow as error:
             if origin.other_id:  # its product stays, whichever id it has
                 self._taken.setdefault(origin.other_id, origin.sku)
@@ -155,6 +174,7 @@ class Planner:
 
     def _check_owner(self, origin: Origin, known: Known) -> None:
         """A product without a record may have another SKU or name that yields the same id."""
+        self._check_draft(origin, known)
         row, sold = origin.row, known.sold
         if sold is None or not (name := self._contents.columns.read_name(row).lower()):
             return
@@ -169,13 +189,36 @@ class Planner:
             if is_comparable and not self._fits(row, sold):
                 raise BadRow("sku", f"{problem}; import it under that name once, or change the SKU")
 
-    async def _compare(self, parsed: StockedProduct, origin: Origin, known: Known) -> Step:
+    def _check_draft(self, origin: Origin, known: Known) -> None:
+        """A draft on Shopify may be a copy of a product, with its SKU but another handle."""
+        row, sold = origin.row, known.sold
+        if sold is None:
+            return
+        if not (self._contents.columns.platform == "shopify" and "group" in row.cells):
+            if known.record.draft_cells and not hash_cells(row).isdisjoint(
+                known.record.draft_cells
+            ):
+                problem = f"the row may be that of a draft which had the SKU of {sold.name!r}"
+                raise BadRow("sku", f"{problem}; add the column `Handle`")
+        elif row.left_out and origin.other_id and sold.product_id == cells.spell_id(origin.sku):
+            is_in_group = sold.group_id == cells.spell_id(row.cells["group"])
+            if not (is_in_group if sold.group_id else self._fits(row, sold)):
+                problem = f"the SKU {origin.sku!r} belongs to {sold.name!r}"
+                remedy = "add that product's row, or remove it first with `sku` and `status` alone"
+                raise BadRow("sku", f"{problem}, and this row may be a copy; {remedy}")
+
+    async def _compare(
+        self, parsed: StockedProduct, origin: Origin, known: Known, drafts: list[int] | None
+    ) -> Step:
         (product, stock), row, stored = parsed, origin.row, known.stored
         id, record = product.product_id, known.record
         if stored is None and row.shares_sku and not record.left_out_by:
             record = record._replace(
                 left_out_by=(await self._lookup.get(origin.other_id)).record.left_out_by
             )
+        if stored is None and not record.left_out_by:
+            needed = (await self._lookup.get(self._derive_draft_id(origin))).record.left_out_by
+            record = record._replace(left_out_by=needed if "group" in row.cells else needed[:1])
         context = RowContext(self._contents, row, record, self._plan.notes)
         if not known.sold and not context.may_publish(is_removed=stored is not None):
             return Step(row.line, "unsold", product)
@@ -189,6 +232,7 @@ class Planner:
         if not known.sold or "price" in only:
             self._check_currency(update.product)
         record = context.remember(product, update.product)
+        record = record._replace(draft_cells=drafts or record.draft_cells)
         if "-" in id and not record.sku and (not known.sold or product.name):
             record = record._replace(sku=origin.sku)
         stock = self._default_stock if stock is None else stock
@@ -211,9 +255,7 @@ class Planner:
             if record.has_shared_sku:
                 raise BadRow("sku", f"several products have the SKU {origin.sku!r}; use their ids")
             raise BadRow("sku", f"{problem}; a new one needs a name and a price")
-        is_local = origin.sku.isdecimal() or contents.columns.platform == "prestashop"
-        is_keyed = "sku" in row.cells or (origin.sku and not is_local)
-        if not is_keyed or row.shares_sku or record.has_shared_sku:
+        if not self._is_keyed(origin) or row.shares_sku or record.has_shared_sku:
             entry = fold_words(contents.columns.read_name(row)), len(self._plan.steps)
             self._unkeyed.execute("INSERT INTO unkeyed VALUES (?, ?)", entry)
         return Update(product, contents.prices.list_changes(row))
@@ -254,24 +296,40 @@ class Planner:
         elif known.sold or not record.left_out_by:
             is_copied = row.left_out_by[0] in row.copied
             record = record._replace(
-                left_out_by=(*row.left_out_by, *[f"{row.left_out_by[0]} cell"] * is_copied)
+                left_out_by=(*row.left_out_by, *[f"{row.left_out_by[0]} cell"] * is_copied),
+                left_out_with=row.first_sku * is_copied,
             )
         try:
             self._check_owner(origin, known)
+            await self._check_inherited_removal(row, known.sold)
         except BadRow as error:
             return self._refuse(row.line, Product(product_id=id), error)
         outcome: Outcome = "removed" if known.sold else "left out"
         change = _encode_change(known.record, record)
         return Step(row.line, outcome, Product(product_id=id), record=change)
 
-    async def _remember_parents(self) -> None:
-        """Without its type, a parent's row looks like a product's."""
-        waiting = (id for id in self._contents.parents if id not in self._taken)
+    async def _check_inherited_removal(self, row: Row, sold: Product | None) -> None:
+        """A group's first row in a partial file need not be the one that speaks for the group."""
+        if not (sold and sold.group_id and row.first_sku and row.copied & {*row.left_out_by[:1]}):
+            return
+        if sold.group_id not in self._has_whole_group:
+            ids = await self._lookup.list_variant_ids(sold.group_id)
+            self._has_whole_group[sold.group_id] = all(
+                id in self._contents.origins or id in self._taken for id in ids
+            )
+        if not self._has_whole_group[sold.group_id]:
+            problem = f"the cell is empty, and {row.first_sku!r} of its group is not sold"
+            raise BadRow(row.left_out_by[0], f"{problem}; fill it in, or list all the variants")
+
+    async def _remember_non_products(self) -> None:
+        """A parent without its type looks like a new product, as does a draft without its SKU."""
+        fields = self._contents.non_products
+        waiting = (id for id in fields if id not in self._taken)
         while ids := list(islice(waiting, BATCH)):
             await self._lookup.prefetch(ids)
             for id in ids:
                 if await self._lookup.get(id) == Known():
-                    record = ImportRecord(left_out_by=[self._contents.parents[id]]).encode()
+                    record = ImportRecord(left_out_by=fields[id]).encode()
                     step = Step(0, "left out", Product(product_id=id), record=record)
                     self._plan.steps.append(step)
 

@@ -16,6 +16,8 @@ class ImportRecord(NamedTuple):
     """Whether the id's SKU stands for several products, which have longer ids."""
     left_out_by: Sequence[str] = ()
     """The fields that kept the product off sale. A file without them cannot publish it."""
+    left_out_with: str = ""
+    """The SKU of the row from which the product inherited that cell."""
     ranked: Mapping[str, Sequence[str]] = {}
     """Per part of the product that had several columns, their titles in order of precedence."""
     attributes_key: int = 0
@@ -26,6 +28,8 @@ class ImportRecord(NamedTuple):
     """The cells of a sale that has an end. Without their dates they do not start it again."""
     has_compare_price: bool = False
     """Whether the price column was the selling price, rather than the regular one."""
+    draft_cells: Sequence[int] = ()
+    """Hashes of the cells in which drafts with the same SKU differ from the product's row."""
 
     def encode(self) -> str:
         fields = {name: value for name, value in self._asdict().items() if value}

@@ -69,7 +69,10 @@ class RowContext:
             if len(own) > 1 and not {*own} < {*record.ranked.get(part, ())}
         }
         record = record._replace(
-            left_out_by=(), has_shared_sku=False, ranked={**record.ranked, **ranked}
+            left_out_by=(),
+            left_out_with="",
+            has_shared_sku=False,
+            ranked={**record.ranked, **ranked},
         )
         if self._columns.attribute_fields and parsed.attributes == result.attributes:
             record = record._replace(attributes_key=self._hash_attribute_columns())
@@ -118,7 +121,9 @@ class RowContext:
         if needed == PARENT_ROW:
             return row.has_parent
         if needed.endswith(" cell"):
-            return needed.removesuffix(" cell") in row.cells or row.has_parent
+            field = needed.removesuffix(" cell")
+            is_from_other = field in row.copied and row.first_sku != self._record.left_out_with
+            return (field in row.cells and not is_from_other) or row.has_parent
         is_foreign = needed in ("visibility", "status") and not self._columns.platform
         return needed in self._columns.titles and not (
             is_foreign and row.read_word(needed) in _FOREIGN_HIDDEN

@@ -172,6 +172,64 @@ async def test_a_product_without_a_record_keeps_its_id(merchant: Merchant) -> No
     assert (await describe(merchant))["PIPE-1-2"] == "Half inch||5.00|0"
 
 
+@pytest.mark.parametrize(
+    ("is_known", "update", "cause"),
+    [
+        (False, f"{SHOPIFY},Status\ncopy,Map copy,,,M,1,draft", "may be a copy"),
+        (False, f"{SHOPIFY},Status\ncopy,Tee,Size,S,T,5,draft", "may be a copy"),
+        (True, "Title,Variant SKU,Variant Price\nMap copy,M,1", "`Handle`"),
+        (True, "Variant SKU,Status\nM,draft", "`Handle`"),
+    ],
+)
+async def test_a_draft_does_not_replace_the_product_with_its_sku(
+    merchant: Merchant, is_known: bool, update: str, cause: str
+) -> None:
+    header, drafts = f"{SHOPIFY},Status", ["copy,Map copy,,,M,1,draft"] * is_known
+    await merchant.load(header, "map,Map,,,M,4,active", "tee,Tee,Size,S,T,5,active", *drafts)
+    before = await describe(merchant)
+    assert cause in (await merchant.load(update)).problems[0]
+    assert await describe(merchant) == before
+    assert (await merchant.load("sku,price", "M,6")).counts == {"updated": 1}
+    removal = await merchant.load(header, "map,Map,,,M,4,draft", "tee,Top,Size,S,T,5,draft")
+    assert removal.counts == {"removed": 2}
+
+
+@pytest.mark.parametrize(("first", "second"), [("active", "draft"), ("draft", "active")])
+async def test_a_variant_inherits_its_status_only_from_its_groups_first_row(
+    merchant: Merchant, first: str, second: str
+) -> None:
+    header, rest = "sku,name,price,group id,size,status", (f"M,,5,t,M,{second}", "L,,5,t,L,")
+    await merchant.load(header, f"S,Tee,5,t,S,{first}", *rest)
+    before = await describe(merchant)
+    result = await merchant.load(header, *(row.replace(",,", ",Tee,", 1) for row in rest))
+    assert "status" in " ".join([*result.problems, *result.notes])
+    assert await describe(merchant) == before
+    await merchant.load(header, f"S,Tee,5,t,S,{second}", *rest)
+    assert len(await describe(merchant)) == (3 if second == "active" else 0)
+
+
+async def test_a_product_that_is_archived_during_an_import_stays_archived(
+    merchant: Merchant, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def archive_first(method: Any, request: Any, service: str) -> Any:
+        await merchant.office.call("catalog.DeleteProduct", product_id="mug")
+        return await batching.call_once(method, request, service)
+
+    await merchant.load("sku,name,price", "mug,Mug,5")
+    monkeypatch.setattr(loading, "call_once", archive_first)
+    assert (await merchant.load("sku,price", "mug,6")).counts == {"updated": 1}
+    mug = (await merchant.office.call("catalog.GetStoredProduct", product_id="mug")).product
+    assert (mug.removed, mug.price.units) == (True, 6)
+
+
+async def test_a_draft_without_its_sku_needs_a_status(merchant: Merchant) -> None:
+    await merchant.load("sku,name,price,status", "A1,Idea,1,draft", "A2,Mug,5,active")
+    result = await merchant.load("name,price", "Idea,1")
+    assert result.counts == {"unsold": 1}
+    assert "`status`" in result.notes[0]
+    assert (await merchant.load("name,price,status", "Idea,1,active")).counts == {"created": 1}
+
+
 async def test_a_row_without_its_sku_creates_no_copy(merchant: Merchant) -> None:
     await merchant.load(*SHIRTS, "pipe-1-2,Pipe 1/2,1,1,,,")
     for row in ("Shirt,9", "Pipe 1-2,9"):
