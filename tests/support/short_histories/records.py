@@ -80,10 +80,12 @@ class RecordHistories:
         join = self.code.merge
 
         def count_versions(*results):
-            marks = [each[codec.MARK_AT : codec.MARK_AT + codec.MARK_BYTES] for each in results]
             found = [self.code.decode(each) for each in results]
+            if any(each.floor for each in found):  # replicas prune retry marks at different times
+                found = [each._replace(retried=()) for each in found]
             if self.bounds.old_merges:
                 found = [records.restore_payloads(each) for each in found]
+            marks = map(codec.compute_mark, found)
             return len({*zip(marks, [each.values for each in found], strict=True)})
 
         for a, b in combinations(copies, 2):
