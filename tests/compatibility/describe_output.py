@@ -97,7 +97,7 @@ restore archive --at latest --table ledger --as probe
 table alter probe regions=eu:2 --wait
 backup stop archive""".splitlines()
 STDIN = '{"key": "batched", "value": 1}\n'
-SAMPLED_FIELDS = {"hottest", "remains", "unconfirmed"}
+SAMPLED_FIELDS = {"hottest", "remains", "slow_peers", "unconfirmed"}
 """Lists and objects whose content depends on timing."""
 TRANSIENT_FIELDS = {"backfill", "compared_age_ms", "swept_age_ms"}
 """Values that are null before or after some background work."""

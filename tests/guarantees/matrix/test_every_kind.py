@@ -232,16 +232,19 @@ async def test_a_token_settles_an_unknown_transaction(table: SimulatedTable) -> 
     client = table.client
     assert isinstance(client, Transactional)
     await write_everywhere(table, keys := KEYS[:2])
-    appended, unknown = "", 0
-    for delay_ms in range(0, 400, 10):  # less than the shortest sync, so no step is skipped
-        token = f"+{delay_ms}"
+    appended, unknown, delay_ms = "", 0, -10
+    for attempt in range(60):
+        token, delay_ms = f"+{attempt}.", delay_ms + 10
         with table.slow_disks(24):
             write = asyncio.create_task(client.append(keys, token))
             await table.simulation.passing(delay_ms)
             if write.done():
                 await write
                 appended += token
-                break
+                if unknown:
+                    break
+                delay_ms -= 25  # syncs vary, so a step can skip the commit
+                continue
             with table.silenced(to_client=True):
                 (error,) = await collect_errors([write])
         await table.wait_for_links()

@@ -122,6 +122,7 @@ MUTATIONS = {
         "An expired session becomes valid again.",
         ((touch, "apply_touch", _touch_at_time_zero),),
         _VALUES,
+        seed=9,
     ),
     "document entries expire separately": Mutation(
         "A read returns only part of a document.",

@@ -8,7 +8,7 @@ from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.types import Actor, Stamp
 from dynamo.records.codec import DIGEST_BYTES, RECORD_FORMAT, decode_record, encode_record
 from dynamo.records.expiry_times import NEVER
-from dynamo.records.record import Record, Value, highest_stamp, operation_id, siblings
+from dynamo.records.record import Record, Value, highest_stamp, operation_id
 from dynamo_client._requests.partial_decode import decode_sole_value
 
 payloads = st.none() | st.binary(max_size=40)
@@ -30,7 +30,7 @@ def test_partial_decode_matches_full_decode(written: list[tuple[bytes | None, in
     decoded = decode_record(data)
     seen = decode_sole_value(data)
     if len(written) == 1:
-        assert seen == (siblings(decoded)[0].payload, highest_stamp(decoded), NEVER)
+        assert seen == (decoded.values[0].payload, highest_stamp(decoded), NEVER)
         ending = decoded._replace(expiries={decoded.values[0].operation: 5})
         assert decode_sole_value(encode_record(ending)) == (*seen[:2], 5)
         assert (

@@ -27,7 +27,7 @@ def test_differing_items_are_read_and_a_refusal_is_no_report():
         respond(check, node, 0, DIGESTS)
     assert not reaped
     (second,) = respond(check, "n3", 0, (b"1", b"other", None), (2,))
-    known = {b"a": {"n2": None, "n3": None}, b"c": {"n2": None}}
+    known = {b"a": {"n2": b"1", "n3": b"1"}, b"c": {"n2": b"3"}}
     assert (reaped, second.message.keys, second.message.brief) == (known, (b"b",), 0)
     respond(check, "n2", 1, (None,))
     respond(check, "n3", 1, (b"touched",))
