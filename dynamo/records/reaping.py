@@ -3,6 +3,9 @@
 Invariant: a write is deleted only if no copy has extended it, and every owner has seen it. An owner
 that had not would take a retry for a new write, with a later expiry. That attempt could be touched
 before the delete arrives, and would then be deleted with the rest of its write.
+
+A document cannot be stripped while it waits. Coordinators instead refuse the retry of a change that
+is older than its TTL. Only an increment with an idempotency key waits: its age is unknown.
 """
 
 from collections.abc import Iterable, Sequence
@@ -11,7 +14,7 @@ from functools import partial, reduce
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import OperationId
 from dynamo.records.expiry import align_expiries, expired_operations
-from dynamo.records.idempotency import write_identity
+from dynamo.records.idempotency import is_increment, write_identity
 from dynamo.records.markers import keep_markers_expiring
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow, adds_values, merge
 
@@ -41,11 +44,12 @@ def find_extended(copies: Iterable[Record], window: RetryWindow, over_ms: int) -
 
 
 def select_seen(
-    record: Record, expired: frozenset[OperationId], owners: Iterable[Record]
+    record: Record, expired: frozenset[OperationId], owners: Iterable[Record], rule: ConflictRule
 ) -> frozenset[OperationId]:
-    """Return the `expired` ids of whose write each of the owners has seen an attempt."""
+    """Return the `expired` ids whose retry none of the owners would take for a new write."""
+    exempt = [each for each in expired if not is_increment(each)] if rule == "crdt" else []
     for history in [owner.history for owner in owners]:
         seen = [value for value in record.values if history.covers(value.actor, value.counter)]
         writes = {write_identity(value.operation) for value in seen}
         expired = frozenset([each for each in expired if write_identity(each) in writes])
-    return expired
+    return expired.union(exempt)

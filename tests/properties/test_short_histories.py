@@ -97,7 +97,7 @@ def name_only_whole_values(stored):
 
 BUGS = {
     "attempts expire separately": (expiry, "list_write_expiries", lambda stored: stored.expiries),
-    "an unseen write is reaped": (reaping, "select_seen", lambda _, expired, owners: expired),
+    "an unseen write is reaped": (reaping, "select_seen", lambda _, expired, *rest: expired),
     "a non-owner restarts the TTL": (record_builder, "stamp_ms", lambda stamp: 1 << 60),
     "a context omits stripped values": (record, "reader_context", name_only_whole_values),
     "a fence loses the watermark": (record_builder, "_may_be_collected", lambda *_: False),

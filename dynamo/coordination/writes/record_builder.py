@@ -86,8 +86,7 @@ _EXPIRY_UNCHECKED = Failure(
 )
 _OLDER_THAN_TTL = Failure(
     Code.WRITE_TOO_OLD,
-    "the operation is older than its TTL, so it cannot be deduplicated here; retry when an owner "
-    "is up",
+    "the operation is older than its TTL, so it cannot be deduplicated; use a new operation id",
 )
 _INCREMENT_IN_DOUBT: Final = (
     "an earlier attempt of this increment may have been applied; look up its outcome, and use a "
@@ -516,16 +515,17 @@ def _apply_put(
         ttl_ms = requested_ms = max(KEEP_MS - ttl_ms - wall_ms, 1)
     else:
         ttl_ms, requested_ms = state.choose_ttl_ms(table, ttl_ms), ttl_ms or table.ttl_ms
-        # The owners may reap an earlier attempt without seeing this one. A plain value therefore
-        # expires no later than that. A document's hints are read first, so only its age is limited.
-        if non_owner and ttl_ms > 0:
+        # An earlier attempt may be reaped without this one being seen (dynamo.records.reaping). A
+        # plain value therefore expires no later than that, and an old change is refused.
+        is_document_retry = rule == "crdt" and retried and not is_keyed(operation)
+        if (non_owner or is_document_retry) and ttl_ms > 0:
             late_ms = max(wall_ms - stamp_ms(operation_stamp(operation)), 0)
     after: Record | Failure
     confirmed, shipped, increments = 0, 0, False
     if rule == "crdt" and payload is not None:
         expiry = compute_expiry(wall_ms, state.timing.skew_ms_max, ttl_ms, ttl_ms - requested_ms)
         if late_ms and expiry.until_ms - late_ms <= expiry.after_ms:
-            return _OLDER_THAN_TTL
+            return _OLDER_THAN_TTL._replace(unknown=retried)
         seems_expired = 0 < find_last_expiry_ms(record) <= expiry.after_ms
         if seems_expired and not state.peers.clocks.is_checked():
             return _EXPIRY_UNCHECKED  # a new generation would discard the entries
@@ -562,7 +562,7 @@ def _apply_put(
             return after
     else:
         if payload is not None and 0 < ttl_ms <= late_ms:
-            return _OLDER_THAN_TTL
+            return _OLDER_THAN_TTL._replace(unknown=retried)
         # Each attempt uses its coordinator's clock; merging keeps the latest expiry.
         expires_ms = wall_ms - late_ms + ttl_ms if ttl_ms > 0 and payload is not None else 0
         after = apply_write(

@@ -182,7 +182,7 @@ class TtlReaper(DueJob):
                 continue
             if not (expired := expired.difference(extended[key] if extended else ())):
                 continue
-            if seen := select_seen(record, expired, owners):
+            if seen := select_seen(record, expired, owners, rule):
                 puts.append((key, delete(key, record, seen), data[:DIGEST_BYTES]))
                 if (size := size + len(puts[-1][1])) >= BYTES_AT_ONCE_TARGET:
                     break

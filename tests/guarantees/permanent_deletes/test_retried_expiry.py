@@ -122,6 +122,13 @@ def test_a_non_owner_refuses_a_write_that_is_older_than_its_ttl(rule):
     assert failure_of(response).code == Code.WRITE_TOO_OLD
 
 
+def test_an_owner_refuses_the_retry_of_a_change_that_is_older_than_its_ttl():
+    cluster = Cluster("crdt")
+    cluster.pass_ms(TTL_MS + 50)
+    failure = failure_of(cluster.send_put(N1))
+    assert (failure.code, failure.unknown) == (Code.WRITE_TOO_OLD, True)
+
+
 @pytest.mark.parametrize("rule", ["siblings", "crdt"])
 def test_no_payload_is_pushed_to_a_full_owner(rule, monkeypatch):
     cluster = Cluster(rule)
@@ -129,8 +136,9 @@ def test_no_payload_is_pushed_to_a_full_owner(rule, monkeypatch):
     cluster.send_put(N1)
     cluster.ask(N1, cluster.put_message(KEY, b"sibling"))
     cluster.pass_ms(3000, 100)
-    assert cluster.batches == 0
-    assert (decode_record(cluster.list_copies()[0]).values[0].payload is None) == (rule != "crdt")
+    assert cluster.batches <= 2  # the document's delete
+    payloads = [value.payload for value in decode_record(cluster.list_copies()[0]).values]
+    assert payloads == ([] if rule == "crdt" else [None, b"sibling"])
     monkeypatch.undo()
     cluster.pass_ms(5000, 100)
     assert [decode_record(data).expiries for data in cluster.list_copies()] == [{}] * 3

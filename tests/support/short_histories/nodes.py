@@ -143,7 +143,7 @@ class Nodes:
         if self.rule == "crdt":
             copies = local, *owners, *map(self.decode, hints)
             expired -= reaping.find_extended(copies, self.window, over_ms)
-        if not (expired := reaping.select_seen(record, expired, owners)):
+        if not (expired := reaping.select_seen(record, expired, owners, self.rule)):
             return node
         dot = _next_dot(node)
         operation = records.operation_id(over_ms << LOGICAL_BITS, records.NO_SESSION, dot.counter)
