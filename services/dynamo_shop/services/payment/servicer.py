@@ -296,7 +296,8 @@ class PaymentService(StripeHandlers):
             await self._failed_refunds.update_order(id, Deadline(TIMER_TIMEOUT_MS))
         if self._discrepancies.restores.id:  # a refund can only be adopted after the capture
             with suppress(FailedPrecondition, NotFound):
-                await self._sync(id, Deadline(TIMER_TIMEOUT_MS))
+                payment = await self._sync(id, Deadline(TIMER_TIMEOUT_MS))
+                await self._update_order(id, payment, TIMER_TIMEOUT_MS)
         return next_ms
 
     async def _update_order(self, id: str, payment: Payment, timeout_ms: float) -> None:
