@@ -465,7 +465,7 @@ MUTATIONS = {
         SMALL._replace(
             operations=100, clients=2, query_clients=6, kinds=("flapping",), timing=SLOW_REPAIR
         ),
-        seed=4,
+        seed=1,
     ),
     "not applied without a fence": Mutation(
         "A write in flight takes effect after it was reported as not applied.",
