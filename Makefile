@@ -1,4 +1,11 @@
-# `make run` starts the cluster of cluster.yml. CONTRIBUTING.md describes the other targets.
+# make run         starts the cluster of cluster.yml
+#
+# make test        after each edit: lint, the quick tests, and a sample of each guarantee and interface
+# .ci/run          for each change: that, mypy, the docs, and every other test function that is not `long`
+# make test-all    after a protocol change: that, a case of every `long` test, new seeds and the drills
+# .ci/nightly      every case, every release, the compiled core and the tests that need other programs
+#
+# CONTRIBUTING.md has their times, and describes the other targets.
 
 # CI prefers the distribution's build, which runs the tests a fifth faster than pyenv's default one.
 PYTHONS := $(if $(CI),/usr/bin/python3) python3 python3.15 python3.14 python3.13 python3.12 python3.11
@@ -27,22 +34,23 @@ LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
 # Tests of modules that are not compiled.
 UNCOMPILED := $(addprefix tests/unit/dynamo/,membership process testing ring/test_placement.py) \
     $(wildcard tests/unit/dynamo_client/test_cli_*.py) tests/unit/dynamo_client/test_transfer.py
-# CPU-bound tests in virtual time.
-VIRTUAL := tests/simulation tests/properties tests/guarantees/scenarios tests/guarantees/paper tests/unit/dynamo/membership tests/unit/dynamo/testing
-# The process tests that `make test-rest` includes: the guarantees, and the data of earlier releases.
-ESSENTIAL := tests/guarantees tests/integration/test_chaos.py tests/compatibility/test_released_data.py
-# The long tests that every change must pass.
-OPERATIONS := $(addprefix tests/integration/,test_ring_changes.py test_continuous_backup.py \
-    test_workers.py::test_a_node_runs_restarts_and_resizes_its_workers)
+# Chooses the cases of costly tests, and the new seeds; see tests/support/rotation.py. `all` runs every case.
+export ROTATION := $(or $(ROTATION),$(shell git rev-parse --short=8 HEAD 2>/dev/null),0)
+ROTATED_SEED = $(shell echo '$(ROTATION)' | cksum | cut -d ' ' -f 1)
+# At most one worker for each core.
+WORKERS := $(or $(WORKERS),$(shell getconf _NPROCESSORS_ONLN | awk '{ print $$1 < 2 ? $$1 : 2 }'))
 UPGRADE = tests/upgrade/test_rolling_upgrade.py::test_upgrade_roll_back_and_finalize_without_a_failed_operation[$(RELEASE)]
 HAS_RELEASE = $(shell git cat-file -e '$(RELEASE)^{commit}' 2>/dev/null && echo yes)
+HAS_NEWEST = $(shell $(NEWEST_PYTHON) -c 'print("yes")' 2>/dev/null)
 FAST := tests/architecture tests/guarantees $(addprefix tests/unit/,dynamo dynamo_client dynamo_node)
 SOURCES := setup.py $(shell find dynamo node client bench services protos -name '*.py')
 NICE := nice -n 15
-# Runs a stage and prints how long it took. Stages run side by side, so each line names its stage.
-TIMED = bash -c 'echo "$$0: started"; "$$@" 2>&1 | while IFS= read -r line || [ -n "$$line" ]; do echo "$$0: $$line"; done; \
-    status=$${PIPESTATUS[0]}; echo "$$0: took $$SECONDS s"; exit $$status' $@
-PYTEST_STAGE = -q -n 2 --dist worksteal --durations 10 --junit-xml build/reports/$@.xml
+# Runs a stage, and prints how long it took.
+TIMED = bash -c 'echo "$$0: started"; "$$@"; status=$$?; echo "$$0: took $$SECONDS s"; \
+    [ $$status = 0 ] || echo "$$0: failed; repeat it with: make $$0 ROTATION=$(ROTATION)"; exit $$status' $@
+# Runs targets one after another, and prints their total time.
+IN_TURN = $(TIMED) $(MAKE) --no-print-directory -j 1
+PYTEST_STAGE = -q -n $(WORKERS) --dist worksteal --rotation $(ROTATION) --junit-xml build/reports/$@.xml
 PYTEST_COMPILED = DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(TIMED) $(BIN)/python -P $(BIN)/pytest \
     $(PYTEST_STAGE) -p no:cacheprovider -o pythonpath=tests/support
 SECONDS_PER_CELL ?= 10
@@ -54,7 +62,10 @@ refuse = $(foreach name,$1,$(if $(findstring command,$(origin $(name))),$(error 
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run wheel portable-wheel test test-rest test-all test-system test-operations test-long essential processes foreground peers-extra test-external test-fast test-upgrade test-lowest test-newest test-newest-compiled quick compiled-client generate docs background check tidy types real virtual compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
+# tests/support/stages.py assigns each test to one of these.
+STAGES := short-virtual short-real virtual real processes operations long-virtual long-real exclusive
+
+.PHONY: $(STAGES) run wheel portable-wheel test test-ci test-rest test-all test-system test-operations test-long upgrade new-seeds drills essential foreground peers-extra test-external test-fast test-upgrade test-lowest test-newest test-newest-compiled quick compiled-client generate docs background check tidy types newest-real compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
 # ARGS takes further options of `dynamo-node up`, such as ARGS=--no-restart.
 run: $(RUNNABLE)
@@ -78,34 +89,50 @@ portable-wheel: $(if $(WHEEL),,wheel) | $(BIN)/pip
 	@$(PIP_INSTALL) 'auditwheel>=6' patchelf
 	PATH="$(CURDIR)/$(BIN):$$PATH" auditwheel repair --plat $(MANYLINUX) --wheel-dir dist/portable $(or $(WHEEL),dist/dynamo_kv-*.whl)
 
-# tests/support/short_suite.py chooses the tests.
-test: tidy
-	$(BIN)/pytest $(PYTEST_STAGE) -m short
+test:
+	+@$(IN_TURN) tidy short-virtual short-real
 
-# The other real-time tests, with the CPU-bound work beside them at low priority.
-test-rest: tidy
-	@$(MAKE) --no-print-directory -j 2 foreground background
+# What .ci/run runs after it has installed the programs.
+test-ci:
+	+@$(IN_TURN) test test-rest test-system test-operations
 
-# The other process tests.
+test-all:
+	+@$(IN_TURN) test-ci test-long new-seeds drills
+
+test-rest: $(INSTALLED)
+	@$(MAKE) --no-print-directory -j $(WORKERS) types docs
+	@$(MAKE) --no-print-directory -j 1 virtual newest-real
+
 test-system: compiler
 	@$(MAKE) --no-print-directory processes
 
 # A ring change, workers, a continuous backup and a rolling upgrade from RELEASE, on real processes.
-test-operations: $(INSTALLED)
-	$(BIN)/pytest $(PYTEST_STAGE) -m long $(OPERATIONS)
-	$(if $(HAS_RELEASE),$(BIN)/pytest -q '$(UPGRADE)',@echo "Skipped: the rolling upgrade needs the commit $(RELEASE); use a full clone.")
+test-operations:
+	@$(MAKE) --no-print-directory -j 1 operations upgrade
+
+test-long:
+	@$(MAKE) --no-print-directory -j 1 long-virtual long-real exclusive
 
 test-fast: tidy
-	$(BIN)/pytest -q -m 'not (slow or long or integration)' -n 2 --dist worksteal $(FAST)
+	$(BIN)/pytest -q -m 'not (slow or long or integration)' -n $(WORKERS) --dist worksteal $(FAST)
 
-# Adds the compiled core, the long tests (more seeds, the larger process tests) and all Hypothesis examples.
-test-all: export ALL_EXAMPLES = 1
-test-all: test test-rest test-system test-compiled-if-possible test-long
+exclusive: override WORKERS := 0
+exclusive: SELECTION = $(if $(filter all,$(ROTATION)),,--deselect '$(UPGRADE)')
+$(STAGES): $(INSTALLED)
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) --stage $@ $(SELECTION)
 
-# The exclusive tests run even if another one has failed.
-test-long: $(INSTALLED)
-	$(BIN)/pytest -q -m 'long and not exclusive' -n 3 --dist worksteal; status=$$?; \
-	    $(BIN)/pytest -q -m exclusive && exit $$status
+newest-real: $(if $(HAS_NEWEST),$(NEWEST)/.prepared)
+	@[ -n "$(HAS_NEWEST)" ] || echo "$(NEWEST_PYTHON) is missing, so the stage real runs on the Python of $(VENV)."
+	@$(MAKE) $(if $(HAS_NEWEST),$(ON_NEWEST),--no-print-directory) real
+
+upgrade: $(INSTALLED)
+	@$(if $(HAS_RELEASE),$(TIMED) $(BIN)/pytest -q '$(UPGRADE)',echo "Skipped: the rolling upgrade needs the commit $(RELEASE); use a full clone.")
+
+new-seeds:
+	+@$(IN_TURN) sim FIRST=$(ROTATED_SEED) SEEDS=20
+
+drills:
+	+@$(IN_TURN) chaos-dynamodb chaos-shop SEED=$(ROTATED_SEED)
 
 # Tests against other programs; CONTRIBUTING.md lists them.
 test-external: $(INSTALLED)
@@ -153,6 +180,10 @@ foreground: $(INSTALLED)
 background: $(INSTALLED)
 	@$(MAKE) --no-print-directory -j 1 types docs virtual
 
+# The process tests of the guarantees and of released data, which `processes` includes.
+essential: $(INSTALLED)
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) --stage processes tests/guarantees tests/integration/test_chaos.py tests/compatibility/test_released_data.py
+
 check: tidy types
 
 tidy: $(INSTALLED)
@@ -160,19 +191,7 @@ tidy: $(INSTALLED)
 	$(BIN)/ruff check .
 
 types: $(INSTALLED)
-	@$(TIMED) $(NICE) $(BIN)/mypy
-
-real: $(INSTALLED)
-	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'not (short or long or integration)' $(VIRTUAL:%=--ignore=%)
-
-essential: $(INSTALLED)
-	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'integration and not (short or long)' $(ESSENTIAL)
-
-processes: $(INSTALLED)
-	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'integration and not (short or long)' $(addprefix --ignore=,$(VIRTUAL) $(ESSENTIAL))
-
-virtual: $(INSTALLED)
-	@$(TIMED) $(NICE) $(BIN)/pytest $(PYTEST_STAGE) -m 'not (short or long)' -p no:cacheprovider $(VIRTUAL)
+	@$(TIMED) $(BIN)/mypy
 
 # 5,000 seeds take hours; docs/internals/testing.md has the options. Fewer: SEEDS=150; one: SEED=42;
 # new ones for a limited time: FIRST=100000 MINUTES=60.
@@ -271,7 +290,7 @@ generate: protos
 
 # The manual as a searchable site. A broken link or anchor fails the build.
 docs: $(INSTALLED)
-	@$(TIMED) $(NICE) $(BIN)/python tools/build_site.py
+	@$(TIMED) $(BIN)/python tools/build_site.py
 	@echo "Read it with: python3 -m http.server --bind 127.0.0.1 --directory build/docs/site 8080"
 
 protos: $(INSTALLED)

@@ -6,12 +6,9 @@ import os
 import pytest
 import structlog
 from example_counts import scale_examples
-from forbidden_skips import pytest_runtest_makereport as pytest_runtest_makereport
 from hypothesis import HealthCheck, settings
-from short_suite import pytest_collection_modifyitems as pytest_collection_modifyitems
-from short_suite import pytest_ignore_collect as pytest_ignore_collect
-from stolen_tests import pytest_runtest_protocol as pytest_runtest_protocol
-from stolen_tests import pytest_runtestloop as pytest_runtestloop
+
+pytest_plugins = ["forbidden_skips", "rotation", "stage_report", "stages", "stolen_tests"]
 
 # Hypothesis's time limits would measure the machine's load rather than the code.
 _loaded = settings()

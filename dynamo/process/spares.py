@@ -27,6 +27,14 @@ from dynamo.process.exec_tied import PR_SET_PDEATHSIG
 
 PYTHON_MODULE = (sys.executable, "-P", "-m")
 """The start of every command that a spare can run."""
+NODE_MODULES = (
+    "dynamo_node.cli.commands",
+    "dynamo_node.runtime.daemon",
+    "dynamo_node.runtime.run",
+    "encodings.idna",
+    "ngh2",
+)
+"""What a node imports."""
 _REQUEST_BYTES, _REQUEST_FDS = 1 << 16, 64
 _HEAP_FILLERS = ((2000, 300), (600, 1500), (100, 5000), (24, 10_000))
 """Bytes and number of allocations."""
@@ -43,18 +51,25 @@ def fork_spares(programs: Mapping[str, Sequence[str]], modules: Iterable[str]) -
     opening files or starting an event loop.
     """
     try:
-        if _can_fork():
-            for module in modules:
-                with suppress(ImportError):  # a program that needs it reports that
-                    import_module(module)
-            _GENERATORS.extend(each for each in gc.get_objects() if type(each) is Random)
-            gc.freeze()  # a collection would write to every shared page
-            _compact_heap()
+        if not _SPARES and prepare_forks(modules):  # a spare that supervises has its own already
             _fork(programs)
         yield
     finally:
         while _SPARES:
             _SPARES.popitem()[1].discard()
+
+
+def prepare_forks(modules: Iterable[str]) -> bool:
+    """Import `modules` for this process's forks to share. Return whether it can fork safely."""
+    if not _can_fork():
+        return False
+    for module in modules:
+        with suppress(ImportError):  # a program that needs it reports that
+            import_module(module)
+    _GENERATORS[:] = [each for each in gc.get_objects() if type(each) is Random]
+    gc.freeze()  # a collection would write to every shared page
+    _compact_heap()
+    return _can_fork()
 
 
 def start_spare(
@@ -67,14 +82,26 @@ def start_spare(
     """Run a command in the program's spare. Return None if it needs a new process instead."""
     if (spare := _SPARES.pop(name, None)) is None:
         return None
-    prefix, arguments = command[: len(PYTHON_MODULE)], command[len(PYTHON_MODULE) :]
-    request = json.dumps([arguments, dict(os.environ), orphan_signal, [1, 2, *pass_fds]]).encode()
-    if tuple(prefix) == PYTHON_MODULE and len(request) <= _REQUEST_BYTES:
+    if request := encode_request(command, os.environ, None, orphan_signal, pass_fds):
         with suppress(OSError):  # the spare was killed
             spare.start(request, pass_fds, merges_output)
             return spare
     spare.discard()
     return None
+
+
+def encode_request(
+    command: Sequence[str],
+    environment: Mapping[str, str],
+    directory: Path | None,
+    orphan_signal: signal.Signals,
+    pass_fds: Sequence[int],
+) -> bytes | None:
+    """Return the argument of `Spare.start`, or None if a spare cannot run the command."""
+    prefix, arguments = command[: len(PYTHON_MODULE)], command[len(PYTHON_MODULE) :]
+    fields = [arguments, dict(environment), directory, orphan_signal, [1, 2, *pass_fds]]
+    request = json.dumps(fields, default=os.fspath).encode()
+    return request if tuple(prefix) == PYTHON_MODULE and len(request) <= _REQUEST_BYTES else None
 
 
 class Spare:
@@ -139,8 +166,6 @@ def _compact_heap() -> None:
 
 
 def _fork(programs: Mapping[str, Sequence[str]]) -> None:
-    if not _can_fork():
-        return
     _flush_output()
     parent = os.getpid()
     for name, children in programs.items():
@@ -148,12 +173,12 @@ def _fork(programs: Mapping[str, Sequence[str]]) -> None:
         pid = os.fork()
         _SPARES[name] = Spare(pid, ours)
         if pid == 0:
-            _run_spare(name, children, theirs, parent)
+            run_spare(name, children, theirs, parent)
         theirs.close()
 
 
-def _run_spare(name: str, children: Sequence[str], control: socket.socket, parent: int) -> NoReturn:
-    """Never unwind the stack, whose frames are the supervisor's."""
+def run_spare(name: str, children: Sequence[str], control: socket.socket, parent: int) -> NoReturn:
+    """Run the request that arrives on `control`, and exit without unwinding the parent's stack."""
     status = 1
     try:
         os.setsid()
@@ -181,7 +206,9 @@ def _receive_request(control: socket.socket, parent: int) -> list[str]:
         request, received, _, _ = socket.recv_fds(control, _REQUEST_BYTES, _REQUEST_FDS)
     if not request:
         return []
-    arguments, environment, orphan_signal, numbers = json.loads(request)
+    arguments, environment, directory, orphan_signal, numbers = json.loads(request)
+    if directory is not None:
+        os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
     received.append(os.open(os.devnull, os.O_RDONLY))

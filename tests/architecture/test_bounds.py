@@ -50,12 +50,14 @@ def declared_limits() -> set[str]:
     return {limit for source in read_sources(ROOT) for limit in find_limits(source)}
 
 
+@pytest.mark.slow
 def test_every_limit_in_the_code_is_registered(declared_limits: set[str]) -> None:
     assert len(declared_limits) > 50
     missing = sorted(name for name in declared_limits - REGISTERED if not is_duration(name))
     assert not missing, f"add to BOUNDS or OTHER_LIMITS in bounds/registry.py: {missing}"
 
 
+@pytest.mark.slow
 def test_every_registered_limit_is_in_the_code(declared_limits: set[str]) -> None:
     stale = [name for name in sorted(REGISTERED - declared_limits) if name.lower().endswith("max")]
     assert not stale, f"registered but not in the code: {stale}"

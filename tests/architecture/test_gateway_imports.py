@@ -2,11 +2,13 @@
 
 from pathlib import Path
 
+import pytest
 from rules import read_sources
 
 ALLOWED = ("dynamo_shop.gateway", "dynamo_shop.domain", "dynamo_shop.runtime", "dynamo_shop.util")
 
 
+@pytest.mark.slow
 def test_gateway_imports_neither_services_nor_the_store_client() -> None:
     imports = {
         imported

@@ -4,6 +4,7 @@ import ast
 from collections.abc import Iterable
 from pathlib import Path
 
+import pytest
 from rules import SourceFile
 
 NODE = Path(__file__).resolve().parents[2] / "node"
@@ -33,6 +34,7 @@ def list_imported(source: SourceFile) -> Iterable[str]:
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
+@pytest.mark.slow
 def test_the_api_does_not_import_the_concrete_node() -> None:
     sources = [
         SourceFile(str(path.relative_to(NODE.parent)), path.read_text(encoding="utf-8"))

@@ -28,6 +28,7 @@ def sources() -> list[SourceFile]:
     return read_sources(ROOT)
 
 
+@pytest.mark.slow
 def test_sources_include_packages_and_tests(sources: list[SourceFile]) -> None:
     modules = {source.module for source in sources}
     assert {

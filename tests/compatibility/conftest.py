@@ -26,7 +26,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         releases = [each for each in RELEASES if all((each / file).exists() for file in files)]
         assert releases, f"no release has {files}"
         names = [each.name for each in releases]
-        metafunc.parametrize("release", releases, indirect=True, ids=names, scope="module")
+        is_costly = metafunc.definition.get_closest_marker("integration")
+        marks = [pytest.mark.rotating(by="release")] if is_costly else []
+        cases = [pytest.param(each, marks=marks) for each in releases]
+        metafunc.parametrize("release", cases, indirect=True, ids=names, scope="module")
 
 
 @pytest.fixture(scope="module")

@@ -7,6 +7,7 @@ import gzip
 import json
 import lzma
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -17,7 +18,13 @@ from pathlib import Path
 from typing import Any, Self
 
 from dynamo.model.workers import node_of
+from dynamo.process.child import ChildProcess, python_command
 from dynamo_client import Unavailable, sync
+
+try:
+    from dynamo_bench.harness.forks import ForkedProcess
+except ImportError:  # when recording 0.6.0
+    ForkedProcess = ChildProcess
 
 TIMEOUT_S = 180
 PORTS = 7
@@ -33,7 +40,12 @@ def wait_until(condition: Callable[[], object], description: str) -> None:
     deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline, f"timed out waiting until {description}"
-        threading.Event().wait(0.1)
+        threading.Event().wait(0.05)
+
+
+def wait_for_exit(process: ChildProcess) -> int | None:
+    wait_until(lambda: process.status is not None, "the process exits")
+    return process.status
 
 
 def extract(archive: Path, directory: Path, *members: str) -> None:
@@ -62,7 +74,7 @@ class Deployment:
         """
         self.directory = directory
         self._offset_s = unix_time_s - int(time.time())
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._processes: dict[str, ChildProcess] = {}
         ports = (port + group + index for group in (0, 100, 200) for index in range(PORTS))
         self.nodes: dict[str, dict[str, Any]] = {
             f"n{number}": {kind: next(ports) for kind in ("port", "grpc_port", "metrics_port")}
@@ -128,13 +140,16 @@ class Deployment:
 
     def run(self, *arguments: str | Path) -> None:
         """Run Python to its end in the deployment's directory."""
-        subprocess.run(
-            [sys.executable, *arguments],
+        process = ForkedProcess(
+            [sys.executable, "-P", *map(str, arguments)],
+            on_stderr=print,
             cwd=self.directory,
             env=os.environ | self.environment,
-            timeout=TIMEOUT_S,
-            check=True,
         )
+        try:
+            assert wait_for_exit(process) == 0, process.output_tail()
+        finally:
+            process.signal(signal.SIGKILL)
 
     def start_nodes(self, *names: str, bootstrap: bool = False) -> None:
         """Start the named nodes, or all, and wait until they serve."""
@@ -188,9 +203,7 @@ class Deployment:
         command = "dynamo_client.cli", f"--seeds={self.seeds}", "--region=eu", "backup", "schedule"
         self._spawn("archiver", *command, "--continuous", *arguments, shifts_every_clock=True)
 
-    def start_embedded(
-        self, program: str, sample: str = "embedded_sample"
-    ) -> subprocess.Popen[bytes]:
+    def start_embedded(self, program: str, sample: str = "embedded_sample") -> ChildProcess:
         """Start a program of a sample that embeds the store."""
         self._spawn("embedded", sample, program, shifts_every_clock=True)
         return self._processes["embedded"]
@@ -202,16 +215,16 @@ class Deployment:
     def stop(self, *names: str) -> None:
         """Stop processes cleanly."""
         for name in names:
-            self._processes[name].terminate()
+            self._processes[name].signal(signal.SIGTERM)
         for name in names:
-            assert self._processes[name].wait(TIMEOUT_S) == 0
+            assert wait_for_exit(self._processes[name]) == 0
             del self._processes[name]
 
     def kill(self, *names: str) -> None:
         for name in names:
-            self._processes[name].kill()
+            self._processes[name].signal(signal.SIGKILL)
         for name in names:
-            self._processes.pop(name).wait()
+            wait_for_exit(self._processes.pop(name))
 
     def node_status(self) -> dict[str, Any]:
         """Return the status of each running node, and of its further workers."""
@@ -236,8 +249,9 @@ class Deployment:
             "CLOCK_OFFSET_S": str(self._offset_s),
             "SHIFT_EVERY_CLOCK": "1" if shifts_every_clock else "",
         }
-        self._processes[name] = subprocess.Popen(
-            [sys.executable, "-m", *command],
+        self._processes[name] = (ChildProcess if shifts_every_clock else ForkedProcess)(
+            python_command(*command),
+            on_stderr=print,
             cwd=self.directory,
             env=os.environ | self.environment | clock,
         )
@@ -249,7 +263,7 @@ class Deployment:
 
     def _assert_running(self) -> None:
         for name, process in self._processes.items():
-            assert process.poll() is None, f"{name} exited with status {process.returncode}"
+            assert process.status is None, f"{name} exited with status {process.status}"
 
     def _nodes_are_ready(self) -> bool:
         self._assert_running()

@@ -14,7 +14,7 @@ from typing import Any
 import outage_sample
 import shared_sample
 from catalog_sample import read_catalog, write_catalog
-from deployment import TIMEOUT_S, Deployment, extract, wait_until
+from deployment import Deployment, extract, wait_for_exit, wait_until
 from describe_commands import describe_commands
 from describe_http import describe_http
 from describe_output import (
@@ -226,8 +226,8 @@ def record_regional(work: Path, output: Path) -> None:
 def record_embedded(work: Path, output: Path) -> None:
     """Archive the directories of a program and of a Django site that crashed."""
     with Deployment(work, 1, START_S, PORT) as deployment:
-        assert deployment.start_embedded("write").wait(TIMEOUT_S) == 0
-        assert deployment.start_embedded("write", "shared_sample").wait(TIMEOUT_S) == 0
+        assert wait_for_exit(deployment.start_embedded("write")) == 0
+        assert wait_for_exit(deployment.start_embedded("write", "shared_sample")) == 0
         state = {"stopped_s": deployment.now_s()}
     (output / "embedded-state.json").write_text(json.dumps(state, indent=2) + "\n")
     archive(work, output / "embedded.tar.xz", DIRECTORY)

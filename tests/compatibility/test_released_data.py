@@ -11,7 +11,7 @@ import pytest
 from application_sample import check_application
 from catalog_sample import read_catalog
 from cluster_process import free_port
-from deployment import PORTS, TABLES, TIMEOUT_S, Deployment, extract, wait_until
+from deployment import PORTS, TABLES, TIMEOUT_S, Deployment, extract, wait_for_exit, wait_until
 from describe_output import (
     describe_dynamodb_metrics,
     describe_shop_output,
@@ -175,7 +175,7 @@ def test_an_embedded_store_opens_with_all_its_data(release: Path, tmp_path: Path
     extract(release / "embedded", tmp_path)
     stopped_s = json.loads((release / "embedded-state.json").read_text())["stopped_s"]
     with Deployment(tmp_path, 1, stopped_s + DOWNTIME_S, 0) as deployment:
-        assert deployment.start_embedded("check").wait(TIMEOUT_S) == 0
+        assert wait_for_exit(deployment.start_embedded("check")) == 0
 
 
 @pytest.mark.recorded("shared.tar.xz")
@@ -183,7 +183,7 @@ def test_a_shared_store_keeps_django_entries_and_sessions(release: Path, tmp_pat
     extract(release / "shared", tmp_path)
     stopped_s = json.loads((release / "embedded-state.json").read_text())["stopped_s"]
     with Deployment(tmp_path, 1, stopped_s + DOWNTIME_S, 0) as deployment:
-        assert deployment.start_embedded("check", "shared_sample").wait(TIMEOUT_S) == 0
+        assert wait_for_exit(deployment.start_embedded("check", "shared_sample")) == 0
 
 
 @pytest.mark.parametrize("extension", ["jsonl", "parquet"])

@@ -135,6 +135,7 @@ async def test_a_leave_is_planned_in_bytes_and_refused_until_it_fits(site: Site)
         assert "n4 must copy" in (await db.change_members("replace", "n3", *joiner)).text
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(("rule", "secure"), [("lww", False), ("strong", True)])
 async def test_only_the_table_that_fits_gains_replicas(site: Site, rule: str, secure: bool) -> None:
     async with site.running(3, secure=secure) as db:
@@ -195,6 +196,7 @@ async def test_a_ring_change_pauses_and_a_drop_lets_it_finish(site: Site) -> Non
         assert all(item.found for item in items)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("regions", ["", "eu,us"])
 async def test_the_copy_of_a_plain_table_pauses_and_resumes(site: Site, regions: str) -> None:
     async with site.running(1 if regions else 2, regions) as db:
@@ -223,6 +225,7 @@ async def test_concurrent_checks_are_bounded(site: Site, monkeypatch: pytest.Mon
         assert response.verdict == "busy"
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("change", ["none", "leave", "raise N"])
 async def test_space_can_be_freed_while_every_disk_is_full(site: Site, change: str) -> None:
     async with site.running(4) as db:

@@ -181,7 +181,9 @@ def test_the_aws_cli_and_an_import_of_its_output(cluster: ClusterProcess, tmp_pa
     items = aws("scan", "--page-size", "1")["Items"]
     assert len(items) == 2
     files = str(tmp_path / "scan"), "--definition", str(tmp_path / "describe-table")
-    run(sys.executable, "-m", "dynamo_ddb", "import", "copy", *files, "--seeds", cluster.seeds)
+    run(
+        sys.executable, "-P", "-m", "dynamo_ddb", "import", "copy", *files, "--seeds", cluster.seeds
+    )
     assert sorted(aws("scan", table="copy")["Items"], key=str) == sorted(items, key=str)
 
 

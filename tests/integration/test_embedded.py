@@ -390,7 +390,7 @@ async def test_damage_is_reported_and_can_be_salvaged(tmp_path: Path) -> None:
     for _ in range(2):
         with pytest.raises(CorruptData, match="recover"), sync.connect(Embedded(tmp_path)):
             pass
-    await run(sys.executable, "-m", "dynamo_node", "recover", str(tmp_path))
+    await run(sys.executable, "-P", "-m", "dynamo_node", "recover", str(tmp_path))
     with sync.connect(Embedded(tmp_path)) as db:
         check_every_kind(db)
 

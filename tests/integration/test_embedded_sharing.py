@@ -149,6 +149,7 @@ def test_no_call_fails_or_is_repeated_while_nodes_and_workers_are_killed(tmp_pat
     assert set(unreported) <= {0, 1}, "a killed worker has at most one update in flight"
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("ending", ["db.close()", "sys.exit()", "os.kill(os.getpid(), 9)"])
 def test_asyncio_calls_and_a_watch_outlive_the_first_client_and_its_node(
     ending: str, tmp_path: Path

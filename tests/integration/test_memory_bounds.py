@@ -100,6 +100,7 @@ def frame_of(*messages: object) -> bytes:
     return b"".join(FrameEncoder().frames([*messages], False))  # type: ignore[list-item]
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", ["coordinated reads", "R=1", "replica reads"])
 async def test_clients_that_never_read_are_cut_off(cluster: ClusterProcess, kind: str) -> None:
     """A thousand reads of 1 MiB in one frame, from each of three clients: 3 GiB of answers."""

@@ -78,6 +78,7 @@ async def assert_restored(db: Database) -> None:
     assert {key: value for key, value in logged.items() if value} == EXPECTED
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(("kind", "nodes"), [("snapshot", 1), ("chain", 5), ("point", 1)])
 async def test_a_cluster_of_another_shape(tmp_path: Path, kind: str, nodes: int) -> None:
     saved = await save(kind, tmp_path)

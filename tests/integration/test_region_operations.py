@@ -49,7 +49,7 @@ class Sites:
             print(name, *program.err[-5:], sep="\n")
 
     async def dynamo(self, site: str, line: str, status: int = 0) -> str:
-        command = (sys.executable, "-m", "dynamo_client.cli", "--seeds", self.seeds[site])
+        command = (sys.executable, "-P", "-m", "dynamo_client.cli", "--seeds", self.seeds[site])
         program = Program(*command, "--timeout-ms", "5000", *line.split(), cwd=self.root)
         assert await program.ended(STEP_S) == status, program.all_output()
         print(f"$ dynamo {line}", program.all_output(), sep="\n")

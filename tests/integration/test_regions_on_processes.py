@@ -31,7 +31,9 @@ class Site:
 
     async def command(self, *words: str) -> Any:
         options = ("--seeds", self.seeds, "--tls-ca", str(self._ca), "--tls-cert", str(self._cert))
-        done = await run(sys.executable, "-m", "dynamo_client.cli", *options, "--json", *words)
+        done = await run(
+            sys.executable, "-P", "-m", "dynamo_client.cli", *options, "--json", *words
+        )
         return json.loads("\n".join(done.out))
 
     async def fetch(self, path: str) -> tuple[int, str]:

@@ -51,7 +51,7 @@ async def test_no_worker_outlives_its_gateway(tmp_path, number):
         GatewayProcess(cluster.seeds, "--workers=2") as gateway,
     ):
         await gateway.endpoint()
-        first = find_child(gateway.pid)
+        first = gateway.pid
         further = find_child(first)
         if number == SIGHUP:
             os.kill(first, number)
@@ -69,8 +69,7 @@ async def test_a_gateway_that_is_starting_its_workers_stops_cleanly(tmp_path):
         ClusterProcess(tmp_path / "data", 1) as cluster,
         GatewayProcess(cluster.seeds, "--workers=2") as gateway,
     ):
-        await until(lambda: list_children(gateway.pid), "the gateway starts")
-        first = find_child(gateway.pid)
+        first = gateway.pid
         await until(lambda: list_children(first), "the first worker listens")
         further = find_child(first)
         with frozen(further):

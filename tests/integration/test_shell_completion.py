@@ -18,6 +18,7 @@ $function {program}; echo "${{COMPREPLY[@]}}"
 """
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("line", "completions"),
     [

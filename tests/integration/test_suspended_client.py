@@ -86,6 +86,7 @@ async def change_data(db: Database) -> None:
         pass
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("nodes", "clock", "event"),
     [

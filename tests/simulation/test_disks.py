@@ -11,6 +11,10 @@ from dynamo.testing.workloads.replays import REPLAYED
 KINDS = ("damaged value", "damaged value", "full disk", "partition", "one-way", "loss", "slow disk")
 CONFIG = ScenarioConfig(nodes=3, tracks=4, keys=60, kinds=KINDS, spares=0)
 SEEDS, CHUNK = 10, 5
+FIRST_SEEDS = pytest.mark.parametrize(
+    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(4, 80, 4))]
+)
+"""Where to begin the search for a run that has the fault."""
 
 
 @pytest.mark.slow
@@ -44,19 +48,17 @@ CORRUPT_TRANSFERS = ScenarioConfig(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("runs", [1, pytest.param(20, marks=pytest.mark.long)])
+@FIRST_SEEDS
 @pytest.mark.parametrize("config", [ROLLBACKS, CORRUPT_TRANSFERS], ids=["rollback", "corruption"])
 def test_guarantees_hold_with_silent_data_loss_and_late_writes(
-    config: ScenarioConfig, runs: int
+    config: ScenarioConfig, first: int
 ) -> None:
-    exercised = 0
-    for seed in range(200):
+    for seed in range(first, first + 50):
         result = Scenario(seed, config).run()
         assert not result.violation, f"seed {seed}: {result.violation}"
-        exercised += config.kinds[0] in result.faults and REPLAYED in result.outcomes
-        if exercised == runs:
+        if config.kinds[0] in result.faults and REPLAYED in result.outcomes:
             return
-    pytest.fail(f"only {exercised} runs had both the disk fault and a replayed write")
+    pytest.fail("no run had both the disk fault and a replayed write")
 
 
 SNAPSHOT_KINDS = ("reverted snapshot", "reverted snapshot", "partition", "delay", "crash")
@@ -75,14 +77,12 @@ def build_collecting_run(seed: int) -> StrongScenario:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("runs", [1, pytest.param(10, marks=pytest.mark.long)])
+@FIRST_SEEDS
 @pytest.mark.parametrize("build", [build_eventual_run, build_collecting_run])
-def test_guarantees_hold_with_reverted_snapshots(build, runs: int) -> None:
-    exercised = 0
-    for seed in range(50):
+def test_guarantees_hold_with_reverted_snapshots(build, first: int) -> None:
+    for seed in range(first, first + 50):
         result = build(seed).run()
         assert not result.violation, f"seed {seed}: {result.violation}"
-        exercised += "reverted snapshot" in result.faults
-        if exercised == runs:
+        if "reverted snapshot" in result.faults:
             return
-    pytest.fail(f"only {exercised} runs reverted a disk")
+    pytest.fail("no run reverted a disk")

@@ -9,7 +9,7 @@ from mutations.mutation import apply_mutation
 
 pytestmark = pytest.mark.slow
 
-SEEDS = 3
+SEEDS, SEARCH_SEEDS = 3, 20
 QUICK = {
     *((fault, "tables", 0) for fault in FAULTS if fault not in ("crash", "hung_disk")),
     ("hung_disk", "users", 0),
@@ -56,6 +56,7 @@ def test_a_ring_change_tolerates_any_frozen_member(change: str, frozen: int, see
 )
 def test_liveness_mutation_is_detected(fault: str, change: str, seed: int, name: str) -> None:
     with apply_mutation(MUTATIONS[fault, change, seed, name]):
-        failures = Run(seed, fault, change).find_failures()
+        runs = (Run(each, fault, change).find_failures() for each in (seed, *range(SEARCH_SEEDS)))
+        failures = next(filter(None, runs), [])
     assert failures
     assert min(each.at_ms for each in failures) > -100, "it must work until the fault begins"

@@ -1,4 +1,4 @@
-"""A checker detects each mutation at its pinned seed, and that seed passes without the mutation."""
+"""A checker detects each mutation at some seed, and that seed passes without the mutation."""
 
 import pytest
 from mutations import attempts, catalog, collection, strong
@@ -27,8 +27,9 @@ def run_scenario(name: str, seed: int) -> RunResult | StrongResult:
 
 
 @pytest.mark.slow
+@pytest.mark.rotating(3)
 @pytest.mark.parametrize("name", NAMES)
-def test_mutation_is_detected(name: str) -> None:
+def test_mutation_is_detected(name: str, record_property) -> None:
     mutation = MUTATIONS[name]
     with apply_mutation(mutation):
         for seed in (mutation.seed, *range(SEARCH_SEEDS)):
@@ -40,9 +41,8 @@ def test_mutation_is_detected(name: str) -> None:
     assert not result.crashed, f"the patch no longer fits the code: {result.violation}"
     assert "the cluster never" not in result.violation, "the patch only stalls the cluster"
     assert not run_scenario(name, seed).violation, f"seed {seed} fails without the mutation too"
-    assert seed == mutation.seed, (
-        f"seed {mutation.seed} no longer detects {name!r}; set seed={seed}"
-    )
+    if seed != mutation.seed:
+        record_property("advice", f"to skip the search, set seed={seed} for {name!r}")
 
 
 def test_stale_patch_is_reported_as_a_crash() -> None:

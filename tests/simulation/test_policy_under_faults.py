@@ -38,7 +38,14 @@ def count_revocations(seeds: range, kinds: tuple[str, ...]) -> int:
 
 
 @pytest.mark.parametrize("kinds", [KINDS, DISKS_KEPT], ids=["all faults", "disks kept"])
-@pytest.mark.parametrize("seeds", [range(1), pytest.param(range(1, 40), marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        range(1),
+        *(pytest.param(range(at, at + 3), marks=pytest.mark.long) for at in range(1, 40, 3)),
+    ],
+    ids=str,
+)
 def test_acknowledged_changes_survive(seeds: range, kinds: tuple[str, ...]) -> None:
     assert count_revocations(seeds, kinds) >= len(seeds)
 

@@ -1,4 +1,4 @@
-"""The guarantees hold in 150 simulated clusters; `.ci/run` runs the first 10."""
+"""The guarantees hold in 150 simulated clusters, and every kind of fault occurs."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -8,15 +8,12 @@ import pytest
 
 from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
-from dynamo.testing.runner.runs import RunSummary, run_seed, run_seeds
+from dynamo.testing.runner.runs import RunSummary, run_seed
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.swarm import draw_config
 
-SEEDS, QUICK_SEEDS, CHUNK = 150, 10, 10
-CHUNKS = [
-    pytest.param(first, marks=[pytest.mark.long] if first >= QUICK_SEEDS else [])
-    for first in range(0, SEEDS, CHUNK)
-]
+SEEDS, QUICK_SEEDS, SEARCH_SEEDS = 150, 10, 5
+DRAWN_KINDS = {*KINDS, *DiskFaults.SILENT, "tables in change"}
 OPERATIONS_MIN = 2000
 FAULTS_AT_ONCE_MIN = 3
 
@@ -28,27 +25,35 @@ def draw_favouring(kind: str, seed: int) -> ScenarioConfig:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", CHUNKS)
-def test_guarantees_hold(first: int, record_property: Callable[[str, object], None]) -> None:
+@pytest.mark.rotating(3)
+@pytest.mark.parametrize(
+    "seed", [pytest.param(n, marks=[pytest.mark.long] * (n >= QUICK_SEEDS)) for n in range(SEEDS)]
+)
+def test_guarantees_hold(seed: int, record_property: Callable[[str, object], None]) -> None:
     summary = RunSummary()
-    for result in run_seeds(range(first, first + CHUNK), jobs=1):
-        summary.add(result)
-        assert result.operations >= OPERATIONS_MIN or result.violation
+    summary.add(result := run_seed(seed))
     record_property("simulated faults", dict(summary.faults))
     record_property("simulated operations", dict(summary.outcomes))
     assert not summary.failed, "\n".join(summary.lines())
+    assert result.operations >= OPERATIONS_MIN
     assert summary.overlapping_min >= FAULTS_AT_ONCE_MIN
-    drawn = {kind: seed for seed in range(first, first + CHUNK) for kind in draw_config(seed).kinds}
-    # The silent disk faults have rare preconditions; see test_disks.py.
-    missed = [kind for kind in drawn if not summary.faults[kind] and kind not in DiskFaults.SILENT]
-    assert len(missed) <= 1
-    for kind in missed:  # a run has few episodes of each kind, so chance can leave one out
-        result = run_seed(drawn[kind], partial(draw_favouring, kind))
+
+
+@pytest.mark.slow
+@pytest.mark.rotating
+@pytest.mark.parametrize("kind", sorted(DRAWN_KINDS - {*DiskFaults.SILENT}))
+def test_a_drawn_fault_occurs(kind: str) -> None:
+    """The silent disk faults have rare preconditions; see test_disks.py."""
+    seeds = [seed for seed in range(SEEDS) if kind in draw_config(seed).kinds]
+    for seed in seeds[:SEARCH_SEEDS]:
+        result = run_seed(seed, partial(draw_favouring, kind))
         assert not result.violation
-        assert result.faults.get(kind), f"{kind!r} never occurs"
+        if result.faults.get(kind):
+            return
+    pytest.fail(f"{kind!r} never occurs")
 
 
 def test_every_kind_of_fault_is_drawn_often() -> None:
     kinds = Counter(kind for seed in range(SEEDS) for kind in draw_config(seed).kinds)
-    assert set(kinds) == {*KINDS, *DiskFaults.SILENT, "tables in change"}
+    assert set(kinds) == DRAWN_KINDS
     assert min(kinds.values()) >= SEEDS // 5

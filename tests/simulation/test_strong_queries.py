@@ -13,7 +13,14 @@ from dynamo.testing.workloads.strong.queries import StrongQueryScenario
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [range(5), pytest.param(range(5, 40), marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        range(5),
+        *(pytest.param(range(at, at + 5), marks=pytest.mark.long) for at in range(5, 40, 5)),
+    ],
+    ids=str,
+)
 def test_queried_items_are_linearizable(seeds: range) -> None:
     outcomes: Counter[str] = Counter()
     for seed in seeds:

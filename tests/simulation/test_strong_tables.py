@@ -1,4 +1,4 @@
-"""Linearizability (P7) and complete streams in 150 simulated clusters; `.ci/run` runs 10."""
+"""Linearizability (P7) and complete streams in 150 simulated clusters."""
 
 import pytest
 from mutations.strong import BATCHES, CORRUPTION, NEW_ITEMS
@@ -12,7 +12,7 @@ from dynamo.testing.runner.strong_scenario import (
 from dynamo.testing.workloads.strong.items import CALLS_MAX, UNKNOWN_MAX
 from dynamo.testing.workloads.strong.queries import StrongQueryScenario
 
-SEEDS, QUICK_SEEDS, DAMAGED_SEEDS, CHUNK = 150, 10, 5, 10
+SEEDS, QUICK_SEEDS, DAMAGED_SEEDS, CHUNK = 150, 10, 5, 2
 CHUNKS = [
     pytest.param(first, marks=[pytest.mark.long] if first >= QUICK_SEEDS else [])
     for first in range(0, SEEDS, CHUNK)
@@ -22,6 +22,7 @@ CREATION_FAULTS = ("crash", "crash", "restart", "delay", "reordering", "slow dis
 
 
 @pytest.mark.slow
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize("first", CHUNKS)
 def test_items_are_linearizable_and_streams_deliver_every_version(first: int) -> None:
     delivered = applied = 0
@@ -55,7 +56,10 @@ def test_corrupt_registers_are_repaired_without_loss(first: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
-    [range(2), *(pytest.param(range(at, at + 10), marks=pytest.mark.long) for at in (2, 12, 22))],
+    [
+        range(2),
+        *(pytest.param(range(at, at + 3), marks=pytest.mark.long) for at in range(2, 32, 3)),
+    ],
     ids=str,
 )
 def test_deleted_items_are_collected_under_faults(seeds: range) -> None:
@@ -70,7 +74,10 @@ def test_deleted_items_are_collected_under_faults(seeds: range) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
-    [range(2), *(pytest.param(range(at, at + 10), marks=pytest.mark.long) for at in (2, 12, 22))],
+    [
+        range(2),
+        *(pytest.param(range(at, at + 3), marks=pytest.mark.long) for at in range(2, 32, 3)),
+    ],
     ids=str,
 )
 def test_batched_items_are_linearizable_under_each_seeds_faults(seeds: range) -> None:
@@ -85,17 +92,18 @@ def test_batched_items_are_linearizable_under_each_seeds_faults(seeds: range) ->
 
 @pytest.mark.slow
 @pytest.mark.long
-@pytest.mark.parametrize("first", range(0, 30, 10))
-def test_items_are_created_once_across_crashes(first: int) -> None:
-    for seed in range(first, first + 10):
-        result = StrongScenario(seed, NEW_ITEMS._replace(kinds=CREATION_FAULTS)).run()
-        assert not result.violation, f"seed {seed}: {result.violation}"
+@pytest.mark.parametrize("seed", range(30))
+def test_items_are_created_once_across_crashes(seed: int) -> None:
+    assert not StrongScenario(seed, NEW_ITEMS._replace(kinds=CREATION_FAULTS)).run().violation
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
-    [range(4), *(pytest.param(range(at, at + 12), marks=pytest.mark.long) for at in (4, 16, 28))],
+    [
+        range(4),
+        *(pytest.param(range(at, at + 4), marks=pytest.mark.long) for at in range(4, 40, 4)),
+    ],
     ids=str,
 )
 def test_items_stay_linearizable_while_n_changes(seeds: range) -> None:

@@ -1,7 +1,6 @@
 """Transactional tables keep their guarantees while clients and nodes fail."""
 
 import asyncio
-from collections import Counter
 from itertools import product
 
 import pytest
@@ -19,7 +18,9 @@ SEARCH_SEEDS = 30
 QUICK_MUTATIONS = ("late inserts are not logged",)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2))])
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 40))]
+)
 def test_guarantees_hold(seed: int) -> None:
     result = run_seed(seed)
     assert not result.violations
@@ -29,11 +30,6 @@ def test_guarantees_hold(seed: int) -> None:
 
 @pytest.mark.long
 def test_many_seeds_hit_every_fault_and_recovery() -> None:
-    counts = Counter[str]()
-    for seed in range(3, 40):
-        result = run_seed(seed)
-        assert not result.violations, f"seed {seed}"
-        counts += result.counts
     expected = {
         *(f"node {kind}" for kind in ("crash", "pause", "partition", "clock skew", "join")),
         *(f"client {kind}" for kind in ("kill", "pause past the deadlines", "long isolation")),
@@ -50,7 +46,13 @@ def test_many_seeds_hit_every_fault_and_recovery() -> None:
         "snapshots",
         "items read in batches",
     }
-    assert expected <= counts.keys()
+    for seed in range(3, 40):
+        result = run_seed(seed)
+        assert not result.violations, f"seed {seed}"
+        expected -= {name for name, count in result.counts.items() if count}
+        if not expected:
+            break
+    assert not expected
 
 
 @pytest.mark.long

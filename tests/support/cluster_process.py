@@ -5,7 +5,7 @@
         killed = cluster.kill("n2")             # `up` restarts it
         await cluster.until_serving(not_by=killed)
 
-Every process is terminated after `LIFE_S`, even if the test hangs or is killed.
+Every process ends soon after `LIFE_S`, even if the test hangs or is killed.
 """
 
 import asyncio
@@ -14,6 +14,7 @@ import os
 import signal
 import socket
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -24,8 +25,9 @@ from types import TracebackType
 from typing import Any
 
 from dynamo.config import builtin
-from dynamo.process.child import ChildProcess
+from dynamo.process.child import python_command
 from dynamo.process.ports import find_base_port
+from dynamo_bench.harness.forks import PROGRAMS, ForkedProcess
 from dynamo_node.config.renderer import render
 
 LIFE_S = 150
@@ -37,10 +39,11 @@ PORT_BLOCKS = range(32_400, 21_000, -300)
 """Below the ephemeral port range. Descending, because the benchmarks use the ports below 30,000."""
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
-NODE_COMMAND = (sys.executable, "-P", "-m", "dynamo_node")
-SMALL_NODE = (sys.executable, "-P", str(Path(__file__).with_name("small_node.py")))
+NODE_COMMAND = python_command("dynamo_node")
+SMALL_NODE = python_command("small_node")
 """`dynamo-node` with small log segments, which starts faster."""
-CLIENT_COMMAND = (sys.executable, "-P", "-m", "dynamo_client.cli")
+CLIENT_COMMAND = python_command("dynamo_client.cli")
+PROGRAMS["small_node"] = PROGRAMS["dynamo_node"]
 
 
 async def pause() -> None:
@@ -59,20 +62,25 @@ async def until(condition: Callable[[], object], what: str, seconds: float = DEA
         await pause()
 
 
-class Program(ChildProcess):
-    """A child process with a time limit, whose output is kept in full."""
+class Program(ForkedProcess):
+    """A process with a time limit, whose output is kept in full. It is a fork if possible."""
 
     def __init__(self, *command: str, cwd: Path | None = None) -> None:
         self.out: list[str] = []
         self.err: list[str] = []
         super().__init__(
-            ["timeout", "--kill-after=5", str(LIFE_S), *command],
+            command,
+            wrap=lambda command: ["timeout", "--kill-after=5", str(LIFE_S), *command],
             on_stdout=self.out.append,
             on_stderr=self.err.append,
             line_bytes=sys.maxsize,
             cwd=cwd,
             env=ENVIRONMENT,
         )
+        limit = threading.Timer(LIFE_S + 10, self.signal, [signal.SIGKILL])
+        limit.daemon = True
+        limit.start()
+        self._exit.add_done_callback(lambda _: limit.cancel())
 
     async def ended(self, seconds: float = STOP_S) -> int:
         """Wait for the exit and all output; return the exit status."""
@@ -285,10 +293,10 @@ class ClusterProcess:
 
     def _is_ours(self, pid: int) -> bool:
         """Guard against a stale pid file whose pid has been reused."""
-        try:
-            return str(self.data).encode() in Path(f"/proc/{pid}/cmdline").read_bytes()
-        except OSError:
-            return False
+        with suppress(OSError):
+            files = Path(f"/proc/{pid}/fd").iterdir()
+            return any(Path(os.path.realpath(file)).is_relative_to(self.data) for file in files)
+        return False
 
 
 async def run(*command: str, seconds: float = DEADLINE_S, cwd: Path | None = None) -> Program:

@@ -1,9 +1,8 @@
 """`dynamo-node` with short log segments, and no other difference: for tests that start many nodes.
 
-    python small_node.py up --data …
+    python -m small_node up --data …
 
-A segment is written with zeros and synced when it is made, two of them at a node's first start. The
-400 starts of one run of all tests wrote 54 GB that way, and each cluster waited for it.
+A segment is written with zeros and synced when it is made, two of them at a node's first start.
 """
 
 from collections.abc import Sequence
@@ -29,11 +28,11 @@ def small(**options: Any) -> EngineOptions:
 
 
 def small_command(*arguments: Any) -> Sequence[str]:
-    """How `up` starts its nodes, with this file in place of `-m dynamo_node`."""
+    """How `up` starts its nodes, with this module in place of `dynamo_node`."""
     shipped = list(_command(*arguments))
     place = shipped.index("-m")
     assert shipped[place + 1] == "dynamo_node"
-    return [*shipped[:place], __file__, *shipped[place + 2 :]]
+    return [*shipped[: place + 1], "small_node", *shipped[place + 2 :]]
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from cluster_process import run
-from short_suite import RELEASE
+from stages import RELEASE
 from test_rolling_upgrade import RELEASES
 
 from dynamo_bench.cli import main

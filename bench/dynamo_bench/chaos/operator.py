@@ -4,10 +4,13 @@ import asyncio
 import json
 import sys
 from collections.abc import Callable, Collection
-from contextlib import suppress
-from pathlib import Path
+from signal import SIGKILL
 from typing import Any
 
+from dynamo.process.child import python_command
+from dynamo_bench.harness.forks import ForkedProcess, import_in_background
+
+PROGRAM = "dynamo_client.cli"
 COMMAND_TIMEOUT_S = 120.0
 """Includes the time to move data."""
 TIMEOUT_MS = 5000
@@ -24,6 +27,7 @@ class Operator:
     ) -> None:
         """`seeds` returns the current members. `timeout_s` applies to each command."""
         self._seeds, self._timeout_s = seeds, timeout_s
+        import_in_background(PROGRAM)
 
     async def member(self, *arguments: str) -> dict[str, Any]:
         """Run `dynamo --json member ...` and return its output. Raises CommandFailed."""
@@ -35,29 +39,25 @@ class Operator:
         Raises CommandFailed unless it exits with one of `statuses`.
         """
         options = ("--seeds", ",".join(self._seeds()), "--json", "--timeout-ms", str(TIMEOUT_MS))
-        process = await asyncio.create_subprocess_exec(
-            str(Path(sys.executable).with_name("dynamo")),
-            *options,
-            *arguments,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-            start_new_session=True,
+        stdout: list[str] = []
+        stderr: list[str] = []
+        process = ForkedProcess(
+            python_command(PROGRAM, *options, *arguments),
+            on_stdout=stdout.append,
+            on_stderr=stderr.append,
+            line_bytes=sys.maxsize,
         )
         command = f"dynamo {' '.join(arguments)}"
         try:
             async with asyncio.timeout(self._timeout_s):
-                stdout, stderr = await process.communicate()
+                status = await process.wait()
         except TimeoutError:
             raise CommandFailed(f"{command}: timed out after {self._timeout_s:g} s") from None
         finally:
-            with suppress(ProcessLookupError):
-                process.kill()
+            process.signal(SIGKILL)
             await process.wait()
-        if process.returncode not in statuses or not stdout:
-            message = " ".join((stderr or stdout).decode(errors="replace").split())
-            raise CommandFailed(
-                f"{command}: exit status {process.returncode}, {message[:ERROR_CHARS_MAX]}"
-            )
-        answer: dict[str, Any] = json.loads(stdout)
+        if status not in statuses or not stdout:
+            message = " ".join(" ".join(stderr or stdout).split())
+            raise CommandFailed(f"{command}: exit status {status}, {message[:ERROR_CHARS_MAX]}")
+        answer: dict[str, Any] = json.loads("\n".join(stdout))
         return answer

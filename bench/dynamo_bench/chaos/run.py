@@ -29,7 +29,7 @@ from dynamo_bench.harness.network.addresses import LISTEN_OFFSET, PROXY_OFFSET, 
 from dynamo_bench.harness.network.conditions import NetworkConditions
 from dynamo_bench.harness.network.namespaces import PROXY_ONLY_FAULTS, Namespaces
 from dynamo_bench.harness.network.proxy import Proxy
-from dynamo_bench.harness.nodes import GRPC, METRICS, SLOPPY, TABLES, N, NodeGroup
+from dynamo_bench.harness.nodes import FORK, GRPC, METRICS, SLOPPY, TABLES, N, NodeGroup
 from dynamo_bench.harness.security import ClusterSecrets, client_environment
 
 LOAD = "dynamo_bench.chaos.load.process"
@@ -71,7 +71,14 @@ class ChaosRun:
         if any(fault.kind == NEIGHBOUR for fault in plan.schedule.faults):
             tables[neighbour.LWW] = neighbour.TABLES[neighbour.LWW]
         self._nodes = NodeGroup(
-            directory, addresses, self._limits(), plan.durability, joining, tables, secrets=secrets
+            directory,
+            addresses,
+            self._limits(),
+            plan.durability,
+            joining,
+            tables,
+            secrets=secrets,
+            program=FORK,
         )
         self._injected: list[tuple[InjectedFault, float | None]] = []
         self._skipped: list[str] = []

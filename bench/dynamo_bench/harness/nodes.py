@@ -19,8 +19,9 @@ from secrets import token_hex
 from typing import Any
 
 from dynamo.config import Durability
-from dynamo.process.child import ChildProcess
+from dynamo.process.child import ChildProcess, python_command
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.forks import ForkedProcess
 from dynamo_bench.harness.http import fetch_page, parse_values
 from dynamo_bench.harness.images import take_image
 from dynamo_bench.harness.logs import append_line
@@ -42,6 +43,10 @@ HEALTHY_PROBES = 4
 """Consecutive ones after a revert, because a peer may report the rollback only after the first."""
 HAS_LEFT = 3
 """Exit status of a node that has left the cluster."""
+NEW_INTERPRETER = (str(Path(sys.executable).with_name("dynamo-node")),)
+"""The program of benchmarks, whose start time and memory must be those of a deployed node."""
+FORK = python_command("dynamo_node")
+"""The program of drills. It starts as a fork, unless it needs a wrapper or a namespace."""
 
 
 class NodeGroup:
@@ -59,6 +64,7 @@ class NodeGroup:
         secrets: ClusterSecrets | None = None,
         node_settings: Mapping[str, Mapping[str, Any]] | None = None,
         sections: Mapping[str, Any] | None = None,
+        program: Sequence[str] = NEW_INTERPRETER,
     ) -> None:
         """`limits` and `node_settings` are per node; `joining` names nodes that start later.
 
@@ -91,6 +97,8 @@ class NodeGroup:
             nodes = {**initial, name: configs[name]}
             own = write_config(directory / f"cluster-{name}.yml", {**shared, "nodes": nodes})
             self.by_name[name] = Daemon(name, own, addresses[name], lambda: self.seeds, tls)
+        for node in self.by_name.values():
+            node.program = program
         self.left: list[int] = []
         """Exit statuses of former members."""
 
@@ -166,7 +174,7 @@ class Daemon:
         """`seeds` returns the current members for a joining node; None for an initial member."""
         self.name, self.directory, self._seeds = name, config.with_name(name), seeds
         self._config, self._site, self._tls = config, site, tls
-        self.program: Sequence[str] = (str(Path(sys.executable).with_name("dynamo-node")),)
+        self.program: Sequence[str] = NEW_INTERPRETER
         self.wrapper: Sequence[str] = ()
         """A command that executes `program` in its own place."""
         self.options: Sequence[str] = ()
@@ -198,7 +206,7 @@ class Daemon:
         self._lifeline.setblocking(False)
         with child_end:
             fd = child_end.fileno()
-            self._process = ChildProcess(
+            self._process = ForkedProcess(
                 self._command(fd, bootstrap), on_stderr=self._append_to_log, pass_fds=(fd,)
             )
         with suppress(TimeoutError, ConnectionError):

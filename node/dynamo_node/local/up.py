@@ -12,6 +12,7 @@ from dynamo.process.child import python_command
 from dynamo.process.programs import SocketProgram
 from dynamo.process.restarts import RestartPolicy
 from dynamo.process.signals import StopSignalHandler
+from dynamo.process.spares import NODE_MODULES, fork_spares
 from dynamo.process.streams import protect_standard_streams
 from dynamo.process.supervisor import Supervisor
 from dynamo_node.local import dynamodb
@@ -47,7 +48,8 @@ def up(options: UpOptions) -> int:
         requested, overrides = fit_to_directory(requested, file, options.data, grows=options.grow)
     resolved = _resolve_workers(requested)
     directory = ClusterDirectory(options.data)
-    with directory.lock():
+    nodes = {node.name: () for node in requested.nodes}
+    with fork_spares(nodes, NODE_MODULES), directory.lock():
         require_free(resolved.nodes)
         if options.dynamodb_port is not None:
             dynamodb.check_port(options.dynamodb_port, resolved)

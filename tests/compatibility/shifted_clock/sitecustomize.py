@@ -12,8 +12,13 @@ import datetime
 import os
 import time
 
-OFFSET_NS = int(os.environ["CLOCK_OFFSET_S"]) * 10**9
-system_time_ns = time.time_ns
+UPTIME = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+system_time_ns, read_clock = time.time_ns, time.clock_gettime
+
+
+def read_setting(name: str) -> int:
+    """Read it each time, because a fork gets its environment after this module has run."""
+    return int(os.environ.get(name, "0"))
 
 
 class ShiftedDatetime(datetime.datetime):
@@ -24,10 +29,8 @@ class ShiftedDatetime(datetime.datetime):
         return cls.fromtimestamp(time.time(), tz)
 
 
-time.time_ns = lambda: system_time_ns() + OFFSET_NS
+time.time_ns = lambda: system_time_ns() + read_setting("CLOCK_OFFSET_S") * 10**9
+time.clock_gettime = lambda clock: read_clock(clock) + read_setting("SLEPT_S") * (clock == UPTIME)
 if os.environ.get("SHIFT_EVERY_CLOCK"):
     time.time = lambda: time.time_ns() / 10**9
     datetime.datetime = ShiftedDatetime
-if SLEPT_S := int(os.environ.get("SLEPT_S", "0")):
-    UPTIME, read_clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC), time.clock_gettime
-    time.clock_gettime = lambda clock: read_clock(clock) + (SLEPT_S if clock == UPTIME else 0)

@@ -3,6 +3,7 @@
 n1 remembers n2 and n3, which are gone; the current members are n1, n4 and n5.
 """
 
+import pytest
 from membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster, address_of
 
 from dynamo.model.types import NodeId
@@ -40,6 +41,7 @@ def start_cluster() -> MembershipCluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_node_finds_the_cluster_after_a_lost_disk() -> None:
     cluster = start_cluster()
     replace_member(cluster, N1, N2, N4)
@@ -48,6 +50,7 @@ def test_node_finds_the_cluster_after_a_lost_disk() -> None:
     assert_n1_recovers(cluster)
 
 
+@pytest.mark.slow
 def test_node_finds_the_cluster_after_a_long_outage() -> None:
     cluster = start_cluster()
     cluster.stop(N1)

@@ -43,6 +43,7 @@ def converge(cluster: DiskCluster, keys: list[bytes] = KEYS) -> None:
         assert all(first.history == other.history for other in others), key
 
 
+@pytest.mark.slow
 def test_restarted_node_receives_missed_writes() -> None:
     cluster = DiskCluster()
     contexts = [done(cluster.put("n1", key, b"old")) for key in KEYS[:20]]
@@ -89,6 +90,7 @@ def test_the_latest_write_wins_everywhere(table: int) -> None:
             assert [value.payload for value in record.values] == [b"later"]
 
 
+@pytest.mark.slow
 def test_missed_delete_is_not_resurrected() -> None:
     cluster = DiskCluster()
     contexts = [done(cluster.put("n1", key, b"old")) for key in KEYS[:10]]

@@ -98,6 +98,7 @@ def damage(cluster: DiskCluster, keys: list[bytes]) -> None:
 KEYS = [b"key-%d" % number for number in range(40)]
 
 
+@pytest.mark.slow
 def test_background_sweep_repairs_unread_corruption() -> None:
     cluster = checkpointed(KEYS)
     damage(cluster, KEYS[:5])
@@ -110,6 +111,7 @@ def test_background_sweep_repairs_unread_corruption() -> None:
     cluster.kernel("n2").validate_store()
 
 
+@pytest.mark.slow
 def test_concurrent_corruption_repairs_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sweep, "DAMAGED_AT_ONCE_MAX", 3)
     cluster = checkpointed(KEYS)

@@ -3,6 +3,7 @@
 A hint could be missed if it moved after its owner began the snapshot but before its holder did.
 """
 
+import pytest
 from disk_cluster import CLIENT, DiskCluster, done
 
 from dynamo.messages.snapshot import (
@@ -75,6 +76,7 @@ def test_snapshot_includes_a_hint_in_transit() -> None:
     )
 
 
+@pytest.mark.slow
 def test_handoff_resumes_once_all_nodes_have_begun() -> None:
     cluster, owners, fallbacks = cluster_with_pending_hints()
     for node in (*owners, *fallbacks):

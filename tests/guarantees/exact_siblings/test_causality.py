@@ -110,6 +110,7 @@ def test_each_blind_write_adds_one_sibling() -> None:
     assert cluster.values("n1", KEY, r=3) == [b"merged"]
 
 
+@pytest.mark.slow
 def test_writers_that_never_read_keep_one_sibling_each() -> None:
     """Each writer replaces its own previous value, through changing coordinators."""
     cluster = DiskCluster()
@@ -122,6 +123,7 @@ def test_writers_that_never_read_keep_one_sibling_each() -> None:
     assert cluster.values("n1", KEY, r=3) == [b"a99", b"b99", b"c99"]
 
 
+@pytest.mark.slow
 def test_read_modify_write_leaves_one_sibling_per_writer() -> None:
     """All writers use the same context; none may revive values from an earlier round."""
     cluster = DiskCluster()

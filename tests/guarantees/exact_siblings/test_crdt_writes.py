@@ -131,6 +131,7 @@ def test_node_starts_a_new_share_after_losing_an_increment() -> None:
     assert read_counter(cluster) == 9
 
 
+@pytest.mark.slow
 def test_many_crashes_leave_a_few_shares() -> None:
     """Each crash leaves a share that cannot be merged until its history gap closes."""
     cluster = start_cluster()
@@ -155,6 +156,7 @@ def test_add_wins_over_a_concurrent_removal() -> None:
     assert read_as_python(entries, (), bytes) == {"tags": {b"red"}}
 
 
+@pytest.mark.slow
 def test_removed_elements_leave_nothing() -> None:
     cluster = start_cluster()
     empty = 0

@@ -144,6 +144,7 @@ def test_a_stale_node_does_not_revive_a_keyed_put(cluster: DiskCluster, table: T
     assert cluster.values("n3", b"k", 3, table=table) == [b"new"]
 
 
+@pytest.mark.slow
 def test_a_key_is_remembered_for_the_documented_window(cluster: DiskCluster) -> None:
     context = None
     for number in range(RETRIED_MAX):

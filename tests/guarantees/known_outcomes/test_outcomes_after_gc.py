@@ -86,6 +86,7 @@ def _wipe_all_disks(world: CollectedDeletes) -> NodeId:
     return N3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copied", [_replace_founders, _wipe_all_disks])
 def test_copied_partition_keeps_its_low_watermark(
     copied: Callable[[CollectedDeletes], NodeId], monkeypatch: pytest.MonkeyPatch
@@ -102,6 +103,7 @@ def test_copied_partition_keeps_its_low_watermark(
     assert world.resolves_new_operations(by)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copied", [_replace_founders, _wipe_all_disks])
 def test_mutation_that_drops_the_watermark_is_detected(
     copied: Callable[[CollectedDeletes], NodeId],
@@ -111,6 +113,7 @@ def test_mutation_that_drops_the_watermark_is_detected(
         assert world.misreported(copied(world))
 
 
+@pytest.mark.slow
 def test_owners_added_by_a_larger_n_respect_the_watermark() -> None:
     world = CollectedDeletes(5, 32)
     assert world.cluster.admin(N1, "alter table", "cart", {"n": 5, "r": 3, "w": 3}) is not None

@@ -84,6 +84,7 @@ def test_expiry_seen_on_one_node_holds_on_all() -> None:
     assert result_of(put(ledger, "n2", b"bob", 1)) == (Verdict.CONFLICT, 0, None)
 
 
+@pytest.mark.slow
 def test_known_fast_clock_expires_nothing_early() -> None:
     ledger = Ledger()
     ledger.machines[NodeId("n3")].clock_ahead_ms = 10 * TTL_MS

@@ -84,6 +84,7 @@ async def consent(table: SimulatedTable, keys: list[str], name: str) -> None:
     assert (await force(table.client.db, nodes, yes=True)).status == 0
 
 
+@pytest.mark.rotating(2)
 @shapes
 @pytest.mark.parametrize(
     "seed", [*range(2), *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 12))]
@@ -98,6 +99,7 @@ def test_plain_tables_serve_without_a_command(shape: dict[str, int], seed: int) 
     run_on_table(kind, scenario, seed=seed, sloppy=seed % 4 == 2, **SHORT_DAYS, **shape)
 
 
+@pytest.mark.rotating
 @shapes
 def test_only_strong_tables_wait_for_consent(shape: dict[str, int]) -> None:
     async def scenario(table: SimulatedTable) -> None:
@@ -119,6 +121,7 @@ def test_only_strong_tables_wait_for_consent(shape: dict[str, int]) -> None:
     run_on_table(Sibling, scenario, **SHORT_DAYS, **shape)
 
 
+@pytest.mark.rotating
 @shapes
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(1, 6))]
@@ -133,6 +136,7 @@ def test_collected_strong_items_stay_deleted(shape: dict[str, int], seed: int) -
     run_on_table(Strong, scenario, seed=seed, **SHORT_DAYS, **shape)
 
 
+@pytest.mark.rotating
 @shapes
 @pytest.mark.parametrize(
     "seed", [*range(2), *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 8))]
@@ -160,6 +164,7 @@ def test_plain_tables_serve_beside_one_empty_volume(shape: dict[str, int], seed:
     run_on_table(kind, scenario, seed=seed, **SHORT_DAYS, **shape)
 
 
+@pytest.mark.rotating
 @shapes
 def test_errors_name_the_command_while_a_member_is_down(shape: dict[str, int]) -> None:
     async def scenario(table: SimulatedTable) -> None:

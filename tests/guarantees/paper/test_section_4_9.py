@@ -7,6 +7,7 @@ N-W+1 former owners.
 
 from collections import Counter
 
+import pytest
 from membership_cluster import KEYS, N1, N2, N4, MembershipCluster, populated_cluster
 
 from dynamo.messages.events import Event, Received
@@ -40,6 +41,7 @@ def join_fourth_node() -> tuple[MembershipCluster, list[set[NodeId]]]:
     return cluster, before
 
 
+@pytest.mark.slow
 def test_4_9_join_moves_partitions_only_to_the_new_node() -> None:
     cluster, before = join_fourth_node()
     gained = 0
@@ -49,12 +51,14 @@ def test_4_9_join_moves_partitions_only_to_the_new_node() -> None:
     assert gained == N * cluster.partitions // 4
 
 
+@pytest.mark.slow
 def test_4_9_the_load_is_spread_evenly_again() -> None:
     cluster, _ = join_fourth_node()
     shares = Counter(node for nodes in owners(cluster) for node in nodes)
     assert max(shares.values()) - min(shares.values()) <= 1
 
 
+@pytest.mark.slow
 def test_4_9_former_owner_hands_off_and_deletes_its_copy() -> None:
     cluster, _ = join_fourth_node()
     now = owners(cluster)
@@ -62,6 +66,7 @@ def test_4_9_former_owner_hands_off_and_deletes_its_copy() -> None:
         assert holders(cluster, key) == now[cluster.place(key)[0]]
 
 
+@pytest.mark.slow
 def test_4_9_no_source_sends_a_partition_twice() -> None:
     cluster = populated_cluster()
     scans: Counter[tuple[NodeId, PartitionId, bytes]] = Counter()
@@ -82,6 +87,7 @@ def test_4_9_no_source_sends_a_partition_twice() -> None:
     assert len(scans) == gained * (N - W + 1)
 
 
+@pytest.mark.slow
 def test_4_9_leaving_node_returns_its_partitions() -> None:
     cluster, before = join_fourth_node()
     cluster.admin(N2, "leave", N4)

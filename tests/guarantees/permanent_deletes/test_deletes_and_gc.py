@@ -88,6 +88,7 @@ def deliver(cluster: DiskCluster, to: str, key: bytes, record: Record) -> None:
     cluster.settle()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [CART, SESSION])
 def test_tombstone_is_collected_after_its_minimum_age(table: TableId) -> None:
     cluster = new_cluster()
@@ -119,6 +120,7 @@ def test_long_outage_does_not_resurrect_values() -> None:
     assert all(removed(cluster, key) for key in KEYS)
 
 
+@pytest.mark.slow
 def test_late_write_is_dropped_after_gc() -> None:
     cluster = new_cluster()
     before = write_and_delete(cluster, KEYS[:3])
@@ -129,6 +131,7 @@ def test_late_write_is_dropped_after_gc() -> None:
     assert all(removed(cluster, key) for key in KEYS[:3])
 
 
+@pytest.mark.slow
 def test_late_write_is_dropped_after_the_key_is_recreated() -> None:
     """The new record's history does not cover the late write."""
     cluster = new_cluster()
@@ -141,6 +144,7 @@ def test_late_write_is_dropped_after_the_key_is_recreated() -> None:
     assert [len(cluster.record(at, KEYS[0]).values) for at in NODES] == [1, 1, 1]
 
 
+@pytest.mark.slow
 def test_stale_sibling_is_stripped_from_a_new_record() -> None:
     cluster = new_cluster()
     (before,) = write_and_delete(cluster, KEYS[:1])
@@ -161,6 +165,7 @@ def test_stale_sibling_is_stripped_from_a_new_record() -> None:
     assert [cluster.values(at, KEYS[0], 1) for at in NODES] == [[b"new"]] * 3
 
 
+@pytest.mark.slow
 def test_outcome_is_unknown_and_retries_fail_after_gc() -> None:
     cluster = new_cluster()
     operation = cluster.operation()
@@ -178,6 +183,7 @@ def test_outcome_is_unknown_and_retries_fail_after_gc() -> None:
     assert cluster.values("n3", KEYS[0]) == [b"new"]
 
 
+@pytest.mark.slow
 def test_rebuilt_node_takes_part_in_gc() -> None:
     """Tombstones copied during the rebuild are collected too."""
     cluster = new_cluster()
@@ -190,6 +196,7 @@ def test_rebuilt_node_takes_part_in_gc() -> None:
     assert all(removed(cluster, key) for key in KEYS)
 
 
+@pytest.mark.slow
 def test_last_copy_of_a_tombstone_is_collected() -> None:
     """The replica copied it just before the others collected it."""
     cluster = new_cluster()
@@ -205,6 +212,7 @@ def test_last_copy_of_a_tombstone_is_collected() -> None:
     assert removed(cluster, KEYS[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("alone", [True, False])
 @pytest.mark.usefixtures("without_renewals")
 def test_two_owners_do_not_exchange_a_tombstone_forever(alone: bool) -> None:
@@ -220,6 +228,7 @@ def test_two_owners_do_not_exchange_a_tombstone_forever(alone: bool) -> None:
     assert removed(cluster, KEYS[0])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_renewals")
 def test_anti_entropy_does_not_recirculate_a_collected_tombstone() -> None:
     """One owner's link to n1 is silent, so it can resend the tombstone before each GC round."""
@@ -251,6 +260,7 @@ def reinsert_tombstone(cluster: DiskCluster, tombstone: Record) -> None:
         assert raw(cluster, at, KEYS[0]) is not None
 
 
+@pytest.mark.slow
 def test_crashed_node_must_sync_before_its_dots_become_stable() -> None:
     """A peer may hold a write that the node lost, and that write is not stale."""
     cluster = new_cluster()
@@ -280,6 +290,7 @@ def cut(cluster: DiskCluster, node: str) -> None:
     cluster.wires = [wire for wire in cluster.wires if node not in wire[:2]]
 
 
+@pytest.mark.slow
 def test_stable_version_vector_survives_a_restart() -> None:
     cluster = new_cluster()
     (before,) = write_and_delete(cluster, KEYS[:1])
@@ -291,6 +302,7 @@ def test_stable_version_vector_survives_a_restart() -> None:
     assert removed(cluster, KEYS[0])
 
 
+@pytest.mark.slow
 def test_gc_messages_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("repair.gc.tombstones", "messages.anti_entropy"):  # the sender and the check
         monkeypatch.setattr(f"dynamo.{module}.CLAIMS_AT_ONCE_MAX", 2)
@@ -300,6 +312,7 @@ def test_gc_messages_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert all(removed(cluster, key) for key in KEYS)
 
 
+@pytest.mark.slow
 def test_corruption_resets_the_stable_version_vector() -> None:
     """Otherwise the repair from another owner would be dropped as stale."""
     cluster = new_cluster()
@@ -333,6 +346,7 @@ def new_unreplicated_cluster(nodes: int) -> DiskCluster:
     return DiskCluster(nodes, replace(config, tables=tables))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("table", [CART, SESSION])
 def test_a_sole_owner_collects_tombstones(nodes: int, table: TableId) -> None:
@@ -348,6 +362,7 @@ def test_a_sole_owner_collects_tombstones(nodes: int, table: TableId) -> None:
     assert cluster.values(owner, KEYS[0], table=table) == [b"new"]
 
 
+@pytest.mark.slow
 def test_a_sole_owner_keeps_a_tombstone_while_a_hint_may_hold_the_value() -> None:
     cluster, key = new_unreplicated_cluster(3), KEYS[0]
     (owner,) = cluster.ring.preference_list(cluster.place(key, SESSION)[0], 1)

@@ -114,6 +114,7 @@ def test_touch_extends_the_whole_document(cluster: DiskCluster) -> None:
     assert cart(cluster) == {}
 
 
+@pytest.mark.slow
 def test_expiry_and_touch_on_opposite_sides_of_a_partition(cluster: DiskCluster) -> None:
     """One side starts a new document. After healing, both merge and share the later expiry."""
     add(cluster, "n1", "apples", 5)
@@ -129,6 +130,7 @@ def test_expiry_and_touch_on_opposite_sides_of_a_partition(cluster: DiskCluster)
     assert all(cart(cluster, node) == {} for node in NODES)
 
 
+@pytest.mark.slow
 def test_removal_applies_on_a_node_that_considers_the_document_expired(
     cluster: DiskCluster,
 ) -> None:

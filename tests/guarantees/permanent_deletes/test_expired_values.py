@@ -56,6 +56,7 @@ def is_gone(cluster: DiskCluster, key: bytes, table: TableId = CART) -> bool:
     return all(e is not None and e.get(cluster.place(key, table)[1]) is None for e in engines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [CART, SESSION])
 def test_value_expires_and_is_eventually_collected(table: TableId) -> None:
     cluster = new_cluster()
@@ -74,6 +75,7 @@ def test_value_expires_and_is_eventually_collected(table: TableId) -> None:
     assert cluster.values("n2", b"bob", table=table) == [b"pears"]
 
 
+@pytest.mark.slow
 def test_put_ttl_overrides_the_table_default() -> None:
     cluster = new_cluster(ttl="30m")
     done(cluster.put("n1", b"usual", b"v"))
@@ -86,6 +88,7 @@ def test_put_ttl_overrides_the_table_default() -> None:
     assert live_keys == [[b"usual", b"long"], [b"long"], [b"long"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crashed", ["", "n3"])
 def test_batch_items_keep_their_own_ttls(crashed: str) -> None:
     """This includes items that fall back to single puts because an owner fails."""
@@ -106,6 +109,7 @@ def test_batch_items_keep_their_own_ttls(crashed: str) -> None:
     assert live_keys == [[b"usual", b"short", b"long"], [b"usual", b"long"], [b"long"]]
 
 
+@pytest.mark.slow
 def test_touch_extends_live_values_only() -> None:
     cluster = new_cluster(ttl="30m")
     done(cluster.put("n1", KEY, b"apples"))
@@ -129,6 +133,7 @@ def test_touch_is_refused_within_the_skew_limit_of_expiry() -> None:
     assert cluster.values("n2", KEY) == [b"apples"]
 
 
+@pytest.mark.slow
 def test_touch_extends_a_value_that_its_coordinator_missed() -> None:
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"old", ttl_ms=TTL_MS))
@@ -149,6 +154,7 @@ def isolate(cluster: DiskCluster, node: str) -> None:
             cluster.hold(other, node)
 
 
+@pytest.mark.slow
 def test_expiry_and_touch_on_opposite_sides_of_a_partition() -> None:
     """The side that missed the touch hides the value but does not delete it."""
     cluster = new_cluster()
@@ -178,6 +184,7 @@ def test_touch_that_syncs_too_late_is_not_acknowledged() -> None:
     assert (answer.code, answer.unknown) == (Code.DEADLINE_EXCEEDED, True)
 
 
+@pytest.mark.slow
 def test_reaper_waits_for_an_unreachable_owner() -> None:
     """That owner might hold a touch that the others missed."""
     cluster = new_cluster()
@@ -190,6 +197,7 @@ def test_reaper_waits_for_an_unreachable_owner() -> None:
     assert is_gone(cluster, KEY)
 
 
+@pytest.mark.slow
 def test_reaper_pauses_while_the_memtable_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     """Deletes need memtable space too, and only a checkpoint frees it."""
     cluster = new_cluster()
@@ -203,6 +211,7 @@ def test_reaper_pauses_while_the_memtable_is_full(monkeypatch: pytest.MonkeyPatc
     assert not cluster.record("n1", KEY).expiries
 
 
+@pytest.mark.slow
 def test_late_copy_does_not_revive_an_expired_value() -> None:
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", ttl_ms=TTL_MS))
@@ -217,6 +226,7 @@ def test_late_copy_does_not_revive_an_expired_value() -> None:
     assert is_gone(cluster, KEY)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("durability", ["memory", "interval"])
 def test_values_and_tombstones_are_removed_without_fsync(durability: str) -> None:
     cluster = new_cluster(durability=durability)
@@ -227,6 +237,7 @@ def test_values_and_tombstones_are_removed_without_fsync(durability: str) -> Non
     assert is_gone(cluster, KEY)
 
 
+@pytest.mark.slow
 def test_fast_clock_deletes_nothing_early() -> None:
     cluster = new_cluster(gossip_ms=10_000)
     done(cluster.put("n2", KEY, b"apples", ttl_ms=TTL_MS))
@@ -236,6 +247,7 @@ def test_fast_clock_deletes_nothing_early() -> None:
     assert cluster.values("n1", KEY) == [b"apples"]
 
 
+@pytest.mark.slow
 def test_only_expired_siblings_are_deleted() -> None:
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"apples", ttl_ms=TTL_MS))

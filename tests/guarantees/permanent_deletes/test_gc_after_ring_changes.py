@@ -80,6 +80,7 @@ class ResizedCluster:
         return {key: found for key in SAMPLE_KEYS if (found := self.cluster.read(by, key))}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_join", [False, True])
 def test_tombstones_are_collected_after_a_ring_change(after_join: bool) -> None:
     world = ResizedCluster(after_join)
@@ -90,6 +91,7 @@ def test_tombstones_are_collected_after_a_ring_change(after_join: bool) -> None:
     assert world.read() == {}
 
 
+@pytest.mark.slow
 def test_unreachable_former_owner_blocks_gc_and_revives_nothing() -> None:
     world = ResizedCluster()
     key = next(key for key in SAMPLE_KEYS if world.non_owner(key) != N2)
@@ -121,6 +123,7 @@ def _do_nothing(*_: Any) -> list[Any]:
     return []
 
 
+@pytest.mark.slow
 def test_record_on_a_former_owner_blocks_gc_of_its_partition(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -141,6 +144,7 @@ def test_record_on_a_former_owner_blocks_gc_of_its_partition(
     assert set(world.remaining_copies()) == {key}
 
 
+@pytest.mark.slow
 def test_undelivered_hint_blocks_gc(monkeypatch: pytest.MonkeyPatch) -> None:
     world, key = ResizedCluster(), SAMPLE_KEYS[0]
     owner, holder = world.owners(key)[1], world.non_owner(key)
@@ -156,6 +160,7 @@ def test_undelivered_hint_blocks_gc(monkeypatch: pytest.MonkeyPatch) -> None:
     assert world.cluster.read(world.owners(key)[0], key) == (b"only here",)
 
 
+@pytest.mark.slow
 def test_hint_held_by_an_owner_blocks_gc(monkeypatch: pytest.MonkeyPatch) -> None:
     """The fallback node became an owner when the hint's writer left."""
     world, key = ResizedCluster(), SAMPLE_KEYS[0]
@@ -176,6 +181,7 @@ def test_hint_held_by_an_owner_blocks_gc(monkeypatch: pytest.MonkeyPatch) -> Non
     assert world.cluster.read(N2, key) == (b"only here",), "the write was dropped as stale"
 
 
+@pytest.mark.slow
 def test_record_handed_to_one_owner_is_not_stale_for_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -198,6 +204,7 @@ def test_record_handed_to_one_owner_is_not_stale_for_the_others(
         assert decode_record(held).values[0].payload == b"only here"
 
 
+@pytest.mark.slow
 def test_dots_of_a_removed_member_do_not_block_gc() -> None:
     world = ResizedCluster()
     for key in SAMPLE_KEYS:
@@ -212,6 +219,7 @@ def test_dots_of_a_removed_member_do_not_block_gc() -> None:
     assert world.remaining_copies() == {}
 
 
+@pytest.mark.slow
 def test_rejoined_node_writes_as_a_new_actor() -> None:
     """All dots of its previous incarnation count as stable, so reusing it would lose writes."""
     world = ResizedCluster()
@@ -233,6 +241,7 @@ def test_rejoined_node_writes_as_a_new_actor() -> None:
         assert cluster.read(N2 if N2 in world.owners(key) else N3, key) == (b"new",)
 
 
+@pytest.mark.slow
 def test_gc_safety_check_requires_the_same_epoch() -> None:
     world = ResizedCluster()
     key = SAMPLE_KEYS[0]
@@ -253,6 +262,7 @@ def _call_peer(world: ResizedCluster, at: NodeId, source: NodeId, message: Any) 
     return effect.message  # type: ignore[union-attr]
 
 
+@pytest.mark.slow
 def test_rebuild_skips_tables_that_the_node_does_not_own() -> None:
     """Such copies would miss deletes and revive values when a larger N made the node an owner."""
     cluster = MembershipCluster(sloppy=False, exchange_interval_ms=200, tombstone_age_ms=300)

@@ -70,6 +70,7 @@ class Cluster(MembershipCluster):
         return [getattr(core.kernel.state.metrics, name) for core in self.cores.values()]
 
 
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize("write", [{}, {"ttl_ms": 0, "value": None}], ids=["TTL", "delete"])
 @pytest.mark.parametrize("rule", RULES)
 def test_the_stores_level_off_under_more_writes_than_the_idle_pace(rule, write, monkeypatch):

@@ -4,6 +4,7 @@ Restored records carry dots of the old cluster's actors. If those dots became st
 owners agreed, records restored later would be dropped as stale.
 """
 
+import pytest
 from disk_cluster import CART, CLIENT, DiskCluster, done
 from test_deletes_and_gc import DAY_MS, HOUR_MS, KEYS, NODES, long_slices, new_cluster, raw, removed
 
@@ -39,6 +40,7 @@ def send_to_all(cluster: DiskCluster, message: BeginRestore | PutRestored | EndR
         assert isinstance(cluster.answers[message.id], Restored), cluster.answers
 
 
+@pytest.mark.slow
 def test_a_restore_that_takes_days_loses_nothing() -> None:
     old = new_cluster()
     for key in KEYS:

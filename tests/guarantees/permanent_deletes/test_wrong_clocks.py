@@ -112,6 +112,7 @@ def test_two_clocks_that_disagree_from_the_start_expire_nothing_early(error_ms: 
     assert [cluster.values("n1", key, table=SESSION) for key in (KEY, b"older")] == [[b"v"]] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error_ms", ERRORS_MS)
 def test_an_upgraded_node_takes_the_time_of_older_ones_when_it_links(
     monkeypatch: pytest.MonkeyPatch, error_ms: int

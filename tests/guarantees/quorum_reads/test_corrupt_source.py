@@ -54,6 +54,7 @@ def join_without_the_intact_copy(*change: str) -> MembershipCluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_a_transfer_waits_for_the_only_intact_copy() -> None:
     cluster = join_without_the_intact_copy("join")
     assert cluster.cores[N4].topology.is_joint
@@ -66,6 +67,7 @@ def test_a_transfer_waits_for_the_only_intact_copy() -> None:
         assert cluster.read(N4, key) == (b"acknowledged",)
 
 
+@pytest.mark.slow
 def test_an_operator_can_give_up_the_unreachable_source() -> None:
     cluster = join_without_the_intact_copy("replace", N2)
     assert cluster.cores[N4].topology.is_joint
@@ -75,6 +77,7 @@ def test_an_operator_can_give_up_the_unreachable_source() -> None:
     assert not any(core.kernel.missing() for core in cluster.cores.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_release", [False, True])
 def test_a_rebuild_ends_when_every_source_was_read(first_release: bool) -> None:
     """The repair on n1 needs n3, and n3's rebuild needs n1: neither may wait for the other."""

@@ -1,5 +1,6 @@
 """P3 and P5 for nodes that skip the epoch in which N was raised."""
 
+import pytest
 from membership_cluster import KEYS, N1, N4, N5, MembershipCluster
 
 WIDER = ("alter table", "cart", {"n": 5, "r": 4, "w": 2})
@@ -12,6 +13,7 @@ def start_cluster() -> MembershipCluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_nodes_that_skipped_an_epoch_do_not_deadlock() -> None:
     """They must not try to rebuild their added partitions from each other."""
     cluster = start_cluster()
@@ -31,6 +33,7 @@ def test_nodes_that_skipped_an_epoch_do_not_deadlock() -> None:
     assert all(cluster.read(N5, key) == (b"old",) for key in KEYS)
 
 
+@pytest.mark.slow
 def test_wiped_node_rebuilds_partitions_added_by_a_larger_n() -> None:
     """It starts with the N in cluster.yml, but the enlarged transition quorums have ended."""
     cluster = start_cluster()

@@ -39,6 +39,7 @@ def is_unsure(answer: Any) -> bool:
     return answer.kind == FAILED and any(cause == UNSURE for _, cause in answer.causes)
 
 
+@pytest.mark.slow
 def test_strict_write_does_not_count_the_wiped_node() -> None:
     cluster = split_across_epochs()
     for key in KEYS:
@@ -79,6 +80,7 @@ def test_write_received_before_learning_the_ring_does_not_count_later() -> None:
     assert cluster.answers[put.id].kind == FAILED
 
 
+@pytest.mark.slow
 def test_half_of_the_voters_confirm_the_ring() -> None:
     cluster = split_across_epochs()
     assert not cluster.cores[N3].reconfiguration.is_epoch_confirmed

@@ -4,6 +4,7 @@ import pytest
 from quiet_run import QuietRun
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("position", [0, -1], ids=["dialer", "acceptor"])
 def test_a_restored_image_takes_a_new_incarnation(position: int) -> None:
     run = QuietRun(1)

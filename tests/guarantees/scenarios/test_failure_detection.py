@@ -5,6 +5,8 @@ Each line is a simulated time in ms and a fault or a change in one node's view.
 
 from textwrap import dedent
 
+import pytest
+
 from dynamo.model.types import NodeId
 from dynamo.testing.cluster.swim import SwimCluster
 
@@ -164,6 +166,7 @@ def test_flapping_node_waits_longer_each_time() -> None:
     )
 
 
+@pytest.mark.slow
 def test_resumed_node_does_not_suspect_its_peers() -> None:
     cluster = start_cluster()
     cluster.pause("n1")

@@ -1,5 +1,6 @@
 """Races between hinted handoff, new writes and crashes."""
 
+import pytest
 from disk_cluster import DiskCluster, done
 
 from dynamo.messages.kv import PutResponse
@@ -80,6 +81,7 @@ def test_hint_never_holds_a_dot_that_its_coordinator_lost() -> None:
     assert cluster.values(b, KEY, r=3) == [b"kept"]
 
 
+@pytest.mark.slow
 def test_hint_survives_the_loss_of_the_coordinators_disk() -> None:
     cluster = DiskCluster(5)
     a, b, c, *_ = preference_order(cluster)

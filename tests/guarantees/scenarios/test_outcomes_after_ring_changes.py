@@ -4,6 +4,7 @@ Otherwise a former owner could hand off a partial write after its fence was evic
 would return a value that was reported as not applied.
 """
 
+import pytest
 from membership_cluster import MembershipCluster, populated_cluster
 from records import record
 
@@ -67,6 +68,7 @@ class MovedItem:
         return state
 
 
+@pytest.mark.slow
 def test_write_held_by_no_member_is_not_applied() -> None:
     assert MovedItem().outcome() == NOT_APPLIED
 
@@ -79,6 +81,7 @@ def test_write_on_a_former_owner_is_found_and_replicated() -> None:
         assert world.cluster.stores[owner].get(world.item) == PARTIAL
 
 
+@pytest.mark.slow
 def test_outcome_is_unknown_while_a_former_owner_is_down() -> None:
     world = MovedItem()
     world.store_partial_write(N1)
@@ -96,6 +99,7 @@ def test_hint_on_another_owner_is_found() -> None:
     assert world.outcome() == APPLIED
 
 
+@pytest.mark.slow
 def test_hint_on_the_coordinator_is_found() -> None:
     world = MovedItem()
     coordinator, target, _ = world.owners
@@ -103,6 +107,7 @@ def test_hint_on_the_coordinator_is_found() -> None:
     assert world.outcome() == APPLIED
 
 
+@pytest.mark.slow
 def test_hint_in_transit_is_found_in_the_second_round() -> None:
     world = MovedItem()
     cluster, hint = world.cluster, HintPut(HINT_PUT, 9, world.item, PARTIAL, b"", world.owners[1])
@@ -155,6 +160,7 @@ def owners_of(cluster: MembershipCluster, key: bytes) -> tuple[NodeId, ...]:
     return cluster.cores[N2].topology.ring.preference_list(cluster.place(key)[0], 3)
 
 
+@pytest.mark.slow
 def test_rejoining_node_does_not_revive_a_fenced_write() -> None:
     """n1 is removed while it is down and holds the only copy."""
     world = MovedItem()
@@ -195,6 +201,7 @@ def test_node_that_started_as_a_member_rejoins_with_an_empty_store() -> None:
     assert cluster.stores[N4].get(cluster.place(b"item")[1]) is None
 
 
+@pytest.mark.slow
 def test_removed_member_cannot_write() -> None:
     """Its links briefly outlive its membership."""
     world = MovedItem()

@@ -4,6 +4,7 @@ With plain version vectors, alternating puts accumulate each other's old values.
 exactly what its context covers, leaving at most one sibling per writer.
 """
 
+import pytest
 from disk_cluster import DiskCluster, done
 
 from dynamo.records.codec import decode_record
@@ -39,6 +40,7 @@ def test_alternating_writers_with_stale_read_contexts() -> None:
             assert len(cluster.values("n3", KEY)) <= 4, "two writers, each with one value unseen"
 
 
+@pytest.mark.slow
 def test_many_writers_under_faults_leave_one_sibling_each() -> None:
     """Beyond one sibling per client, only writes with an unknown outcome may remain."""
     config = ScenarioConfig(operations=600, clients=10, keys=4, mix=PUTS_ONLY)

@@ -1,5 +1,6 @@
 """P2: non-owner coordination (decision 022) across membership changes."""
 
+import pytest
 from membership_cluster import CART, N1, N2, N3, N4, WALL_MS, MembershipCluster, populated_cluster
 
 from dynamo.errors import Code
@@ -34,6 +35,7 @@ class NonOwnerCluster:
         return kind
 
 
+@pytest.mark.slow
 def test_fallback_turned_owner_does_not_supersede_its_hinted_write() -> None:
     """Its new record does not yet include the write that it stored as a hint."""
     world = NonOwnerCluster()
@@ -78,6 +80,7 @@ def test_non_member_stores_no_hints() -> None:
     assert (Code(response.code), response.unknown) == (Code.NOT_SERVING, False)
 
 
+@pytest.mark.slow
 def test_dropping_records_fences_earlier_operations() -> None:
     cluster = populated_cluster()
     cluster.pass_ms(100)

@@ -1,5 +1,6 @@
 """P2: a leaving member delivers its hints before it is removed."""
 
+import pytest
 from membership_cluster import MembershipCluster, address_of
 
 from dynamo.membership.reconfiguration.change import LEAVER_TIMEOUT_MS
@@ -41,6 +42,7 @@ class HintedCluster:
         return self.cluster.cores[self.owners[0]].topology.epoch
 
 
+@pytest.mark.slow
 def test_leave_waits_for_hint_delivery() -> None:
     world = HintedCluster()
     holder = world.fallbacks[0]
@@ -79,6 +81,7 @@ def test_leave_does_not_wait_for_a_dead_member() -> None:
     assert world.epoch == 3
 
 
+@pytest.mark.slow
 def test_leave_times_out_on_a_node_that_died_with_hints() -> None:
     """Its last report of pending hints must not block the change forever."""
     world = HintedCluster(down=1)  # The proposer of the final epoch has received that report.
@@ -94,6 +97,7 @@ def test_leave_times_out_on_a_node_that_died_with_hints() -> None:
     assert world.cluster.read(world.owners[0], KEY) == (b"one",)
 
 
+@pytest.mark.slow
 def test_leave_does_not_wait_for_hints_to_a_replaced_owner() -> None:
     """The item's new owners receive the hinted write instead."""
     world = HintedCluster()

@@ -78,6 +78,7 @@ def test_write_reaches_failed_owners_after_they_restart(
     assert_owners_store(cluster, KEY, NEW)
 
 
+@pytest.mark.slow
 def test_any_two_of_five_nodes_may_fail() -> None:
     for pair in combinations(range(5), 2):
         cluster = start_cluster()
@@ -106,6 +107,7 @@ def test_strict_table_uses_no_fallback_nodes() -> None:
     assert cluster.sent["HintPut"] == 0
 
 
+@pytest.mark.slow
 def test_strict_request_overrides_a_sloppy_table() -> None:
     cluster = start_cluster()
     owners, _ = roles(cluster)
@@ -140,6 +142,7 @@ def test_strict_write_does_not_fall_back_in_flight() -> None:
     assert cluster.sent["HintPut"] == 0
 
 
+@pytest.mark.slow
 def test_healthy_cluster_creates_no_hints() -> None:
     cluster = start_cluster()
     for number in range(20):
@@ -162,6 +165,7 @@ def test_write_falls_back_when_a_link_breaks_in_flight() -> None:
     assert hints(cluster) == {fallbacks[0]: {owners[1]: 1}}
 
 
+@pytest.mark.slow
 def test_write_falls_back_from_an_unresponsive_owner() -> None:
     """The link stays open. Only the first write waits to detect the failure."""
     cluster = start_cluster()
@@ -182,6 +186,7 @@ def test_write_falls_back_from_an_unresponsive_owner() -> None:
     assert_owners_store(cluster, KEY, NEW, OLD)
 
 
+@pytest.mark.slow
 def test_write_skips_an_unresponsive_fallback() -> None:
     """Two responsive nodes suffice even though no link is closed."""
     cluster = start_cluster()
@@ -346,6 +351,7 @@ def test_hints_survive_a_crash_of_their_holder() -> None:
     assert_owners_store(cluster, KEY, NEW)
 
 
+@pytest.mark.slow
 def test_a_hint_is_kept_until_its_owner_has_it_durably() -> None:
     cluster = start_cluster()
     owners, fallbacks = roles(cluster)
@@ -374,6 +380,7 @@ def test_clients_cannot_send_hints() -> None:
     assert cluster.place(KEY, CART)[1] == hint.key
 
 
+@pytest.mark.slow
 def test_history_gap_stays_open_while_a_hint_falls_in_it() -> None:
     """The coordinator lost a replicated write in a crash; only a hint still has it."""
     cluster = start_cluster()

@@ -57,6 +57,7 @@ class OwnerOutage:
         return [sorted(value.payload or b"" for value in record.values) for record in records]
 
 
+@pytest.mark.slow
 def test_write_succeeds_and_reaches_the_restarted_owners() -> None:
     world = OwnerOutage().crash_owners()
     cluster = world.cluster
@@ -67,6 +68,7 @@ def test_write_succeeds_and_reaches_the_restarted_owners() -> None:
     assert world.owner_values() == [[b"apples"]] * 3
 
 
+@pytest.mark.slow
 def test_fallback_nodes_serve_reads_from_hints() -> None:
     world = OwnerOutage().crash_owners()
     cluster = world.cluster
@@ -88,6 +90,7 @@ def test_read_without_hints_fails_instead_of_returning_not_found() -> None:
     assert Code(answer.code) is Code.QUORUM_NOT_REACHED
 
 
+@pytest.mark.slow
 def test_blind_write_becomes_a_sibling_of_the_owners_value() -> None:
     world = OwnerOutage()
     done(world.cluster.put(world.owners[0], KEY, b"before"))
@@ -97,6 +100,7 @@ def test_blind_write_becomes_a_sibling_of_the_owners_value() -> None:
     assert world.owner_values() == [[b"before", b"meanwhile"]] * 3
 
 
+@pytest.mark.slow
 def test_context_from_before_the_outage_is_honoured() -> None:
     world = OwnerOutage()
     context = done(world.cluster.put(world.owners[0], KEY, b"before"))
@@ -138,6 +142,7 @@ def test_strict_write_requires_owners(table: int) -> None:
     assert (Code(refused.code), refused.unknown) == (Code.NOT_SERVING, False)
 
 
+@pytest.mark.slow
 def test_fallback_does_not_supersede_its_delivered_hint() -> None:
     """The first hint reaches W owners and is deleted before the second write."""
     world = OwnerOutage().crash_owners()
@@ -158,6 +163,7 @@ def test_fallback_does_not_supersede_its_delivered_hint() -> None:
     assert world.owner_values() == [[b"first", b"second"]] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "crash"])
 def test_restarted_fallback_does_not_supersede_its_earlier_write(how: str) -> None:
     world = OwnerOutage().crash_owners()
@@ -196,6 +202,7 @@ def test_hint_is_replicated_only_after_the_local_sync() -> None:
     assert cluster.sent["HintPut"] == 1
 
 
+@pytest.mark.slow
 def test_retry_is_applied_once() -> None:
     world = OwnerOutage()
     cluster = world.cluster
@@ -211,6 +218,7 @@ def test_retry_is_applied_once() -> None:
     assert cluster.values(world.owners[1], KEY) == [b"apples"]
 
 
+@pytest.mark.slow
 def test_fallback_rejects_a_write_reported_as_not_applied() -> None:
     world = OwnerOutage()
     cluster, operation = world.cluster, world.cluster.operation()
@@ -254,6 +262,7 @@ def test_hint_limit_applies_to_the_coordinators_own_hints() -> None:
     assert "hints full" in refused.message
 
 
+@pytest.mark.slow
 def test_outcome_is_known_during_handoff() -> None:
     world = OwnerOutage().crash_owners()
     cluster, operation = world.cluster, world.cluster.operation()
@@ -265,6 +274,7 @@ def test_outcome_is_known_during_handoff() -> None:
     assert world.owner_values() == [[b"apples"]] * 3
 
 
+@pytest.mark.slow
 def test_concurrent_writes_on_fallback_nodes_become_siblings() -> None:
     world = OwnerOutage().crash_owners()
     cluster = world.cluster
@@ -289,6 +299,7 @@ def test_fallback_stores_only_hints() -> None:
     assert [decode_record(hint.record).values[0].payload for hint in hints] == [b"apples"]
 
 
+@pytest.mark.slow
 def test_fallback_does_no_read_repair() -> None:
     """Neither a failed write nor a divergent read may queue a repair."""
     world = OwnerOutage().crash_owners()

@@ -36,6 +36,7 @@ def build_environment(seeds: str) -> dict[str, str]:
     return {**os.environ, "SEEDS": seeds, "PYTHONPATH": os.pathsep.join([*sys.path, str(HERE)])}
 
 
+@pytest.mark.rotating(3)
 @pytest.mark.parametrize(
     ("program", "output"),
     [

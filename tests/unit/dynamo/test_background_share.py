@@ -1,5 +1,6 @@
 """The background throttle inside a node."""
 
+import pytest
 from disk_cluster import DiskCluster
 
 STEP_MS = 100
@@ -25,6 +26,7 @@ def shares(cluster: DiskCluster, at: str = "n1") -> dict[str, float]:
     return found
 
 
+@pytest.mark.slow
 def test_the_share_falls_within_two_seconds_and_returns() -> None:
     cluster = DiskCluster()
     load(cluster, 3000, 0)

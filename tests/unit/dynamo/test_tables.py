@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from membership_cluster import (
     CART,
     CLIENT,
@@ -119,6 +120,7 @@ def test_one_lagging_node_does_not_fail_writes() -> None:
     assert get_from(cluster, N3, NEW, b"k").payloads == (b"v",)
 
 
+@pytest.mark.slow
 def test_drop_deletes_data_also_on_a_node_that_was_down() -> None:
     cluster = populated_cluster()
     assert rows_of(cluster, CART) == 3 * len(KEYS)
@@ -154,6 +156,7 @@ def test_drop_deletes_hints() -> None:
     assert not any(core.kernel.hints.count() for core in cluster.cores.values())
 
 
+@pytest.mark.slow
 def test_stricter_quorums_apply_until_owners_are_in_sync() -> None:
     cluster = MembershipCluster(sloppy=False)
     for key in KEYS:
@@ -186,6 +189,7 @@ def test_blocked_alter_can_be_reverted() -> None:
     cluster.put_ok(N1, KEYS[0], b"v")
 
 
+@pytest.mark.slow
 def test_larger_n_is_replicated_before_it_applies() -> None:
     cluster = MembershipCluster(5, 32, sloppy=False)
     for key in KEYS:
@@ -207,6 +211,7 @@ def test_larger_n_is_replicated_before_it_applies() -> None:
             assert get_from(cluster, node, CART, key, r=1).payloads == (b"old",)
 
 
+@pytest.mark.slow
 def test_smaller_n_removes_extra_replicas() -> None:
     cluster = MembershipCluster(4, sloppy=False)
     for key in KEYS:
@@ -221,6 +226,7 @@ def test_smaller_n_removes_extra_replicas() -> None:
         assert answer.payloads == (b"old",)
 
 
+@pytest.mark.slow
 def test_node_relearns_tables_after_a_disk_loss() -> None:
     cluster = populated_cluster()
     assert run_command(cluster, N1, "create", "orders") == "won"
@@ -236,6 +242,7 @@ def test_node_relearns_tables_after_a_disk_loss() -> None:
     assert not refused
 
 
+@pytest.mark.slow
 def test_changing_n_resets_the_stable_vector() -> None:
     """Otherwise the table's older writes would look stale to its new owners."""
     cluster = MembershipCluster(

@@ -105,6 +105,7 @@ async def find_compiler_errors(methods: dict[str, Any], usual: dict[str, Any]) -
     return found
 
 
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize("subject", SUBJECTS)
 async def test_the_arguments_of_a_table(cluster: LocalCluster, subject: str) -> None:
     async with connect(cluster.seeds) as db:

@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from fake_cluster import FakeNode, fake_cluster, linked, refuse
 
 from dynamo.errors import Code, Failure
@@ -18,6 +19,7 @@ def respond_slowly(node: FakeNode, link: Link, message: Message) -> None:
     asyncio.get_running_loop().call_later(0.15, node.feed, event)
 
 
+@pytest.mark.slow
 async def test_a_full_node_is_skipped_when_its_refusal_expires_mid_batch() -> None:
     async with fake_cluster(3) as cluster, connect(cluster.seeds) as db:
         await linked(db)

@@ -30,6 +30,7 @@ def lines(*items: dict[str, Any]) -> str:
     return "".join(json.dumps(item) + "\n" for item in items)
 
 
+@pytest.mark.slow
 def test_lines_are_written_and_read(dynamo: Dynamo) -> None:
     written = lines({"key": "a", "value": [1]}, {"key": "b", "value": "two"})
     for _ in range(2):  # the second time in place of the first

@@ -48,6 +48,7 @@ def json_output(result: Any) -> Any:
     return json.loads(result.stdout)
 
 
+@pytest.mark.slow
 def test_put_get_delete(dynamo: Dynamo) -> None:
     assert dynamo("put", "cart", "alice", "apples").exit_code == 0
     result = dynamo("get", "cart", "alice")
@@ -61,6 +62,7 @@ def test_put_get_delete(dynamo: Dynamo) -> None:
     assert dynamo("delete", "cart", "alice").exit_code == 3
 
 
+@pytest.mark.slow
 def test_count_add_remove(dynamo: Dynamo) -> None:
     assert dynamo("count", "document", "post").stdout == "applied: 1 now\n"
     assert json_output(dynamo("--json", "count", "document", "post", "-4"))["value"] == -3
@@ -98,6 +100,7 @@ def test_siblings_are_printed_with_the_context_that_merges_them(dynamo: Dynamo) 
     assert dynamo("get", "cart", "bob", "--sort-key", "s").stdout == "both\n"
 
 
+@pytest.mark.slow
 def test_strong_tables_have_versions(dynamo: Dynamo) -> None:
     assert dynamo("get", "ledger", "alice").exit_code == 3
     assert dynamo("put", "ledger", "alice", "100", "--if-version", "0").exit_code == 0
@@ -114,6 +117,7 @@ def test_strong_tables_have_versions(dynamo: Dynamo) -> None:
     assert dynamo("put", "cart", "alice", "5", "--if-version", "0").exit_code == 2
 
 
+@pytest.mark.slow
 def test_increment_prints_the_sum(dynamo: Dynamo) -> None:
     assert dynamo("increment", "ledger", "stock", "--must-exist").exit_code == 3
     assert dynamo("increment", "ledger", "stock", "3", "--ttl", "1h").stdout == "3\n"
@@ -145,6 +149,7 @@ def test_a_lock_on_the_command_line(dynamo: Dynamo) -> None:
     assert dynamo("touch", "cart", "alice", "--ttl", "1m", "--if-version", "1").exit_code == 2
 
 
+@pytest.mark.slow
 def test_values_from_files_and_json(dynamo: Dynamo, tmp_path: Path) -> None:
     (tmp_path / "value").write_bytes(b"\x00\xff")
     dynamo("put", "cart", "raw", "--raw-file", str(tmp_path / "value"))
@@ -156,6 +161,7 @@ def test_values_from_files_and_json(dynamo: Dynamo, tmp_path: Path) -> None:
     assert dynamo("get", "cart", "json").stdout == '{"a": [1, null, "ü"]}\n'
 
 
+@pytest.mark.slow
 def test_a_value_may_come_from_standard_input(dynamo: Dynamo) -> None:
     for words, typed, value in (
         (["-"], "apples\npears\n", "apples\npears\n"),
@@ -349,6 +355,7 @@ def test_unreachable_cluster_exits_1_with_one_message() -> None:
     assert len(result.stderr.splitlines()) == 1
 
 
+@pytest.mark.slow
 def test_query_and_scan(dynamo: Dynamo) -> None:
     days = ["2024-01-15", "2024-02-01", "2024-02-15"]
     for day in days:
@@ -372,6 +379,7 @@ def test_query_and_scan(dynamo: Dynamo) -> None:
     assert (result.exit_code, "cursor" in result.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_touch(dynamo: Dynamo) -> None:
     assert dynamo("put", "cart", "tess", "apples", "--ttl", "30m").exit_code == 0
     result = dynamo("touch", "cart", "tess", "--ttl", "12h")

@@ -56,6 +56,7 @@ def read_table(cluster: ClusterThread, table: str) -> dict[tuple[bytes, bytes], 
         return {(entry.key, entry.sort_key): sorted(entry.values) for entry in entries}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("filled")
 @pytest.mark.parametrize("name", ["cart.jsonl", "cart.parquet"])
 def test_export_and_import_round_trip(
@@ -72,6 +73,7 @@ def test_export_and_import_round_trip(
     assert (again.exit_code, "exists already" in again.stderr) == (2, True)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("filled")
 def test_exported_lines_are_readable(dynamo: Dynamo, tmp_path: Path) -> None:
     dynamo("export", "cart", tmp_path / "cart")
@@ -85,6 +87,7 @@ def test_exported_lines_are_readable(dynamo: Dynamo, tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("filled")
 @pytest.mark.parametrize("left", [0, 1, 120])
 def test_killed_export_resumes(dynamo: Dynamo, tmp_path: Path, left: int) -> None:
@@ -95,6 +98,7 @@ def test_killed_export_resumes(dynamo: Dynamo, tmp_path: Path, left: int) -> Non
     assert (tmp_path / "cut").read_bytes() == b"".join(whole)
 
 
+@pytest.mark.slow
 def test_failed_import_prints_the_skip_count(
     dynamo: Dynamo, cluster: ClusterThread, tmp_path: Path
 ) -> None:
@@ -116,6 +120,7 @@ def test_failed_import_prints_the_skip_count(
     assert (refused.exit_code, "continue with --skip 0" in refused.stderr) == (1, True)
 
 
+@pytest.mark.slow
 def test_dry_run_stop_and_skip_invalid(dynamo: Dynamo, cluster: ClusterThread) -> None:
     dynamo("import", "cart", "-", input="id,n\na,1\nb,1\n")
     before, rows = read_table(cluster, "cart"), "id,n\na,1\nb,2\nc,1\n,1\nd,1\n"
@@ -132,6 +137,7 @@ def test_dry_run_stop_and_skip_invalid(dynamo: Dynamo, cluster: ClusterThread) -
     assert dynamo("import", "cart", "-", "--skip-invalid", input='{"a": 1}').exit_code == 2
 
 
+@pytest.mark.slow
 def test_early_failure_suggests_no_resume(dynamo: Dynamo, tmp_path: Path) -> None:
     (tmp_path / "there").touch()
     for words in (
@@ -161,6 +167,7 @@ def test_oversized_line_is_rejected(
     assert (done.exit_code, "longer than 1,000" in done.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_crdts_export_as_plain_values(
     dynamo: Dynamo, cluster: ClusterThread, tmp_path: Path
 ) -> None:
@@ -188,6 +195,7 @@ def test_failed_export_suggests_resume(
         assert not (tmp_path / name).exists()
 
 
+@pytest.mark.slow
 def test_strong_table_round_trips(cluster: ClusterThread, dynamo: Dynamo, tmp_path: Path) -> None:
     file = tmp_path / "ledger.jsonl"
     with sync.connect(cluster.seeds) as db:

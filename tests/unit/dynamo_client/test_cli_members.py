@@ -27,6 +27,7 @@ def dynamo(cluster: ClusterThread) -> Dynamo:
     return lambda *words: CliRunner().invoke(app, ["--seeds", cluster.seeds, *words])
 
 
+@pytest.mark.slow
 def test_join_plan_shows_gains_and_losses(dynamo: Dynamo) -> None:
     result = dynamo("member", "plan", "join", "n5", "--zone", "b")
     assert result.exit_code == 0
@@ -68,6 +69,7 @@ def test_invalid_change_is_a_usage_error(dynamo: Dynamo) -> None:
         assert reason in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("n2",), ("n2", "--yes"), ("n1", "n2", "n3", "n4", "--yes")])
 def test_force_rejects_serving_members(dynamo: Dynamo, words: tuple[str, ...]) -> None:
     before = json.loads(dynamo("--json", "status").stdout)["ring_epoch"]

@@ -37,6 +37,7 @@ def dynamo(cluster: ClusterThread, *words: object) -> Any:
     return CliRunner().invoke(app, ["--seeds", cluster.seeds, *map(str, words)])
 
 
+@pytest.mark.slow
 def test_snapshot_restores_into_another_cluster(
     old: ClusterThread, new: ClusterThread, tmp_path: Path
 ) -> None:
@@ -55,6 +56,7 @@ def test_snapshot_restores_into_another_cluster(
     assert (refused.exit_code, "already fully restored" in refused.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_restore_passes_on_its_options_or_refuses_them(old: ClusterThread, tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     assert dynamo(old, "put", "cart", "k", "v", "--ttl", "1h").exit_code == 0
@@ -76,6 +78,7 @@ def test_restore_passes_on_its_options_or_refuses_them(old: ClusterThread, tmp_p
         assert (refused.exit_code, wrong in refused.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_restore_interrupted_in_its_last_step_resumes(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -103,6 +106,7 @@ def test_restore_interrupted_in_its_last_step_resumes(
     assert restoring(new) == set()
 
 
+@pytest.mark.slow
 def test_digest_comparison_waits_for_an_unreachable_node(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -146,6 +150,7 @@ def test_completed_snapshot_is_durable(tmp_path: Path, monkeypatch: pytest.Monke
     assert synced[-1] == (tmp_path.name, ["backup"])
 
 
+@pytest.mark.slow
 def test_restore_names_a_table_with_another_rule(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -158,6 +163,7 @@ def test_restore_names_a_table_with_another_rule(
     assert (refused.exit_code, needed in refused.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_a_restore_that_lost_records_stays_closed(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

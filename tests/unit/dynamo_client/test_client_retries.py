@@ -127,6 +127,7 @@ async def test_cluster_overload_is_retried_after_a_backoff(
     assert len(bodies(cluster)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retry_after_ms", [1, 60_000], ids=["budget", "time"])
 async def test_overload_until_the_deadline_is_not_applied(
     db: Database, cluster: FakeCluster, retry_after_ms: int
@@ -140,6 +141,7 @@ async def test_overload_until_the_deadline_is_not_applied(
     assert error.value.failure.retry_after_ms == retry_after_ms
 
 
+@pytest.mark.slow
 async def test_the_retry_budget_ends_retries_under_overload(
     db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -289,6 +291,7 @@ async def test_two_dead_nodes_of_three_leave_r1_and_w1(db: Database, cluster: Fa
     assert (await cart.get("alice", r=1)).values == [1]
 
 
+@pytest.mark.slow
 async def test_a_node_that_returns_is_used_again(db: Database, cluster: FakeCluster) -> None:
     first, *_ = owners_of(cluster, CART, b"alice")
     await first.stop()
@@ -333,6 +336,7 @@ async def test_duplicate_response_frees_one_slot(db: Database, cluster: FakeClus
     assert [peer.in_flight for peer in db._require_router().links.peers.values()] == [0, 0, 0]
 
 
+@pytest.mark.slow
 async def test_timeout_includes_the_last_failure(db: Database, cluster: FakeCluster) -> None:
     """Repeated rejections are followed by an attempt that is still pending."""
     answered: set[str] = set()
@@ -393,6 +397,7 @@ async def test_uncertain_write_rejected_by_non_owners_waits_for_owners(failure: 
         assert retry_flags(cluster) == [False, True, True, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_batch", [False, True])
 async def test_timestamp_rejection_resamples_the_clocks(
     db: Database, cluster: FakeCluster, in_batch: bool

@@ -71,6 +71,7 @@ async def test_future_stamps_stay_with_their_item(fast_clocks: pytest.MonkeyPatc
         assert restamped - other_item > 3_000_000
 
 
+@pytest.mark.slow
 async def test_items_with_a_future_watermark_stay_writable(fast_clocks: pytest.MonkeyPatch) -> None:
     async with fake.fake_cluster(3) as cluster, connect(cluster.seeds) as db:
         session, cart, ledger = db.table("session"), db.table("cart"), db.strong("ledger")

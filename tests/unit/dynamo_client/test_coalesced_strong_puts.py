@@ -131,6 +131,7 @@ async def test_an_unknown_outcome_names_its_own_put(cluster: FakeCluster, db: Da
         assert await db.outcome(error.operation_id) == "applied"
 
 
+@pytest.mark.slow
 async def test_each_put_keeps_its_deadline(cluster: FakeCluster, db: Database) -> None:
     for node in cluster.nodes.values():
         node.rule(STRONG_PUTS, silent)

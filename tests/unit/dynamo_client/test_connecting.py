@@ -108,6 +108,7 @@ async def test_requests_for_unreachable_owners_are_forwarded() -> None:
         assert all(node.requests(PUT) and node.requests(REPLICA_GET) for node in _nodes(cluster))
 
 
+@pytest.mark.slow
 async def test_large_ring_connects_on_demand() -> None:
     async with fake_cluster(17) as cluster, connect(f"127.0.0.1:{cluster['n1'].port}") as db:
         await db.table("cart").put("alice", 1)

@@ -87,6 +87,7 @@ async def test_a_cursor_goes_on_where_a_query_was_left(orders: Table, reverse: b
     assert await days(orders.query("alice", after=left_early.cursor, reverse=reverse)) == seen[1:]
 
 
+@pytest.mark.slow
 async def test_a_scan_has_all_items_of_its_table(orders: Table, db: Database) -> None:
     await db.table("session").put("carol", 1)
     written = {(b"alice", day) for day in DAYS} | {(b"bob", DAYS[0])}

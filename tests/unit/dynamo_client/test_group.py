@@ -71,6 +71,7 @@ async def test_successor_resumes_at_the_committed_cursor(db: Database) -> None:
     assert state.value["members"] == {}
 
 
+@pytest.mark.slow
 async def test_unacknowledged_change_is_redelivered_after_a_crash(db: Database) -> None:
     table, seen = db.table("cart"), Deliveries()
     dead = await consumer(db, processing_ms=0).__aenter__()

@@ -98,6 +98,7 @@ async def test_a_faulty_replica_changes_no_result(
     assert await get_all(db) == [[key] for key in KEYS]
 
 
+@pytest.mark.slow
 async def test_the_gets_of_a_sent_group_are_not_shed_when_it_splits(
     db: Database, cluster: FakeCluster
 ) -> None:

@@ -90,6 +90,7 @@ def interrupt(point, error, call, *arguments):
     return place, None
 
 
+@pytest.mark.rotating(4)
 @pytest.mark.parametrize("stride", [41, pytest.param(3, marks=pytest.mark.long)])
 @pytest.mark.parametrize("kind", [TimeLimit, TimeoutError, LikeBadData])
 @pytest.mark.parametrize("name", CALLS)

@@ -68,6 +68,7 @@ class Request:
         """It holds no peer's slot."""
 
 
+@pytest.mark.slow
 def test_an_overload_keeps_the_goodput_and_rejects_the_excess_at_once() -> None:
     async def scenario() -> list[Result]:
         server = Server()
@@ -87,6 +88,7 @@ def test_an_overload_keeps_the_goodput_and_rejects_the_excess_at_once() -> None:
     )
 
 
+@pytest.mark.slow
 def test_responses_in_bursts_are_not_taken_for_a_higher_capacity() -> None:
     async def scenario() -> list[Result]:
         server = Server(burst_ms=70)
@@ -168,6 +170,7 @@ def test_idle_watches_are_not_taken_for_the_capacity() -> None:
     assert {each.outcome for each in run_virtually(scenario())} == {"ok"}
 
 
+@pytest.mark.slow
 def test_a_write_that_may_have_been_applied_is_not_shed() -> None:
     async def scenario() -> list[object]:
         server = Server()
@@ -177,6 +180,7 @@ def test_a_write_that_may_have_been_applied_is_not_shed() -> None:
     assert all(result is True for result in run_virtually(scenario()))
 
 
+@pytest.mark.slow
 def test_a_caller_that_retries_early_rejections_at_once_cannot_block_the_loop() -> None:
     async def scenario() -> None:
         server = Server()
@@ -199,6 +203,7 @@ def test_a_caller_that_retries_early_rejections_at_once_cannot_block_the_loop() 
     run_virtually(scenario())
 
 
+@pytest.mark.slow
 def test_any_number_of_tasks_in_one_turn_are_rejected_early() -> None:
     async def scenario() -> list[object]:
         server = Server()
@@ -217,6 +222,7 @@ def test_any_number_of_tasks_in_one_turn_are_rejected_early() -> None:
     assert {type(each) for each in run_virtually(scenario())} == {Overloaded}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_succeeded", [True, False])
 def test_a_long_turn_of_the_loop_does_not_end_an_overload(has_succeeded: bool) -> None:
     async def scenario() -> list[Result]:

@@ -61,6 +61,8 @@ async def strong_put(db: Database) -> None:
     assert await db.strong("ledger").batch_put([(key, 1) for key in KEYS]) == [1] * len(KEYS)
 
 
+@pytest.mark.rotating(4)
+@pytest.mark.slow
 @pytest.mark.parametrize("full_nodes", [2, 3])
 @pytest.mark.parametrize("write", [put, batch_put, delete, touch, count, strong_put])
 async def test_writes_wait_for_full_memtables(

@@ -23,6 +23,7 @@ from dynamo.model.keys import partition_of_key
 from dynamo.records.expiry_times import NEVER
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo_client import Database, InvalidRequest, UnknownTable, connect
+from dynamo_client._requests.first_round import NOT_SENT, FirstRound
 from dynamo_client.transfer.expiries import read_strong_expiry
 from dynamo_node import Embedded
 
@@ -152,6 +153,7 @@ async def test_every_path(tmp_path: Path, name: str, situation: Situation, way: 
             assert found == (None if situation is drop_table else keys)
 
 
+@pytest.mark.rotating(6)
 @pytest.mark.slow
 @pytest.mark.parametrize("way", READ_PATHS)
 @pytest.mark.parametrize("name", TABLES)
@@ -182,6 +184,7 @@ async def test_a_blocking_get_does_not_reuse_the_quorum_of_another_table(tmp_pat
         assert await asyncio.to_thread(list, map(get_after_twin, keys)) == keys
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [change_nothing, *REPLICA_CHANGES])
 async def test_an_export_does_not_get_the_expiry_from_before_a_touch(change: Situation) -> None:
     async with stale_cluster("ledger") as cluster, connect(cluster.seeds) as db:
@@ -215,6 +218,7 @@ async def test_an_export_does_not_get_the_expiry_from_before_a_touch(change: Sit
             assert await read_expiries() <= {NEVER, None}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", QUICK_PATHS)
 @pytest.mark.parametrize("change", REPLICA_CHANGES)
 async def test_a_change_suspends_direct_strong_reads(change: Situation, way: str) -> None:
@@ -227,6 +231,7 @@ async def test_a_change_suspends_direct_strong_reads(change: Situation, way: str
         assert not cluster.requests(REGISTER_GETS)
 
 
+@pytest.mark.slow
 async def test_gets_of_moving_partitions_are_not_grouped() -> None:
     async with stale_cluster("cart") as cluster, connect(cluster.seeds) as db:
         await linked(db)
@@ -238,6 +243,7 @@ async def test_gets_of_moving_partitions_are_not_grouped() -> None:
         assert {db.view().rings.is_moving(partition_of_key(key), 3) for key in grouped} == {False}
 
 
+@pytest.mark.rotating(4)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutations", "name", "situation", "way"),
@@ -267,8 +273,15 @@ async def test_gets_of_moving_partitions_are_not_grouped() -> None:
 )
 @patches_core
 async def test_the_table_detects_a_mutation(
-    tmp_path: Path, mutations: list[str], name: str, situation: Situation, way: str
+    tmp_path: Path,
+    mutations: list[str],
+    name: str,
+    situation: Situation,
+    way: str,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    # A first round that is late continues with its owners. Those of a mutated round are no quorum.
+    monkeypatch.setattr(FirstRound, "_continue_read", lambda *_: NOT_SENT)
     with expect_detection(*mutations):
         await test_every_path(tmp_path, name, situation, way)
 

@@ -55,6 +55,7 @@ async def test_a_silent_replica_is_hedged(db: Database, cluster: FakeCluster) ->
     assert in_flight(db) == 0
 
 
+@pytest.mark.slow
 async def test_a_hedge_is_marked_as_counted(db: Database, cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():
         node.rule(REPLICA_GET, silent)

@@ -105,6 +105,7 @@ async def test_an_invalid_quorum_is_the_callers_fault_unless_the_table_changed(
         await db.table("cart").put("alice", 1, w=3)
 
 
+@pytest.mark.slow
 async def test_stale_node_is_retried_until_the_deadline(db: Database, cluster: FakeCluster) -> None:
     behind = Failure(Code.WRONG_RING, "the ring has epoch 1", unknown=True)
     for node in cluster.nodes.values():

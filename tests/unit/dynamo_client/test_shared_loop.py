@@ -97,6 +97,7 @@ def test_reads_and_writes_fail_over(db: Database, cluster: ClusterThread, fault:
     assert table.get("other").value == 3
 
 
+@pytest.mark.slow
 def test_threads_get_their_own_results_and_context(db: Database) -> None:
     prefix: ContextVar[bytes] = ContextVar("prefix")
     table = db.table("session", Codec("prefixed", lambda value: prefix.get() + value, bytes))
@@ -141,6 +142,7 @@ def test_close_ends_every_threads_request(db: Database) -> None:
         assert all(isinstance(worker.exception(), DynamoError) for worker in workers)
 
 
+@pytest.mark.slow
 def test_a_signal_handler_can_make_requests(db: Database) -> None:
     table = db.table("session", RAW)
     previous = signal.signal(signal.SIGUSR1, lambda *_: table.put("inner", b"inner"))
@@ -151,6 +153,7 @@ def test_a_signal_handler_can_make_requests(db: Database) -> None:
     assert [table.get(key).value for key in ("inner", "outer")] == [b"inner", b"outer"]
 
 
+@pytest.mark.slow
 def test_a_signal_handler_can_close_the_database(db: Database) -> None:
     with pytest.raises(DynamoError):  # noqa: PT012 (the interrupted put may still succeed)
         put_until_borrowed(db, db.close)
@@ -182,6 +185,7 @@ def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
     gc.collect()  # coroutines that were interrupted before they began warn here, not later
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("explicit_collections")
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeoutError])
@@ -256,6 +260,7 @@ def test_an_interrupted_get_never_answers_the_next(
     gc.collect()
 
 
+@pytest.mark.slow
 def test_a_lock_whose_exit_is_skipped_is_released(db: Database) -> None:
     def interrupt_exit(frame: Any, event: str, _: object) -> None:
         if event == "call" and frame.f_code.co_name == "__exit__":

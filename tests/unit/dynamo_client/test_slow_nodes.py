@@ -66,6 +66,7 @@ async def put_all(db: Database) -> None:
     await asyncio.gather(*(db.table("session").put(key, 1) for key in KEYS))
 
 
+@pytest.mark.slow
 async def test_a_writer_avoids_a_slow_node_until_probes_show_its_recovery(
     db: Database, cluster: FakeCluster
 ) -> None:
@@ -93,6 +94,7 @@ async def test_a_healthy_cluster_is_not_probed(db: Database, cluster: FakeCluste
     assert not cluster.requests(FITNESS_PROBE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_frozen", [True, False], ids=["frozen", "without peers"])
 async def test_leaving_a_sick_node_needs_no_retry_budget(
     db: Database, cluster: FakeCluster, is_frozen: bool
@@ -106,6 +108,7 @@ async def test_leaving_a_sick_node_needs_no_retry_budget(
     assert len(cluster["n2"].requests(PUT)) > 3
 
 
+@pytest.mark.slow
 async def test_a_batch_leaves_a_node_that_answers_only_probes(
     db: Database, cluster: FakeCluster
 ) -> None:
@@ -128,6 +131,7 @@ async def test_a_node_that_missed_an_epoch_fails_no_write(
     await until(lambda: is_ejected(db))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["n1", "n2", "n3"])
 async def test_a_table_is_created_beside_a_frozen_node(
     db: Database, cluster: FakeCluster, name: str

@@ -11,6 +11,7 @@ from dynamo.encryption.key_file import create_key_file
 from dynamo_client.backups.continuous import spool
 
 
+@pytest.mark.slow
 def test_rows_are_sorted_across_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(spool, "MEMORY_BYTES_MAX", 2000)
     monkeypatch.setattr(spool, "RUNS_MAX", 3)

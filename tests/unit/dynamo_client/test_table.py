@@ -123,6 +123,7 @@ async def test_server_driven_reads_ask_one_coordinator(cluster: FakeCluster) -> 
     assert cluster.requests(REPLICA_GET) == []
 
 
+@pytest.mark.slow
 async def test_client_driven_reads_ask_exactly_r_replicas(
     db: Database, cluster: FakeCluster
 ) -> None:
@@ -136,6 +137,7 @@ async def test_client_driven_reads_ask_exactly_r_replicas(
     assert cluster.requests(GET) == []
 
 
+@pytest.mark.slow
 async def test_divergent_replicas_trigger_read_repair(db: Database, cluster: FakeCluster) -> None:
     cart = db.table("cart")
     await cluster["n3"].stop()

@@ -164,6 +164,7 @@ async def test_item_errors_are_returned_in_place(db: Database) -> None:
     assert not missing.found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", [hang_up, lost_answer, silent])
 async def test_coordinator_failure_loses_no_item(
     db: Database, cluster: FakeCluster, rule: object, monkeypatch: pytest.MonkeyPatch
@@ -181,6 +182,7 @@ async def test_coordinator_failure_loses_no_item(
     assert in_flight(db) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", [hang_up, silent])
 async def test_replica_failure_loses_no_item(
     db: Database, cluster: FakeCluster, rule: object
@@ -271,6 +273,7 @@ async def test_first_owners_write_when_quorums_do_not_overlap(
     assert len(cluster.requests(BATCH_PUT)) == 3
 
 
+@pytest.mark.slow
 async def test_retries_do_not_amplify_an_overload(db: Database, cluster: FakeCluster) -> None:
     full = refuse(Failure(Code.OVERLOADED, "full", retry_after_ms=500))
     for node in cluster.nodes.values():

@@ -65,6 +65,7 @@ def write_export(file: Path, rows: list[Row], resume: bool = False) -> bytes:
     return file.read_bytes()
 
 
+@pytest.mark.slow
 async def test_parquet_columns(db: Database, file: Path) -> None:
     pyarrow.parquet.write_table(pyarrow.table({"key": [17], "value": [Decimal("1.50")]}), file)
     assert await import_table(db, "cart", file) == 1
@@ -221,6 +222,7 @@ def test_typed_values_are_printed_as_text() -> None:
     assert printed == ["19.90", str(UUID(int=1)), "2030-01-02T00:00:00+00:00"]
 
 
+@pytest.mark.slow
 async def test_export_waits_for_paused_replicas(
     cluster: FakeCluster, db: Database, file: Path
 ) -> None:

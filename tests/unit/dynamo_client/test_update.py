@@ -114,6 +114,7 @@ async def test_uncertain_write_is_resent_without_rerunning_fn(
     assert (await db.table("cart").get("alice")).values == [[1]]
 
 
+@pytest.mark.slow
 async def test_unknown_outcome_is_raised_at_the_deadline(
     db: Database, cluster: FakeCluster
 ) -> None:
@@ -126,6 +127,7 @@ async def test_unknown_outcome_is_raised_at_the_deadline(
     assert await db.outcome(error.value.operation_id) == "not applied"
 
 
+@pytest.mark.slow
 async def test_overload_is_raised_at_the_deadline(db: Database, cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():
         node.rule(PUT, refuse(Failure(Code.OVERLOADED, "busy")))

@@ -271,6 +271,7 @@ async def test_shutdown_answers_started_requests_only(node: Node) -> None:
     assert len(node.messages) == 1
 
 
+@pytest.mark.slow
 async def test_cancelling_drops_a_long_chain_of_waiting_writes(node: Node) -> None:
     call = node.execute([batch(*[op("put", b"held")] * 1000)] * 2)
     await node.expect_messages(1)

@@ -71,6 +71,7 @@ def test_founders_that_disagree_on_a_region_have_different_plans():
     assert len(plans) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.dynamo(nodes=1, regions="eu,us,ap")
 def test_the_fixture_keeps_serving_without_a_region(dynamo_cluster, dynamo_db):
     dynamo_cluster.stop("ap1")

@@ -33,6 +33,7 @@ def long_backoff_config() -> ClusterConfig:
     return replace(config, timing=timing)
 
 
+@pytest.mark.slow
 async def test_restarted_node_interrupts_its_peers_backoff(tmp_path: Path) -> None:
     """It serves reads, even at R=1, only after contact with a peer."""
     async with asyncio.timeout(TIMEOUT_S):
@@ -72,6 +73,7 @@ async def test_empty_node_hints_at_bootstrap(bootstrap: bool) -> None:
     )
 
 
+@pytest.mark.slow
 async def test_node_with_outdated_config_learns_the_ring() -> None:
     """n1 has a new disk, and a cluster.yml from before n4 took the places of n2 and n3."""
     usual = builtin(4)

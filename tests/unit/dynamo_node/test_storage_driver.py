@@ -145,6 +145,7 @@ class SyncRecorder(MemoryEngine):
             raise StorageFailed("the sync failed")
 
 
+@pytest.mark.slow
 async def test_an_interval_acknowledges_before_it_syncs_and_syncs_soon_after() -> None:
     calls: list[str] = []
     engine = SyncRecorder(calls)

@@ -15,6 +15,7 @@ from dynamo_bench.chaos.dynamodb.api import DynamoDbGateway
 from dynamo_bench.chaos.transactions.history import TABLES
 from dynamo_bench.chaos.transactions.workload import Failed
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.forks import ForkedProcess
 from dynamo_bench.harness.http import fetch_page
 from dynamo_bench.harness.logs import append_line
 from dynamo_bench.harness.network.conditions import NetworkConditions
@@ -82,8 +83,9 @@ class GatewayServer:
 
     def _spawn(self) -> ChildProcess:
         options = ("--seeds", ",".join(self._seeds()), "--port", str(self.port), *self._options)
-        return ChildProcess(
-            tie_to_parent(python_command("dynamo_ddb", "serve", *options)),
+        return ForkedProcess(
+            python_command("dynamo_ddb", "serve", *options),
+            wrap=tie_to_parent,
             on_stderr=self._note_output,
             env={name: text for name, text in os.environ.items() if not name.startswith("DYNAMO_")},
         )

@@ -35,7 +35,7 @@ from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.addresses import LISTEN_OFFSET, PROXY_OFFSET, assign_addresses
 from dynamo_bench.harness.network.conditions import CLIENTS, NetworkConditions
 from dynamo_bench.harness.network.proxy import Proxy
-from dynamo_bench.harness.nodes import GRPC, METRICS, NodeGroup
+from dynamo_bench.harness.nodes import FORK, GRPC, METRICS, NodeGroup
 from dynamo_client import connect
 
 NODES = 3
@@ -77,7 +77,7 @@ class DynamoDbRun:
         addresses = assign_addresses(names, base + PROXY_OFFSET, base + LISTEN_OFFSET)
         ports = {name: (site.port, site.listen_port) for name, site in addresses.items()}
         self._proxy, self._auditor = Proxy(conditions, ports), Auditor(addresses, [])
-        self._nodes = NodeGroup(directory, addresses, {}, joining=joining)
+        self._nodes = NodeGroup(directory, addresses, {}, joining=joining, program=FORK)
         targets = self._nodes, conditions, Ballast(directory), self._auditor
         self._injector = FaultInjector(*targets, self._disturb_ring_change)
         self._overlapping_injector = FaultInjector(*targets)

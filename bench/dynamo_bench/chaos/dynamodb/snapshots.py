@@ -19,7 +19,7 @@ from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.network.conditions import CLIENTS, NetworkConditions
-from dynamo_bench.harness.nodes import GRPC, METRICS, NodeGroup
+from dynamo_bench.harness.nodes import FORK, GRPC, METRICS, NodeGroup
 from dynamo_client import Database, Unavailable, backups, connect
 
 TIMEOUT_MS = 30_000
@@ -86,7 +86,9 @@ async def check_snapshot(snapshot: Snapshot, history: History, nodes: int) -> li
     directory, names = snapshot.directory.with_suffix(".restored"), node_names(nodes)
     directory.mkdir()
     base = free_base_port((0, GRPC, METRICS, GATEWAY_OFFSET), nodes)
-    cluster = NodeGroup(directory, assign_addresses(names, base, base), {}, tables=_tables(nodes))
+    cluster = NodeGroup(
+        directory, assign_addresses(names, base, base), {}, tables=_tables(nodes), program=FORK
+    )
     gateway = GatewayProcess(CLIENTS, base + GATEWAY_OFFSET, cluster, NetworkConditions(names))
     history = history.cut(snapshot.began, snapshot.ended)
     async with AsyncExitStack() as stack:

@@ -12,7 +12,7 @@ from dynamo.process.ports import probe_port
 from dynamo.process.programs import Supervised
 from dynamo.process.restarts import RestartPolicy
 from dynamo.process.signals import StopSignalHandler
-from dynamo.process.spares import fork_spares
+from dynamo.process.spares import NODE_MODULES, fork_spares
 from dynamo.process.streams import protect_standard_streams
 from dynamo.process.supervisor import Supervisor
 from dynamo_shop.domain.errors import CannotServe
@@ -30,14 +30,6 @@ from dynamo_shop.tools.local.store import StoreProgram
 
 STOP_TIMEOUT_S = 20.0
 """Per stage. Must exceed the time that `dynamo-node up` gives its own nodes."""
-_SHARED_MODULES = (
-    "dynamo_node.cli.commands",
-    "dynamo_node.runtime.daemon",
-    "dynamo_node.runtime.run",
-    "encodings.idna",
-    "ngh2",
-)
-"""Imported once, and shared by the processes that need them."""
 
 
 class UpOptions(NamedTuple):
@@ -58,7 +50,7 @@ def up(options: UpOptions) -> int:
     names = [program.name for stage in layout.stages() for program in stage]
     programs = {name: layout.node_names if name == "store" else () for name in names}
     with (
-        fork_spares(programs, _SHARED_MODULES),
+        fork_spares(programs, NODE_MODULES),
         lock_directory(layout.directory / "up.lock", "`dynamo-shop up`", CannotServe),
     ):
         for port in layout.ports():

@@ -42,6 +42,7 @@ def send_gets(world: SingleNode, every: int, *, frame: int = 10, count: int = 20
         world.now_ms += 60_000 * frame / count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frame", [1, 10, 200])
 def test_a_hot_key_is_reported_at_any_frame_size(world: SingleNode, frame: int) -> None:
     send_gets(world, 4, frame=frame)
@@ -51,11 +52,13 @@ def test_a_hot_key_is_reported_at_any_frame_size(world: SingleNode, frame: int) 
     assert 40 < item["per_second"] < 120, "a quarter of 333, as far as a minute shows it"
 
 
+@pytest.mark.slow
 def test_periodic_requests_do_not_bias_sampling(world: SingleNode) -> None:
     send_gets(world, SAMPLED)
     assert hottest(world) == []
 
 
+@pytest.mark.slow
 def test_puts_and_replica_reads_are_sampled(world: SingleNode) -> None:
     _, place = world.place(b"bob")
     for number in range(3000):
@@ -80,6 +83,7 @@ def test_every_kind_of_read_is_sampled(world: SingleNode, kind: str) -> None:
     assert [(item["key"], item["share"]) for item in hottest(world)] == [(HOT, 1.0)]
 
 
+@pytest.mark.slow
 def test_old_samples_decay(world: SingleNode) -> None:
     send_gets(world, 2)
     assert hottest(world)
@@ -90,6 +94,7 @@ def test_old_samples_decay(world: SingleNode) -> None:
     assert [item["key"] for item in hottest(world)] == [HOT]
 
 
+@pytest.mark.slow
 def test_invalid_keys_are_ignored(world: SingleNode) -> None:
     unknown = TableId(99)
     broken = ItemKey(b"\x00\x00\x00\x00\x00\x01without end")
@@ -106,6 +111,7 @@ def test_the_counters_are_bounded() -> None:
     assert len(hitters.counters) == COUNTERS_MAX
 
 
+@pytest.mark.slow
 def test_the_report_is_bounded(world: SingleNode) -> None:
     for number in range(20_000):
         world.feed_message(CLIENT, world.get(b"%d" % (number * 7919 % (SHOWN_MAX + 3))))

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from membership_cluster import (
     CART,
     KEYS,
@@ -45,6 +46,7 @@ def read_pages(
     return found, left
 
 
+@pytest.mark.slow
 def test_a_scan_continues_across_a_join() -> None:
     cluster = populated_cluster()
     found, left = read_pages(cluster, N1, build_scan_range(CART, PARTITIONS), 8)
@@ -60,6 +62,7 @@ def test_a_scan_continues_across_a_join() -> None:
     assert sorted(found + some + rest) == sorted(KEYS)
 
 
+@pytest.mark.slow
 def test_an_owner_that_has_not_copied_yet_does_not_count() -> None:
     cluster = joining_cluster()
     for node in cluster.cores:
@@ -67,6 +70,7 @@ def test_an_owner_that_has_not_copied_yet_does_not_count() -> None:
         assert sorted(found) == sorted(KEYS), node
 
 
+@pytest.mark.slow
 def test_an_epoch_change_fails_a_page_in_flight() -> None:
     cluster = populated_cluster()
     cluster.hold(N2)

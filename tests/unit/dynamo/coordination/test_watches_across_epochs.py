@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from membership_cluster import CART, KEYS, N1, N2, N3, N4, N5, MembershipCluster, populated_cluster
 
 from dynamo.errors import Code
@@ -27,6 +28,7 @@ def page(cluster: MembershipCluster, at: NodeId, cursor: bytes) -> tuple[list[by
     return [parse_item_key(key)[2] for key in answer.keys], answer.cursor
 
 
+@pytest.mark.slow
 def test_a_stream_continues_across_a_join_and_a_leave() -> None:
     cluster = populated_cluster()
     _, cursor = page(cluster, N1, b"")
@@ -59,6 +61,7 @@ def test_a_watch_in_flight_is_retried_after_a_ring_change() -> None:
     assert page(cluster, N1, cursor)[0] == [b"new"]
 
 
+@pytest.mark.slow
 def test_a_cursor_expires_when_all_owners_of_a_write_leave() -> None:
     cluster = MembershipCluster(founding=6, partitions=32)
     _, cursor = page(cluster, N4, b"")
@@ -72,6 +75,7 @@ def test_a_cursor_expires_when_all_owners_of_a_write_leave() -> None:
     assert ask(cluster, N4, cursor).code == Code.CURSOR_TOO_OLD
 
 
+@pytest.mark.slow
 def test_a_cursor_expires_when_all_owners_are_new() -> None:
     """The cursor has no position for them, and no other node sees their writes."""
     cluster = MembershipCluster(partitions=32)

@@ -50,6 +50,7 @@ def test_a_node_joins_and_everything_is_readable_through_it() -> None:
             assert cluster.stores[N4].get(item) is not None
 
 
+@pytest.mark.slow
 def test_writes_and_reads_continue_during_a_transfer() -> None:
     cluster = joining_cluster()
     for number, key in enumerate(KEYS):
@@ -62,6 +63,7 @@ def test_writes_and_reads_continue_during_a_transfer() -> None:
         assert b"new" in cluster.read(N4, key)
 
 
+@pytest.mark.slow
 def test_a_member_leaves() -> None:
     cluster = joining_cluster()
     cluster.pass_ms(2000)
@@ -77,6 +79,7 @@ def test_a_member_leaves() -> None:
     assert cluster.read(N2, KEYS[0]) == (b"old",)
 
 
+@pytest.mark.slow
 def test_a_removed_member_is_dropped_from_the_flapping_set() -> None:
     cluster = joining_cluster()
     cluster.pass_ms(2000)
@@ -91,6 +94,7 @@ def test_a_removed_member_is_dropped_from_the_flapping_set() -> None:
         assert not cluster.cores[name].kernel.state.peers.held
 
 
+@pytest.mark.slow
 def test_failure_detector_state_survives_a_ring_change() -> None:
     cluster = populated_cluster()
     cluster.pass_ms(1000)
@@ -156,6 +160,7 @@ def test_a_stale_coordinator_is_refused_and_learns_the_epoch() -> None:
     assert [message for message in cluster.answers.values() if is_ring_error(message, unknown=True)]
 
 
+@pytest.mark.slow
 def test_one_of_two_concurrent_joins_wins() -> None:
     cluster = populated_cluster()
     cluster.add(N5)
@@ -173,6 +178,7 @@ def test_one_of_two_concurrent_joins_wins() -> None:
     assert len(cluster.cores[N1].topology.members) == 4
 
 
+@pytest.mark.slow
 def test_a_joining_node_resumes_transfers_after_a_restart() -> None:
     cluster = joining_cluster()
     transfers = cluster.cores[N4].kernel.status()["transfers"]
@@ -200,6 +206,7 @@ def count_unowned_records(cluster: MembershipCluster) -> int:
     )
 
 
+@pytest.mark.slow
 def test_former_owners_drop_their_records() -> None:
     cluster = joining_cluster()
     cluster.pass_ms(5000)
@@ -211,6 +218,7 @@ def test_former_owners_drop_their_records() -> None:
         assert cluster.read(N1, key) == (b"old",)
 
 
+@pytest.mark.slow
 def test_a_former_owner_hands_off_the_only_copy() -> None:
     """Such as the last copy of a sloppy write whose hint was lost with a disk."""
     cluster = joining_cluster()
@@ -250,6 +258,7 @@ def test_a_join_of_a_down_node_waits_and_can_be_cancelled() -> None:
     cluster.put_ok(N1, KEYS[0], b"goes on")
 
 
+@pytest.mark.slow
 def test_forcing_a_change_removes_the_lost_voters() -> None:
     cluster = joining_cluster()
     cluster.stop(N3)
@@ -276,6 +285,7 @@ def test_read_repair_skips_a_corrupt_key(key: bytes) -> None:
     cluster.put_ok(N1, KEYS[0], b"goes on")
 
 
+@pytest.mark.slow
 def test_a_node_regains_its_vote_after_disk_loss() -> None:
     cluster = populated_cluster()
     for name in (N1, N2, N3):
@@ -296,6 +306,7 @@ def test_a_node_regains_its_vote_after_disk_loss() -> None:
         assert cluster.read(N1, key) == (b"old",)
 
 
+@pytest.mark.slow
 def test_a_new_incarnation_prefers_the_current_ring_to_its_config() -> None:
     cluster = populated_cluster()
     ring = cluster.cores[N1].topology.ring
@@ -312,6 +323,7 @@ def test_a_new_incarnation_prefers_the_current_ring_to_its_config() -> None:
         assert cluster.read(N2, key) == (b"old",)
 
 
+@pytest.mark.slow
 def test_disk_loss_epochs_do_not_bar_clients() -> None:
     cluster = populated_cluster()
     for name in (N1, N2):
@@ -341,6 +353,7 @@ def test_an_unsynced_stable_vector_becomes_durable_in_the_next_epoch() -> None:
     assert settled.durable(name) == {"n9/a": 7}
 
 
+@pytest.mark.slow
 def test_votes_are_regained_during_a_stalled_join() -> None:
     cluster = populated_cluster()
     del cluster.cores[N4]
@@ -356,6 +369,7 @@ def test_votes_are_regained_during_a_stalled_join() -> None:
     assert answer.verdict == "won"
 
 
+@pytest.mark.slow
 def test_force_recovers_from_the_loss_of_most_voters() -> None:
     cluster = populated_cluster()
     cluster.stop(N3)
@@ -370,6 +384,7 @@ def test_force_recovers_from_the_loss_of_most_voters() -> None:
     assert [voter.node for voter in cluster.cores[N1].topology.voters] == [N1, N2]
 
 
+@pytest.mark.slow
 def test_force_lets_a_rebuild_finish_from_the_remaining_copies() -> None:
     cluster = populated_cluster()
     del cluster.cores[N4]

@@ -71,6 +71,7 @@ def find_occupied(cluster: MembershipCluster) -> set[str]:
     return {cluster.ask(node, request).table for node, request in requests.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [
@@ -89,6 +90,7 @@ def test_table_and_member_commands_wait(words: tuple[Any, ...]) -> None:
     assert command(cluster, *words) == "won"
 
 
+@pytest.mark.slow
 def test_the_cluster_stays_closed_across_restarts_and_a_lost_disk() -> None:
     cluster = begin_loading(MembershipCluster())
     for node in NODES:
@@ -127,6 +129,7 @@ def test_the_end_is_refused_after_another_epoch() -> None:
     assert is_closed(put(cluster, N1))
 
 
+@pytest.mark.slow
 def test_earlier_ids_are_void_afterwards() -> None:
     cluster = MembershipCluster()
     cluster.cores[N1].reconfiguration.draw_id_gap = lambda: 1000
@@ -199,6 +202,7 @@ def test_a_tables_restore_closes_it_to_other_connections() -> None:
     assert type(cluster.ask(N2, cluster.get_message(b"k")._replace(table=CART))) is GetResponse
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["cart", "ledger"])
 def test_nothing_expires_in_a_half_restored_table(table: str) -> None:
     cluster = MembershipCluster(exchange_interval_ms=500)
@@ -218,6 +222,7 @@ def test_nothing_expires_in_a_half_restored_table(table: str) -> None:
     assert cluster.stores[N1].get(key) != stored
 
 
+@pytest.mark.slow
 def test_table_restores_are_bounded() -> None:
     cluster = MembershipCluster()
     verdicts = [

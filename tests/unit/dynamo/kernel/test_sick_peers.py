@@ -121,6 +121,7 @@ class Ward(InMemoryCluster):
         return operation_id(self.now(N1).wall_ms << 16, 1, self.next_id())
 
 
+@pytest.mark.slow
 def test_a_probe_waits_for_the_nodes_own_disk() -> None:
     ward = Ward()
     ward.hung.add(N2)
@@ -166,6 +167,7 @@ def test_concurrent_probes_share_one_check(monkeypatch: pytest.MonkeyPatch) -> N
     assert len(ward.answers) == 10
 
 
+@pytest.mark.slow
 def test_reads_avoid_a_stuttering_peer_until_it_recovers() -> None:
     ward, asked = Ward(), 0
     for period in range(8):
@@ -232,6 +234,7 @@ def test_an_increment_is_not_lost_to_an_owner_that_froze_before_it_was_forwarded
     assert ward.count(other) == 1
 
 
+@pytest.mark.slow
 def test_a_forwarded_increment_succeeds_if_its_owner_froze_after_passing_it_on() -> None:
     ward = Ward(4)
     first, *_, other = ward.list_owners_first()
@@ -270,6 +273,7 @@ def test_a_lookup_finds_a_write_without_its_frozen_coordinator(nodes: int) -> No
     assert response.state == "applied"
 
 
+@pytest.mark.slow
 def test_a_node_sheds_what_it_cannot_finish_in_time() -> None:
     """The peers answer 1 read per ms, and 3 arrive."""
     ward = Ward()

@@ -1,5 +1,6 @@
 """The adaptive response timeout."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -36,6 +37,7 @@ def test_outlier_decays() -> None:
     assert timeout.ms() < after / 4
 
 
+@pytest.mark.slow
 @given(st.lists(st.floats(0, 1e9), max_size=30))
 def test_stays_within_bounds(samples: list[float]) -> None:
     assert 10.0 <= with_samples(*samples).ms() <= 1000.0

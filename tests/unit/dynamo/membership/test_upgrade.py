@@ -82,6 +82,7 @@ def test_data_finalized_by_a_newer_release_is_refused():
         cluster.start(N1)
 
 
+@pytest.mark.slow
 def test_node_that_forgot_an_old_release_member_does_not_finalize():
     cluster = upgraded_cluster(N1, N2, N3)
     cluster.old_release.add(N4)

@@ -104,6 +104,7 @@ def test_one_differing_key_is_cheap() -> None:
     assert world.bytes < 3000
 
 
+@pytest.mark.slow
 def test_stale_owner_fetches_a_backlog_from_one_peer() -> None:
     world, keys = AntiEntropyReplicas(3), [b"%d" % number for number in range(1000)]
     world.put_everywhere(keys, payload=bytes(1000))

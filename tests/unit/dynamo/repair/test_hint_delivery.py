@@ -145,6 +145,7 @@ def test_throttle_scales_the_window() -> None:
     assert world.handoff.in_flight() >= wide
 
 
+@pytest.mark.slow
 def test_window_is_bounded_in_count_and_bytes() -> None:
     many = DeliveryHarness(hints=3000)
     many.connect(N1)
@@ -297,6 +298,7 @@ def test_hints_for_a_former_owner_are_readdressed() -> None:
     assert not world.sent, "nothing went to the former owner"
 
 
+@pytest.mark.slow
 def test_hints_are_copied_to_future_owners() -> None:
     """The old owner may have been copied before the hint arrives, or the change be cancelled."""
     world = DeliveryHarness(hints=40)

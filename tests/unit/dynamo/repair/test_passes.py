@@ -137,6 +137,7 @@ WRITES = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=25)
 @given(before=WRITES, during=WRITES)
 def test_one_pass_brings_all_that_the_peer_had_at_its_start(before, during) -> None:

@@ -66,6 +66,7 @@ def test_restored_value_counts_as_a_vote() -> None:
     assert restored == Acceptor(FIRST_BALLOT, FIRST_BALLOT, alone), "no ballot means anything there"
 
 
+@pytest.mark.slow
 def test_non_voter_is_no_source_for_a_new_owner(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -1,5 +1,6 @@
 """`member force` accepts one loss of a member's disk, and no later one."""
 
+import pytest
 from membership_cluster import N1, N2, N3, PARTITIONS, MembershipCluster
 from test_reinstatement import KEY, put
 from test_votes import item
@@ -20,6 +21,7 @@ def build_forced_cluster() -> MembershipCluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_a_second_loss_of_the_same_disks_needs_consent_again() -> None:
     cluster = build_forced_cluster()
     for name in (N2, N3):
@@ -31,6 +33,7 @@ def test_a_second_loss_of_the_same_disks_needs_consent_again() -> None:
     assert [cluster.cores[at].kernel.missing_partitions() for at in (N2, N3)] == [0, 0]
 
 
+@pytest.mark.slow
 def test_registers_are_not_copied_from_a_disk_that_was_rolled_back_since() -> None:
     cluster = build_forced_cluster()
     put(cluster, b"possibly deleted since")

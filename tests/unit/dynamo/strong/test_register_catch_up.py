@@ -148,6 +148,7 @@ def test_constant_quorum_changes_do_not_stall_a_catch_up():
     assert stored(cluster, N3) == {b"new"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_idle", [False, True])
 def test_a_busy_owner_copies_one_slice_per_pause(is_idle):
     keys = [b"key-%d" % number for number in range(10 * SLICE_ROWS)]

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster
 from single_node import SingleNode, sent
 
@@ -77,6 +78,7 @@ def test_new_incarnation_votes_only_after_its_epoch_and_rebuild() -> None:
         assert vote(cluster, N3, key) == (REPLICA_REFUSED, ONLY_COPIED)
 
 
+@pytest.mark.slow
 def test_values_survive_sequential_loss_of_all_disks() -> None:
     cluster = written()
     for name in (N1, N2, N3):

@@ -1,5 +1,6 @@
 """Disk faults take effect, and the cluster recovers from them."""
 
+import pytest
 from quiet_run import QuietRun
 
 from dynamo.testing.checkers.convergence import list_corrupt_records
@@ -28,6 +29,7 @@ def start_filled_cluster(seed: int) -> tuple[QuietRun, DiskFaults]:
     return run, DiskFaults(run.cluster)
 
 
+@pytest.mark.slow
 def test_full_disk_refuses_puts_until_healed() -> None:
     run, faults = start_filled_cluster(1)
     ends = [start_fault(faults, "full_disk")[1] for _ in range(40)]
@@ -52,6 +54,7 @@ def test_corrupt_record_is_repaired_when_read() -> None:
     assert run.cluster.machines[node].is_intact()
 
 
+@pytest.mark.slow
 def test_rolled_back_disk_is_detected_and_rebuilt() -> None:
     run, faults = start_filled_cluster(3)
     assert all(faults.old_image() is None for _ in range(100)), "no peer knows a later start"

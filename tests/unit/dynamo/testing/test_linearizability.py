@@ -165,6 +165,7 @@ def draw_calls(rng: Random) -> list[RegisterCall]:
     return calls
 
 
+@pytest.mark.slow
 def test_checker_agrees_with_brute_force() -> None:
     rng, verdicts = Random(1), [0, 0]
     for _ in range(400):

@@ -1,5 +1,6 @@
 """Partitions and flapping links cut the right connections, and heal."""
 
+import pytest
 from quiet_run import QuietRun
 
 from dynamo.testing.faults.network import FLAP_MS, NetworkFaults
@@ -26,6 +27,7 @@ class Run(QuietRun):
         return {pair for pair in self.pairs() if network.between(*pair)}
 
 
+@pytest.mark.slow
 def test_a_partition_cuts_two_groups_until_it_is_healed() -> None:
     for seed in range(10):
         run = Run(seed)
@@ -43,6 +45,7 @@ def test_a_partition_cuts_two_groups_until_it_is_healed() -> None:
         assert run.joined() == set(run.pairs())
 
 
+@pytest.mark.slow
 def test_one_way_partition_breaks_connections_only_by_timeout() -> None:
     for seed in range(10):
         run = Run(seed)

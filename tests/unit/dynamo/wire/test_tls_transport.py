@@ -47,6 +47,7 @@ def pair(certificates: CertificateDirectory) -> Pair:
     return Pair(certificates.client_files(), certificates.node_files("n1"))
 
 
+@pytest.mark.slow
 @settings(max_examples=25)
 @given(
     writes=st.lists(st.tuples(st.booleans(), st.booleans(), st.integers(0, 40_000)), max_size=6),

@@ -110,6 +110,7 @@ async def test_a_page_of_keys_with_a_long_common_prefix_reads_only_its_items(rev
     assert store.entries_read <= 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @virtually
 async def test_long_keys_are_ordered_among_rows_of_the_last_release(seed, monkeypatch):

@@ -1,0 +1,112 @@
+"""Assigns each test to one stage, which `--stage NAME` runs. The Makefile has a target for each.
+
+A stage has tests of one kind, so that those in real time never compete with the CPU-bound ones in
+virtual time. A stage does not import a module whose path rules it out.
+"""
+
+import re
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+RELEASE = re.search(r"(?m)^RELEASE \?= (\w+)", (ROOT / "Makefile").read_text())[1]
+
+STAGES = (
+    *("short-virtual", "short-real"),  # `make test`
+    *("virtual", "real", "processes", "operations"),  # the rest of `.ci/run`
+    *("long-virtual", "long-real", "exclusive"),  # the rest of `make test-all`
+    "external",
+)
+VIRTUAL_FOLDERS = (
+    "tests/architecture/",
+    "tests/guarantees/",
+    "tests/properties/",
+    "tests/simulation/",
+    *(
+        f"tests/unit/dynamo/{name}/"
+        for name in ("coordination", "kernel", "membership", "repair", "ring", "strong", "testing")
+    ),
+)
+"""Their tests are CPU-bound and have no real deadline, unless they are marked `integration`."""
+QUICK_FOLDERS = (
+    "tests/architecture/",
+    "tests/guarantees/",
+    "tests/unit/dynamo/",
+    "tests/unit/dynamo_client/",
+    "tests/unit/dynamo_node/",
+)
+"""Their tests are in `make test`, unless they are `slow` or start processes."""
+SAMPLES = {
+    "tests/compatibility/test_released_data.py": f"*{RELEASE}*",
+    "tests/guarantees/durability/test_killed_processes.py": "*",
+    "tests/guarantees/matrix/test_every_kind.py": "*",
+    "tests/integration/test_ddb_local.py": "test_tables_streams_and_backups_survive_a_restart",
+    "tests/integration/test_tutorial.py": "*",  # includes the tuning harness
+    "tests/properties/test_short_histories.py": "test_short_*",
+    "tests/unit/dynamo_shop/gateway/test_shop_gateway_rest.py": "test_purchase_with_a_challenge",
+}
+"""Patterns for the names of the slower tests of `make test`, by file."""
+OPERATIONS = {
+    "tests/integration/test_continuous_backup.py": "*",
+    "tests/integration/test_ring_changes.py": "*",
+    "tests/integration/test_workers.py": "test_a_node_runs_restarts_and_resizes_its_workers",
+}
+"""The `long` tests that every change must pass."""
+NEEDS_ION = (
+    "tests/unit/dynamo_ddb/backups/test_ddb_ion_text.py",
+    "tests/unit/dynamo_ddb/backups/test_ddb_s3_transfers.py",
+)
+"""amazon.ion has no wheel for the newest Python, which runs the stage `real`."""
+
+
+def find_stage(item):
+    path, marks = item.nodeid.partition("::")[0], {mark.name for mark in item.iter_markers()}
+    is_virtual = path.startswith(VIRTUAL_FOLDERS) and "integration" not in marks
+    kind = "virtual" if is_virtual else "real"
+    if "external" in marks:
+        return "external"
+    if "exclusive" in marks:
+        return "exclusive"
+    if "long" in marks:
+        return "operations" if fnmatchcase(item.name, OPERATIONS.get(path, "")) else f"long-{kind}"
+    is_quick = path.startswith(QUICK_FOLDERS) and not marks & {"slow", "integration"}
+    if is_quick or fnmatchcase(item.name, SAMPLES.get(path, "")):
+        return f"short-{kind}"
+    return "processes" if "integration" in marks or path in NEEDS_ION else kind
+
+
+def may_have_tests(stage, path):
+    is_virtual = path.startswith(VIRTUAL_FOLDERS)
+    if stage.endswith("virtual") and not is_virtual:
+        return False
+    if stage.startswith("short"):
+        is_quick = path.startswith(QUICK_FOLDERS) and is_virtual == (stage == "short-virtual")
+        return is_quick or path in SAMPLES
+    if stage == "real":
+        return not is_virtual and path not in NEEDS_ION
+    return stage != "operations" or path in OPERATIONS
+
+
+def pytest_addoption(parser):
+    parser.addoption("--stage", choices=STAGES, help="run the tests of one stage")
+
+
+def pytest_ignore_collect(collection_path, config):
+    if (stage := config.getoption("stage")) and collection_path.match("test_*.py"):
+        return not may_have_tests(stage, collection_path.relative_to(ROOT).as_posix()) or None
+    return None
+
+
+def pytest_collection_modifyitems(config, items):
+    if not (stage := config.getoption("stage")):
+        return
+    paths = {item.nodeid.partition("::")[0] for item in items}
+    for path, pattern in (*SAMPLES.items(), *OPERATIONS.items()):
+        names = (item.name for item in items if item.nodeid.startswith(path))
+        is_stale = path in paths and not any(fnmatchcase(name, pattern) for name in names)
+        if not (ROOT / path).exists() or (is_stale and not config.option.file_or_dir):
+            raise pytest.UsageError(f"no test of {path} matches {pattern}; update {__file__}")
+    config.hook.pytest_deselected(items=[item for item in items if find_stage(item) != stage])
+    items[:] = [item for item in items if find_stage(item) == stage]
