@@ -44,7 +44,6 @@ HAS_RELEASE = $(shell git cat-file -e '$(RELEASE)^{commit}' 2>/dev/null && echo 
 HAS_NEWEST = $(shell $(NEWEST_PYTHON) -c 'print("yes")' 2>/dev/null)
 FAST := tests/architecture tests/guarantees $(addprefix tests/unit/,dynamo dynamo_client dynamo_node)
 SOURCES := setup.py $(shell find dynamo node client bench services protos -name '*.py')
-NICE := nice -n 15
 # Runs a stage, and prints how long it took.
 TIMED = bash -c 'echo "$$0: started"; "$$@"; status=$$?; echo "$$0: took $$SECONDS s"; \
     [ $$status = 0 ] || echo "$$0: failed; repeat it with: make $$0 ROTATION=$(ROTATION)"; exit $$status' $@
@@ -136,7 +135,7 @@ drills:
 
 # Tests against other programs; CONTRIBUTING.md lists them.
 test-external: $(INSTALLED)
-	$(BIN)/pytest -q -m external
+	@$(TIMED) $(BIN)/pytest -q -m external
 
 # Upgrade a cluster from each release under load; needs the git history.
 test-upgrade: $(INSTALLED)
@@ -326,7 +325,7 @@ HAS_COMPILER = echo '\#include <Python.h>' | \
 
 # Compiling needs a C compiler and Python's headers; CI installs them, elsewhere this is skipped.
 test-compiled-if-possible: $(INSTALLED) compiler
-	@if [ -n "$$CI" ] || $(HAS_COMPILER); then $(NICE) $(MAKE) --no-print-directory test-compiled; \
+	@if [ -n "$$CI" ] || $(HAS_COMPILER); then $(MAKE) --no-print-directory test-compiled; \
 	    else echo "Skipped: the tests of the compiled core need a C compiler and Python's headers."; fi
 
 compiler: $(INSTALLED)

@@ -41,6 +41,7 @@ from dynamo.testing.cluster.in_memory import SESSION as SESSION
 from dynamo.testing.cluster.in_memory import WALL_MS as WALL_MS
 
 OPTIONS = EngineOptions(segment_bytes=64 << 10, log_bytes_max=48 << 10, disk_reserve_bytes=0)
+LONG_WAIT_MS, LONG_WAIT_STEPS = 600_000, 300
 
 
 def small(nodes: int) -> ClusterConfig:
@@ -180,12 +181,15 @@ class DiskCluster(InMemoryCluster):
     # Time and faults
 
     def pass_ms(self, ms: float) -> None:
-        """Advance time from deadline to deadline, in steps of at least 10 ms."""
-        until_ms = self.now_ms + ms
+        """Advance time from deadline to deadline, in steps of at least 10 ms.
+
+        A long wait fires the timers late, so that idle polling does not dominate the test.
+        """
+        until_ms, step_ms = self.now_ms + ms, ms / LONG_WAIT_STEPS if ms >= LONG_WAIT_MS else 10
         while self.now_ms < until_ms:
             deadlines = [core.kernel.deadline() for core in self.cores.values()]
             next_ms = min((due for due in deadlines if due is not None), default=until_ms)
-            self.now_ms = min(until_ms, max(self.now_ms + 10, next_ms))
+            self.now_ms = min(until_ms, max(self.now_ms + step_ms, next_ms))
             self.fire_timers()
             self.settle()
 

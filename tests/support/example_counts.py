@@ -1,4 +1,4 @@
-"""How many examples Hypothesis draws: a quarter in `.ci/run`, all in `make test-all`."""
+"""How many examples Hypothesis draws: a quarter in `.ci/run`, all in `.ci/nightly`."""
 
 import os
 

@@ -5,7 +5,6 @@ virtual time. A stage does not import a module whose path rules it out.
 """
 
 import re
-from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
@@ -39,18 +38,18 @@ QUICK_FOLDERS = (
 )
 """Their tests are in `make test`, unless they are `slow` or start processes."""
 SAMPLES = {
-    "tests/compatibility/test_released_data.py": f"*{RELEASE}*",
-    "tests/guarantees/durability/test_killed_processes.py": "*",
-    "tests/guarantees/matrix/test_every_kind.py": "*",
+    "tests/compatibility/test_released_data.py": f"(?!.*(shop|embedded|shared|restored|locks)).*{RELEASE}",
+    "tests/guarantees/durability/test_killed_processes.py": "test_",
+    "tests/guarantees/matrix/test_every_kind.py": "test_",
     "tests/integration/test_ddb_local.py": "test_tables_streams_and_backups_survive_a_restart",
-    "tests/integration/test_tutorial.py": "*",  # includes the tuning harness
-    "tests/properties/test_short_histories.py": "test_short_*",
+    "tests/integration/test_tutorial.py": "test_",  # includes the tuning harness
+    "tests/properties/test_short_histories.py": "test_short_",
     "tests/unit/dynamo_shop/gateway/test_shop_gateway_rest.py": "test_purchase_with_a_challenge",
 }
-"""Patterns for the names of the slower tests of `make test`, by file."""
+"""Patterns for the start of the names of the slower tests of `make test`, by file."""
 OPERATIONS = {
-    "tests/integration/test_continuous_backup.py": "*",
-    "tests/integration/test_ring_changes.py": "*",
+    "tests/integration/test_continuous_backup.py": "test_",
+    "tests/integration/test_ring_changes.py": "test_",
     "tests/integration/test_workers.py": "test_a_node_runs_restarts_and_resizes_its_workers",
 }
 """The `long` tests that every change must pass."""
@@ -59,6 +58,11 @@ NEEDS_ION = (
     "tests/unit/dynamo_ddb/backups/test_ddb_s3_transfers.py",
 )
 """amazon.ion has no wheel for the newest Python, which runs the stage `real`."""
+
+
+def is_listed(item, patterns):
+    pattern = patterns.get(item.nodeid.partition("::")[0])
+    return pattern is not None and re.match(pattern, item.name) is not None
 
 
 def find_stage(item):
@@ -70,9 +74,9 @@ def find_stage(item):
     if "exclusive" in marks:
         return "exclusive"
     if "long" in marks:
-        return "operations" if fnmatchcase(item.name, OPERATIONS.get(path, "")) else f"long-{kind}"
+        return "operations" if is_listed(item, OPERATIONS) else f"long-{kind}"
     is_quick = path.startswith(QUICK_FOLDERS) and not marks & {"slow", "integration"}
-    if is_quick or fnmatchcase(item.name, SAMPLES.get(path, "")):
+    if is_quick or is_listed(item, SAMPLES):
         return f"short-{kind}"
     return "processes" if "integration" in marks or path in NEEDS_ION else kind
 
@@ -105,7 +109,7 @@ def pytest_collection_modifyitems(config, items):
     paths = {item.nodeid.partition("::")[0] for item in items}
     for path, pattern in (*SAMPLES.items(), *OPERATIONS.items()):
         names = (item.name for item in items if item.nodeid.startswith(path))
-        is_stale = path in paths and not any(fnmatchcase(name, pattern) for name in names)
+        is_stale = path in paths and not any(re.match(pattern, name) for name in names)
         if not (ROOT / path).exists() or (is_stale and not config.option.file_or_dir):
             raise pytest.UsageError(f"no test of {path} matches {pattern}; update {__file__}")
     config.hook.pytest_deselected(items=[item for item in items if find_stage(item) != stage])

@@ -1,0 +1,105 @@
+"""The stages divide the tests, rotation keeps every function, and a run ends with its report."""
+
+import os
+import subprocess
+import sys
+from itertools import combinations
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import stages
+
+MARKS = ("slow", "integration", "long", "exclusive", "external")
+SAMPLE = """
+import time
+import pytest
+
+def spin(seconds):
+    until = time.process_time() + seconds
+    while time.process_time() < until: pass
+
+@pytest.fixture(scope="module")
+def shared():
+    spin(0.3)
+    yield
+    spin(0.3)
+
+@pytest.mark.parametrize("n", range(9))
+def test_cheap(n): ...
+
+@pytest.mark.rotating(2)
+@pytest.mark.parametrize("n", range(9))
+def test_costly(n): ...
+
+@pytest.mark.parametrize("n", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 9))])
+def test_seeds(n): ...
+
+@pytest.mark.rotating(by="release")
+@pytest.mark.parametrize("release", "abc")
+@pytest.mark.parametrize("n", range(2))
+def test_data(release, n): ...
+
+def test_spinning(): spin(0.3)
+
+@pytest.mark.parametrize("n", ["a b"])
+def test_failing(n, shared): assert False
+"""
+
+
+def run_sample(folder, *options):
+    (folder / "test_sample.py").write_text(SAMPLE)
+    plugins = "--disable-plugin-autoload", "-p", "rotation", "-p", "stage_report"
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-o", "markers=long", *plugins, *options],
+        cwd=folder,
+        env=os.environ | {"PYTHONPATH": str(Path(stages.__file__).parent)},
+        capture_output=True,
+        text=True,
+        timeout=120,
+    ).stdout
+
+
+def build_item(path, name, marks):
+    markers = [SimpleNamespace(name=mark) for mark in marks]
+    return SimpleNamespace(nodeid=f"{path}::{name}", name=name, iter_markers=lambda: markers)
+
+
+def test_each_stage_imports_the_modules_of_its_tests():
+    folders = *stages.VIRTUAL_FOLDERS, *stages.QUICK_FOLDERS, "tests/integration/"
+    listed = *stages.SAMPLES, *stages.OPERATIONS, *stages.NEEDS_ION
+    found = set()
+    for path in (*(f"{folder}test_a.py" for folder in folders), *listed):
+        for marks in (each for size in range(4) for each in combinations(MARKS, size)):
+            for name in ("test_a", f"test_short_a[{stages.RELEASE}]"):
+                found.add(stage := stages.find_stage(build_item(path, name, marks)))
+                assert stages.may_have_tests(stage, path), (stage, path, marks)
+    assert found == {*stages.STAGES}
+
+
+def test_make_runs_every_stage():
+    makefile = (stages.ROOT / "Makefile").read_text()
+    assert f"STAGES := {' '.join(stages.STAGES[:-1])}\n" in makefile
+    assert "-m external" in makefile
+
+
+@pytest.mark.slow
+def test_a_rotation_repeats_its_choice_and_keeps_every_function(tmp_path):
+    def collect(rotation):
+        lines = run_sample(tmp_path, "--collect-only", "--rotation", rotation).splitlines()
+        return [line.partition("::")[2] for line in lines if "::" in line]
+
+    chosen = collect("a")
+    counts = {"cheap": 9, "costly": 2, "seeds": 2, "data": 2, "spinning": 1, "failing": 1}
+    assert {name: sum(f"test_{name}" in case for case in chosen) for name in counts} == counts
+    assert "test_seeds[0]" in chosen
+    assert chosen == collect("a") != collect("b")
+    assert len(collect("all")) == 35
+
+
+@pytest.mark.slow
+def test_the_report_names_costly_tests_and_repeats_failures(tmp_path):
+    costs, repeats = run_sample(tmp_path).split("over their CPU budget")[1].split("to repeat")
+    assert "test_spinning" in costs
+    assert "test_failing" not in costs, "a shared fixture is not its cost"
+    assert "-m pytest 'test_sample.py::test_failing[a b]'" in repeats
