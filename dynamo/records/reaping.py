@@ -13,7 +13,7 @@ from functools import partial, reduce
 
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import OperationId
-from dynamo.records.expiry import align_expiries, expired_operations
+from dynamo.records.expiry import align_expiries, expired_operations, live_values
 from dynamo.records.idempotency import is_increment, write_identity
 from dynamo.records.markers import keep_markers_expiring
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow, adds_values, merge
@@ -41,6 +41,15 @@ def find_extended(copies: Iterable[Record], window: RetryWindow, over_ms: int) -
     join = partial(merge, rule="crdt", window=window)
     merged = align_expiries(reduce(join, copies, EMPTY_RECORD))
     return {value.operation for value in merged.values} - expired_operations(merged, over_ms)
+
+
+def lacks_live_write(
+    local: Record, others: Iterable[Record], rule: ConflictRule, window: RetryWindow, over_ms: int
+) -> bool:
+    """Return whether a plain write outlives `over_ms` in the merge of all, but not in `local`."""
+    merged = reduce(partial(merge, rule=rule, window=window), others, local)
+    known = {write_identity(value.operation) for value in live_values(local, over_ms)}
+    return any(write_identity(each.operation) not in known for each in live_values(merged, over_ms))
 
 
 def select_seen(

@@ -1,7 +1,8 @@
-"""Reads every copy of expired documents before they are deleted (decision 039, protocol 14).
+"""Reads every copy of expired items before they are deleted (decisions 028 and 039, protocol 14).
 
-A change extends entries that its coordinator may never have had, so it need not carry their
-payloads. Its only copies may be hints, or records on former or future owners.
+A document's change extends entries that its coordinator may never have had, so it need not carry
+their payloads. Its only copies may be hints, or records on former or future owners. The same holds
+for a plain value's retry with a later expiry, and for a touch with a lower W than the table's.
 
 Invariant: within an epoch, copies move only towards the owners. Reading all possible holders, and
 then the owners again, therefore finds every change, also during a ring change.
@@ -26,7 +27,7 @@ from dynamo.messages.events import Effect, Send
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, OperationId
 from dynamo.records.codec import DIGEST_BYTES, decode_record
-from dynamo.records.reaping import find_extended
+from dynamo.records.reaping import find_extended, lacks_live_write
 from dynamo.repair.gc.expiry_check import TIMEOUT_MS, Copies, ExpiryCheck
 from dynamo.repair.gc.expiry_view import ExpiryView
 from dynamo.repair.gc.safety_check import GcSafetyCheck
@@ -55,10 +56,13 @@ class DocumentCheck(Component):
         owners = state.rings.owners(place.partition, state.tables[place.table].placement)
         return tuple([node for node in owners if node != state.me])
 
+    def list_members(self, place: Place) -> list[NodeId]:
+        """Return the other members that may have a hint or a former owner's record."""
+        return self._safety.of((place.partition, self._state.tables[place.table].placement))
+
     def list_holders(self, place: Place) -> tuple[NodeId, ...]:
         """Return the other members that may have a copy, beginning with the owners."""
-        members = self._safety.of((place.partition, self._state.tables[place.table].placement))
-        return tuple(dict.fromkeys([*self.list_co_owners(place), *members]))
+        return tuple(dict.fromkeys([*self.list_co_owners(place), *self.list_members(place)]))
 
     def begin(
         self,
@@ -76,13 +80,40 @@ class DocumentCheck(Component):
 
         def finish(found: _Found, items: dict[ItemKey, Copies]) -> list[Effect]:
             extended = self._find_extended(found, over_ms)
-            return reap({key: items[key] for key in extended}, extended)
+            return reap({key: items[key] for key in extended}, extended) if extended else []
 
         def read_owners(found: _Found, _: dict[ItemKey, Copies]) -> list[Effect]:
-            return self._read(co_owners, finish, now_ms + TIMEOUT_MS, found)
+            return self._read(co_owners, finish, now_ms + TIMEOUT_MS, found) if found else []
 
         then = finish if holders == co_owners else read_owners
         return self._read(holders, then, now_ms, {key: [data] for key, data in rows})
+
+    def screen_values(
+        self,
+        place: Place,
+        rows: Rows,
+        over_ms: int,
+        then: Callable[[Rows, list[ItemKey]], list[Effect]],
+        now_ms: float,
+    ) -> list[Effect]:
+        """Read every holder's copies of plain values. The caller must then read the owners again.
+
+        `then` gets the rows that have every write that outlives `over_ms`, and the other keys.
+        """
+        rule, window = self._state.tables[place.table].conflict_rule, self._state.window
+
+        def finish(found: _Found, items: dict[ItemKey, Copies]) -> list[Effect]:
+            current: dict[ItemKey, bytes] = {}
+            for key, copies in found.items():
+                data, *others = dict.fromkeys(copies)
+                with suppress(CorruptData):
+                    if not others or not lacks_live_write(
+                        decode_record(data), map(decode_record, others), rule, window, over_ms
+                    ):
+                        current[key] = data
+            return then([*current.items()], [key for key in items if key not in current])
+
+        return self._read(self.list_holders(place), finish, now_ms, {k: [data] for k, data in rows})
 
     def _read(
         self, nodes: tuple[NodeId, ...], then: _Then, now_ms: float, known: _Found
@@ -95,7 +126,7 @@ class DocumentCheck(Component):
                 local, refusal = self._read_local(key)
                 if len(copies) == len(nodes) and not refusal:
                     found[key] = [*known[key], *filter(None, (local, *copies.values()))]
-            return then(found, items) if found else []
+            return then(found, items)
 
         if not nodes:
             return collect({key: {} for key in known})

@@ -1,7 +1,7 @@
 """Frees the payloads of expired values that cannot be deleted yet (decision 028).
 
-Deleting needs every owner, because any one may have the only copy of a touch. Meanwhile each node
-strips its own copies: a value keeps its dot, id and expiry, and loses its payload.
+Deleting needs every member that may have a copy, because any one may have the only later expiry.
+Meanwhile each node strips its copies: a value keeps its dot, id and expiry, and loses its payload.
 
 Invariant: stripping changes no history and deletes nothing elsewhere. Every copy of a touch has the
 payload, which a merge restores. That holds for any W, and for hints and former owners too.

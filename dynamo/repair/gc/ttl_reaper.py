@@ -6,9 +6,12 @@ has never seen is stripped, and waits until that owner has it (`dynamo.records.r
 
 A partition's first owner is in charge. The others follow later, for values that only they have.
 
-While an owner is down or rebuilding, and during a ring change, every node strips its own copy
-instead (`stripper`). The value then waits in another queue, which costs no work until that is over.
-A document is never stripped, and waits for every member that may have a copy (`document_check`).
+A hint or a former owner may have the only copy of a later expiry. If one can exist, the owner first
+reads every member that may have it (`document_check`).
+
+While one of them is down or an owner is rebuilding, and during a ring change, every node strips its
+own copy instead (`stripper`). The value then waits in another queue, which costs no work until that
+is over. A document is never stripped, and waits whole.
 """
 
 from collections.abc import Callable
@@ -32,7 +35,7 @@ from dynamo.records.record import EMPTY_RECORD, NO_SESSION, OPERATIONS_MIN, Reco
 from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.gc.document_check import DocumentCheck, Extended
 from dynamo.repair.gc.due_times import find_expiry_due, find_stripped_due
-from dynamo.repair.gc.expiry_check import Copies, ExpiryCheck
+from dynamo.repair.gc.expiry_check import TIMEOUT_MS, Copies, ExpiryCheck, Reap
 from dynamo.repair.gc.expiry_view import ExpiryView
 from dynamo.repair.gc.stable_vectors import newest_operation
 from dynamo.repair.gc.stripper import Stripper
@@ -96,11 +99,29 @@ class TtlReaper(DueJob):
         if self._has_documents(place) and self._state.protocol >= PROTOCOL_14:
             reap = partial(self._reap, place, over_ms)
             return Progress(self._documents.begin(place, rows, over_ms, reap, now_ms), started=keys)
+        if self._needs_every_holder(place):
+            then = partial(self._continue_screened, place, over_ms, now_ms)
+            effects = self._documents.screen_values(place, rows, over_ms, then, now_ms)
+            return Progress(effects, started=keys)
         finish = partial(self._finish, place, over_ms, now_ms)
+        return Progress(self._read_owners(place, rows, finish, now_ms), started=keys)
+
+    def _continue_screened(
+        self, place: Place, over_ms: int, began_ms: float, rows: Rows, waiting: list[ItemKey]
+    ) -> list[Effect]:
+        """Strip the items that a member has extended or refused, and confirm the `rows`."""
+        if place.table not in self._tables:
+            return []
+        for key in waiting:
+            self._strip(key)
+        finish = partial(self._finish, place, over_ms, began_ms)
+        return self._read_owners(place, rows, finish, began_ms + TIMEOUT_MS) if rows else []
+
+    def _read_owners(self, place: Place, rows: Rows, finish: Reap, now_ms: float) -> list[Effect]:
+        keys, local = tuple([key for key, _ in rows]), [data for _, data in rows]
         if not (co_owners := self._list_co_owners(place)):
-            return Progress(finish({key: {} for key in keys}), started=keys)
-        local = [data for _, data in rows]
-        return Progress([self._check.begin(keys, local, co_owners, finish, now_ms)], started=keys)
+            return finish({key: {} for key in keys})
+        return [self._check.begin(keys, local, co_owners, finish, now_ms)]
 
     def _can_confirm(self, place: Place, now_ms: float) -> bool:
         """Return whether this node is an owner, and all others are likely to report their items."""
@@ -113,9 +134,13 @@ class TtlReaper(DueJob):
     def _has_documents(self, place: Place) -> bool:
         return self._tables[place.table].conflict_rule == "crdt"
 
+    def _needs_every_holder(self, place: Place) -> bool:
+        """Return whether a hint or a former owner's record can exist, and can be read."""
+        return self._state.protocol >= PROTOCOL_14 and bool(self._documents.list_members(place))
+
     def _list_holders(self, place: Place) -> tuple[NodeId, ...]:
         """Return the peers that may have the only copy of an extension."""
-        if self._has_documents(place):
+        if self._has_documents(place) or self._needs_every_holder(place):
             return self._documents.list_holders(place)
         return self._list_co_owners(place)
 
