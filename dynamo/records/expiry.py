@@ -2,8 +2,8 @@
 
     put with TTL ─▶ expires at E ─▶ touched before any clock reaches E ─▶ expires later
                          ├─ E has passed on the reader's clock ─▶ hidden
-                         ├─ E has passed on all clocks, and an owner is away ─▶ stripped
-                         └─ E has passed on all clocks and all owners agree ─▶ tombstone
+                         ├─ E has passed on all clocks, and a holder is away ─▶ stripped
+                         └─ E has passed on all clocks and all holders agree ─▶ tombstone
 
 Invariant: no merge consults a clock. The coordinator evaluates the merged record at a single
 time. The entries of a CRDT document expire together.

@@ -24,6 +24,7 @@ from dynamo.messages.batch import (
     ReplicaRecords,
 )
 from dynamo.messages.events import Effect, Send
+from dynamo.model.effective_tables import list_holding_slots
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, OperationId
 from dynamo.records.codec import DIGEST_BYTES, decode_record
@@ -57,8 +58,16 @@ class DocumentCheck(Component):
         return tuple([node for node in owners if node != state.me])
 
     def list_members(self, place: Place) -> list[NodeId]:
-        """Return the other members that may have a hint or a former owner's record."""
-        return self._safety.of((place.partition, self._state.tables[place.table].placement))
+        """Return the other members that may have a hint or a former owner's record.
+
+        Requests carry keys, so a region that only another table of the tree has left is omitted.
+        """
+        rings, table = self._state.rings, self._state.tables[place.table]
+        members = self._safety.of((place.partition, table.placement))
+        if not members or not rings.ring.regions:
+            return members
+        holding = set(rings.members_in(list_holding_slots(table)))
+        return [node for node in members if node in holding]
 
     def list_holders(self, place: Place) -> tuple[NodeId, ...]:
         """Return the other members that may have a copy, beginning with the owners."""
@@ -85,7 +94,7 @@ class DocumentCheck(Component):
         def read_owners(found: _Found, _: dict[ItemKey, Copies]) -> list[Effect]:
             return self._read(co_owners, finish, now_ms + TIMEOUT_MS, found) if found else []
 
-        then = finish if holders == co_owners else read_owners
+        then = read_owners if self.list_members(place) else finish  # an owner may have a hint too
         return self._read(holders, then, now_ms, {key: [data] for key, data in rows})
 
     def screen_values(

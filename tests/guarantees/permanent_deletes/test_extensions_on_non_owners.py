@@ -4,16 +4,18 @@ import pytest
 from membership_cluster import N1, MembershipCluster
 
 from dynamo.config import builtin
-from dynamo.messages.batch import ReplicaPuts
+from dynamo.crdt.entries import Entry, Kind, encode_change
+from dynamo.messages.batch import CopyGets, ReplicaPuts
 from dynamo.messages.kv import PutResponse, ReplicaPut
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch
 from dynamo.records.codec import decode_record
 from dynamo.records.idempotency import keyed_operation
 from dynamo.repair.handoff.former_owner import FormerOwnerHandoff
 from dynamo.repair.handoff.hints import HintStore
+from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.replica.replica import Replica
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("rule", ["siblings", "lww"])]
+pytestmark = pytest.mark.slow
 
 TABLES = {table.conflict_rule: table.id for table in builtin(3).tables}
 KEY, TTL_MS = b"key", 20_000
@@ -84,6 +86,11 @@ class Cluster(MembershipCluster):
 
     def list_records(self):
         return [decode_record(self.stores[node].get(self.item)) for node in self.list_owners()]
+
+
+@pytest.fixture(params=["siblings", "lww"])
+def rule(request):
+    return request.param
 
 
 @pytest.fixture(autouse=True)
@@ -159,3 +166,63 @@ def test_a_value_is_stripped_until_a_non_owner_responds(rule, absence, monkeypat
     cluster.partition_network()
     cluster.pass_ms(4000, 250)
     assert not any(each.expiries for each in cluster.list_records())
+
+
+def test_a_change_that_moves_between_owners_during_the_check_is_found(monkeypatch):
+    """During the ring change every member is an owner, and one of them still has a hint."""
+    cluster = Cluster("crdt")
+    (first, _, last), holder = cluster.list_owners(), cluster.fallback
+    old, new = (encode_change(Entry((name,), Kind.SET, b"v")) for name in ("old", "new"))
+    cluster.partition_network(holder)
+    cluster.send_put(first, payload=old, ttl_ms=3000)
+    cluster.send_put(holder, payload=new, operation=cluster.put_message(KEY, new).operation)
+    monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
+    receive = cluster.receive
+
+    def delay_holder_s_read(envelope):
+        if isinstance(envelope.message, CopyGets) and envelope.to == holder:
+            cluster.delayed.append(envelope)
+            return False
+        return receive(envelope)
+
+    with monkeypatch.context() as reads:
+        reads.setattr(cluster, "receive", delay_holder_s_read)
+        with monkeypatch.context() as handoff:
+            handoff.setattr(HintStore, "page", lambda *_: [])
+            cluster.partition_network()
+            assert cluster.admin(first, "weight", last, 0).verdict == "won"
+            cluster.pass_ms(4500, 250)
+        assert {first, last} < {envelope.source for envelope in cluster.delayed}
+        hints = cluster.cores[holder].kernel.components.hints
+        assert hints.count() == 1
+        cluster.pass_ms(500, 250)
+        assert hints.count() == 0
+    cluster.wires = cluster.delayed
+    cluster.settle()
+    assert len(cluster.read_everywhere()) == 2
+
+
+@pytest.mark.parametrize("has_key", [False, True], ids=["packed", "keyed"])
+@pytest.mark.parametrize("owner", ["new", "rebuilding"])
+def test_a_retry_after_the_check_gets_no_later_expiry(rule, owner, has_key, monkeypatch):
+    """An owner without the record forwards the retry. Its own attempt could be touched."""
+    cluster = Cluster(rule, has_key=has_key)
+    first, second, last = cluster.list_owners()
+    expiry_ms = cluster.send_put(first, ttl_ms=1000)
+    cluster.delays = ReplicaPuts
+    cluster.pass_ms(1250, 250)
+    assert [bool(each.expiries) for each in cluster.list_records()] == [False, True, True]
+    monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
+    if owner == "new":
+        assert cluster.admin(first, "weight", last, 0).verdict == "won"
+        coordinator = cluster.fallback
+    else:
+        cluster.lose_disk(last)
+        coordinator = last
+    cluster.partition_network(first)
+    cluster.pass_ms(100)
+    assert cluster.stores[coordinator].get(cluster.item) is None
+    assert cluster.send_put(coordinator) == expiry_ms
+    assert {*decode_record(cluster.stores[second].get(cluster.item)).expiries.values()} == {
+        expiry_ms
+    }

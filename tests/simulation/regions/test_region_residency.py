@@ -195,3 +195,16 @@ def test_hot_keys_are_named_only_to_clients_in_the_tables_regions() -> None:
         assert CANARY not in repr(kernel.status())
 
     RegionSimulation(0, SHAPE).run(scenario)
+
+
+def test_expiry_ignores_a_region_that_only_another_table_has_left(monkeypatch) -> None:
+    """Both tables end with one placement, so tombstone GC asks that region about both."""
+
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        watch = Watch(monkeypatch, simulation)
+        await eu.alter_table("session", regions={"eu": 3}, timeout_ms=30_000)
+        await eu.table("cards").put(CANARY, 1, ttl="3s")
+        await simulation.until(lambda: not simulation.list_holders(CARDS, b"canary"))
+        assert not watch.leaks
+
+    RegionSimulation(0, build_shape(replace(SESSION, regions=BOTH), CARDS)).run(scenario)
