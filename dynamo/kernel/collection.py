@@ -19,6 +19,7 @@ from dynamo.due.index import (
 from dynamo.due_job import DueJob, Place, choose_interval_ms
 from dynamo.kernel.due_scan import DueScan
 from dynamo.kernel.due_work import DueWork
+from dynamo.messages.anti_entropy import GcSafetyResponse
 from dynamo.messages.batch import ReplicaRecords
 from dynamo.model.types import Instant, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
@@ -26,6 +27,7 @@ from dynamo.protocol import PROTOCOL_10, PROTOCOL_14
 from dynamo.repair.gc.document_check import DocumentCheck
 from dynamo.repair.gc.expiry_check import ExpiryCheck
 from dynamo.repair.gc.hint_expiry import HintExpiry
+from dynamo.repair.gc.history_gaps import GapCompaction
 from dynamo.repair.gc.pass_proofs import TombstoneGcWithPasses
 from dynamo.repair.gc.safety_check import GcSafetyCheck
 from dynamo.repair.gc.stripper import Stripper
@@ -76,7 +78,7 @@ class GarbageCollection:
             wall_ms=lambda: wall_ms() if state.peers.clocks.is_checked() else 0,
             metrics=state.metrics,
             may_collect=self._is_stable,
-            first_round=state.identity.first_request(),
+            next_id=state.shared_ids.next,
             safety_check=safety_check,
             may_compare=self._may_expire,
             ring=state.ring,
@@ -132,6 +134,18 @@ class GarbageCollection:
         def handle(source: NodeId, message: ReplicaRecords, now: Instant) -> Sequence[Decision]:
             if self._check.waits_for(message.id):
                 return self._check.on_records(source, message, now.monotonic_ms)
+            return otherwise(source, message, now)
+
+        return handle
+
+    def route_safety_responses(self, gaps: GapCompaction, otherwise: Handler) -> Handler:
+        """Return a handler that also offers `GcSafetyResponse` to the expiry and gap checks."""
+
+        def handle(source: NodeId, message: GcSafetyResponse, now: Instant) -> Sequence[Decision]:
+            if self._check.waits_for(message.id):
+                return self._check.on_safety_response(source, message, now.monotonic_ms)
+            if gaps.waits_for(message.id):
+                return gaps.on_safety_response(source, message)
             return otherwise(source, message, now)
 
         return handle

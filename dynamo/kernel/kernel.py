@@ -23,6 +23,7 @@ from dynamo.errors import ProtocolViolation
 from dynamo.kernel.table_descriptions import TableDescriptions
 from dynamo.kernel.wiring import Components, EpochContext
 from dynamo.messages import topics  # noqa: F401 (declares every message)
+from dynamo.messages.anti_entropy import GcSafetyResponse
 from dynamo.messages.batch import REPLICA_GETS, BatchPut, ReplicaRecords
 from dynamo.messages.diagnostics import RegionalStatusRequest
 from dynamo.messages.events import (
@@ -291,6 +292,9 @@ class Kernel:
         for component in self._all:
             handlers.update(component.handlers())
         handlers[ReplicaRecords] = components.collection.route_records(handlers[ReplicaRecords])
+        handlers[GcSafetyResponse] = components.collection.route_safety_responses(
+            components.gap_compaction, handlers[GcSafetyResponse]
+        )
         handlers[AdminRequest] = components.admit_command
         handlers[StrongPut] = components.protect_registers(handlers[StrongPut])
         handlers[StrongPuts] = partial(split_puts, handlers[StrongPut])

@@ -6,6 +6,9 @@ for a plain value's retry with a later expiry, and for a touch with a lower W th
 
 Invariant: within an epoch, copies move only towards the owners. Reading all possible holders, and
 then the owners again, therefore finds every change, also during a ring change.
+
+A region that the table has left gets no keys (decision 255). Its members first confirm that they
+have nothing of the whole tree (`safety_check`). Until all do, the items count as refused.
 """
 
 from collections.abc import Callable, Sequence
@@ -16,6 +19,7 @@ from typing import Any
 from dynamo.component import Component, Handler
 from dynamo.due_job import Place, Rows
 from dynamo.errors import CorruptData
+from dynamo.messages.anti_entropy import GcSafetyRequest
 from dynamo.messages.batch import (
     BYTES_AT_ONCE_TARGET,
     COPY_GETS,
@@ -31,7 +35,7 @@ from dynamo.records.codec import DIGEST_BYTES, decode_record
 from dynamo.records.reaping import find_extended, lacks_live_write
 from dynamo.repair.gc.expiry_check import TIMEOUT_MS, Copies, ExpiryCheck
 from dynamo.repair.gc.expiry_view import ExpiryView
-from dynamo.repair.gc.safety_check import GcSafetyCheck
+from dynamo.repair.gc.safety_check import GcSafetyCheck, build_tree_request, list_vacated_members
 from dynamo.repair.handoff.hints import HintStore
 
 Extended = dict[ItemKey, set[OperationId]]
@@ -60,7 +64,7 @@ class DocumentCheck(Component):
     def list_members(self, place: Place) -> list[NodeId]:
         """Return the other members that may have a hint or a former owner's record.
 
-        Requests carry keys, so a region that only another table of the tree has left is omitted.
+        A region that only another table of the tree has left is omitted.
         """
         rings, table = self._state.rings, self._state.tables[place.table]
         members = self._safety.of((place.partition, table.placement))
@@ -85,7 +89,7 @@ class DocumentCheck(Component):
 
         `reap` gets the co-owners' copies too.
         """
-        holders, co_owners = self.list_holders(place), self.list_co_owners(place)
+        co_owners = self.list_co_owners(place)
 
         def finish(found: _Found, items: dict[ItemKey, Copies]) -> list[Effect]:
             extended = self._find_extended(found, over_ms)
@@ -95,7 +99,7 @@ class DocumentCheck(Component):
             return self._read(co_owners, finish, now_ms + TIMEOUT_MS, found) if found else []
 
         then = read_owners if self.list_members(place) else finish  # an owner may have a hint too
-        return self._read(holders, then, now_ms, {key: [data] for key, data in rows})
+        return self._read_holders(place, rows, then, now_ms)
 
     def screen_values(
         self,
@@ -122,7 +126,25 @@ class DocumentCheck(Component):
                         current[key] = data
             return then([*current.items()], [key for key in items if key not in current])
 
-        return self._read(self.list_holders(place), finish, now_ms, {k: [data] for k, data in rows})
+        return self._read_holders(place, rows, finish, now_ms)
+
+    def _read_holders(self, place: Place, rows: Rows, then: _Then, now_ms: float) -> list[Effect]:
+        """Read the holders in the table's regions, once the others are known to have nothing."""
+        rings, table = self._state.rings, self._state.tables[place.table]
+        holders, known = self.list_holders(place), {key: [data] for key, data in rows}
+        if not (vacated := list_vacated_members(rings, table)):
+            return self._read(holders, then, now_ms, known)
+        inside = tuple([node for node in holders if node not in vacated])
+
+        def read_inside(items: dict[ItemKey, Copies]) -> list[Effect]:
+            if any(len(copies) < len(vacated) for copies in items.values()):
+                return then({}, items)
+            return self._read(inside, then, now_ms + TIMEOUT_MS, known)
+
+        def request(id: int, brief: int, keys: tuple[ItemKey, ...]) -> GcSafetyRequest:
+            return build_tree_request(id, rings.epoch, (place.partition, table.placement))
+
+        return [self._check.begin((*known,), (), vacated, read_inside, now_ms, request)]
 
     def _read(
         self, nodes: tuple[NodeId, ...], then: _Then, now_ms: float, known: _Found

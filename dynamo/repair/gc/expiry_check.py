@@ -13,7 +13,8 @@ from functools import partial
 from typing import NamedTuple
 
 from dynamo.component import Component
-from dynamo.messages.batch import REPLICA_GETS, ReplicaGets, ReplicaRecords
+from dynamo.messages.anti_entropy import GcSafetyResponse
+from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS, ReplicaGets, ReplicaRecords
 from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.registry import Message
 from dynamo.model.types import ItemKey, NodeId
@@ -100,6 +101,15 @@ class ExpiryCheck(Component):
                 self.begin(undecided, (), check.co_owners, check.reap, now_ms, check.request)
             )
         return effects
+
+    def on_safety_response(
+        self, node: NodeId, message: GcSafetyResponse, now_ms: float
+    ) -> list[Effect]:
+        """A member that was asked without keys has none of the items, or else refuses them all."""
+        count = len(self._checks[message.id].keys)
+        refused = () if message.places else tuple(range(count))
+        records = ReplicaRecords(REPLICA_RECORDS, message.id, (None,) * count, refused)
+        return self.on_records(node, records, now_ms)
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         for node in up:

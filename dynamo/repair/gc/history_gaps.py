@@ -5,6 +5,7 @@ survive in a hint or on a former owner, and would be discarded if it arrived aft
 
   1. Every member of the regions that hold or once held the table confirms that it has no other
      version of the item. This includes owners, which may have hints from before a ring change.
+     A region that the table has left gets no key, and confirms the whole tree (`safety_check`).
   2. The owners confirm again that they have exactly this record.
 
 Invariant: a hint or a former owner's record is deleted only after the owner has it durably, so a
@@ -17,6 +18,7 @@ from collections.abc import Set as AbstractSet
 
 from dynamo.component import Component
 from dynamo.config import TableConfig
+from dynamo.messages.anti_entropy import GcSafetyResponse
 from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet
 from dynamo.model.effective_tables import list_holding_slots
@@ -24,6 +26,8 @@ from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.ports import NO_HINT
 from dynamo.records.codec import DIGEST_BYTES
+from dynamo.repair.anti_entropy.trees import TreeName
+from dynamo.repair.gc.safety_check import build_tree_request, list_vacated_members
 from dynamo.repair.handoff.hints import LocalCopies
 from dynamo.ring.joint import Rings
 
@@ -33,14 +37,23 @@ it sends fewer messages at once."""
 
 
 class _GapCheck:
-    __slots__ = ("key", "others", "owners", "record", "waiting")
+    __slots__ = ("key", "others", "owners", "record", "tree", "vacated", "waiting")
 
     def __init__(
-        self, key: ItemKey, record: bytes, others: set[NodeId], owners: set[NodeId]
+        self,
+        key: ItemKey,
+        record: bytes,
+        tree: TreeName,
+        *,
+        others: set[NodeId],
+        vacated: set[NodeId],
+        owners: set[NodeId],
     ) -> None:
-        self.key, self.record = key, record
+        self.key, self.record, self.tree = key, record, tree
         self.others = others
         """Non-owners, which may respond that they have nothing."""
+        self.vacated = vacated
+        """Those of them in a region that the table has left."""
         self.waiting = others | owners
         self.owners = owners
         """The nodes of the second round."""
@@ -70,7 +83,8 @@ class GapCompaction(Component):
     def begin(self, key: ItemKey, record: bytes) -> list[Broadcast]:
         """Start a check for a record that all owners were seen to have."""
         table, rings = self._tables[table_of_key(key)], self._rings
-        owners = set(rings.owners(partition_of_key(key), table.placement))
+        tree = partition_of_key(key), table.placement
+        owners = set(rings.owners(*tree))
         others = set(rings.members_in(list_holding_slots(table))) - owners
         has_agreed = table.serving == table.placement  # a shipment shows only W owners
         if has_agreed and rings.never_changed and not (table.sloppy and others):
@@ -78,7 +92,8 @@ class GapCompaction(Component):
             return []
         if rings.target is not None or self._me not in owners or len(self._open) >= OPEN_MAX:
             return []
-        check = _GapCheck(key, record, others, owners - {self._me})
+        vacated, co_owners = set(list_vacated_members(rings, table)), owners - {self._me}
+        check = _GapCheck(key, record, tree, others=others, vacated=vacated, owners=co_owners)
         if not self._up >= check.waiting or self._is_open(key) or self._has_other_version(check):
             return []
         return self._start_round(check)
@@ -100,6 +115,16 @@ class GapCompaction(Component):
     ) -> list[Broadcast]:
         """End the check, because a node has another version."""
         self._open.pop(id, None)
+        return []
+
+    def waits_for(self, id: int) -> bool:
+        return id in self._open
+
+    def on_safety_response(self, node: NodeId, message: GcSafetyResponse) -> list[Broadcast]:
+        """Count a member that has nothing of the item's tree. Otherwise end the check."""
+        if message.places:
+            return self._answered(node, message.id)
+        self._open.pop(message.id, None)
         return []
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
@@ -127,8 +152,10 @@ class GapCompaction(Component):
             return []
         id = self._next_id()
         self._open[id] = check
-        request = ReplicaGet(REPLICA_GET, id, check.key, check.record[:DIGEST_BYTES])
-        return [Broadcast(tuple(sorted(check.waiting)), request)]
+        by_key = ReplicaGet(REPLICA_GET, id, check.key, check.record[:DIGEST_BYTES])
+        by_tree = build_tree_request(id, self._rings.epoch, check.tree)
+        groups = (check.waiting - check.vacated, by_key), (check.waiting & check.vacated, by_tree)
+        return [Broadcast(tuple(sorted(nodes)), request) for nodes, request in groups if nodes]
 
     def _answered(self, node: NodeId, id: int) -> list[Broadcast]:
         check = self._open.get(id)

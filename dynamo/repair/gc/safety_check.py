@@ -6,6 +6,7 @@ no record; a non-owner also reports its highest dot. Each such write is then on 
 and the following root comparison shows that all owners have it.
 
 With regions, only the members of those that hold or once held a table of the tree are asked.
+The request has no keys, so expiry and gap checks also use it for the regions that a table has left.
 
 A confirmation requires equal epochs and holds for that epoch, because later hints carry newer dots.
 A removed member can rejoin only with an empty store, so all its dots count as seen.
@@ -23,7 +24,7 @@ from dynamo.messages.anti_entropy import (
     GcSafetyResponse,
 )
 from dynamo.messages.events import Send
-from dynamo.model.effective_tables import list_holding_slots
+from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
 from dynamo.model.keys import table_bounds
 from dynamo.model.types import Actor, NodeId, PartitionId, TableId
 from dynamo.repair.anti_entropy.trees import MerkleStore, TreeName
@@ -97,11 +98,11 @@ class GcSafetyCheck:
     def on_request(self, source: NodeId, message: GcSafetyRequest) -> list[Send]:
         """Confirm the requested partitions for which this node has nothing to hand off."""
         clear: list[tuple[int, int, dict[Actor, int]]] = []
-        if message.epoch == self._rings.epoch and self._rings.target is None:
+        if message.epoch == self._rings.epoch:
             for partition, n, writers in message.places:
                 name = PartitionId(partition), n
                 owners = self._owners(name)
-                if owners and not self._has_unowned_data(name, owners):
+                if owners and self._may_confirm(name) and not self._has_unowned_data(name, owners):
                     own = {} if self._me.node in owners else self._issued_dots(name, writers)
                     clear.append((*name, own))
         return [Send(source, GcSafetyResponse(GC_SAFETY_RESPONSE, message.id, tuple(clear)))]
@@ -131,6 +132,13 @@ class GcSafetyCheck:
         known = 0 <= partition < self._rings.ring.partitions and n in self._trees.copies.values()
         return self._rings.owners(partition, n) if known else ()
 
+    def _may_confirm(self, name: TreeName) -> bool:
+        """A ring change moves copies only to the members of the tree's own regions."""
+        rings = self._rings
+        if rings.target is None:
+            return True
+        return self._me.node not in (*rings.owners(*name), *rings.non_owners(*name))
+
     def _has_hints(self, name: TreeName) -> bool:
         return self._hints.needs_readdressing() or self._hints.has_hints_for(name[0])
 
@@ -154,6 +162,17 @@ class GcSafetyCheck:
         """Cover this incarnation's issued dots and all dots of its predecessors."""
         former = {writer: ALL_DOTS for writer in writers if node_of(writer) == self._me.node}
         return {**former, self._me.actor: self._me.issued(name[0])}
+
+
+def list_vacated_members(rings: Rings, table: TableConfig) -> tuple[NodeId, ...]:
+    """Return the members of the regions that a table has left. They may not be sent its keys."""
+    slots = list_vacated_slots(table)
+    return rings.members_in(slots) if slots else ()
+
+
+def build_tree_request(id: int, epoch: int, name: TreeName) -> GcSafetyRequest:
+    """Return a request for one tree. Its response has places only if the member has no copies."""
+    return GcSafetyRequest(GC_SAFETY_REQUEST, id, epoch, ((*name, ()),))
 
 
 def node_of(writer: Actor) -> str:

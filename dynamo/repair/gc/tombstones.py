@@ -71,7 +71,7 @@ class TombstoneGc(Component, DueJob):
         wall_ms: Callable[[], int],
         metrics: Metrics,
         may_collect: Callable[[], bool],
-        first_round: int,
+        next_id: Callable[[], int],
         safety_check: GcSafetyCheck,
         may_compare: Callable[[], bool],
         ring: Ring,
@@ -79,7 +79,7 @@ class TombstoneGc(Component, DueJob):
         is_restoring: Callable[[TableId], bool],
     ) -> None:
         """`may_collect` is true if GC is safe: no ring change or restore is running.
-        `first_round` exceeds the rounds of earlier epochs and boots.
+        `next_id` numbers the rounds. No other safety check has its ids, in any epoch or boot.
         `may_compare` is false while a touch may still arrive: nodes before protocol 13 take a match
         of the roots as the confirmation of an expiry.
         """
@@ -98,7 +98,8 @@ class TombstoneGc(Component, DueJob):
         self._uncovered: dict[TreeName, dict[Actor, int]] = {}
         """The same for the next round."""
         self._round_ms: float | None = None
-        self._round, self._losses = first_round, 0
+        self._next_id = next_id
+        self._round, self._losses = next_id(), 0
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {
@@ -195,7 +196,7 @@ class TombstoneGc(Component, DueJob):
 
     def _start_round(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Request proofs for the trees in which a tombstone was not covered."""
-        self._round, self._losses = self._round + 1, self._stable.losses
+        self._round, self._losses = self._next_id(), self._stable.losses
         self._cleared, self._equal = self._safety_check.cleared(), {}
         for name, lost in self._stable.take_renewals(partial(self._can_prove, up)).items():
             self._uncovered.setdefault(name, {}).update(lost)

@@ -4,11 +4,18 @@ from dataclasses import replace
 
 import pytest
 from region_repair import ROUND_MS, WanTap, build_shape, get_kernel, put_all, restart_region
-from simulated_regions import ALARM, CARDS, SESSION, STOCK, RegionSimulation
+from simulated_regions import ALARM, CARDS, DOCUMENT, SESSION, STOCK, RegionSimulation
 
+from dynamo.component import AllAgree
+from dynamo.config import TableConfig
+from dynamo.kernel.due_work import DueWork
 from dynamo.kernel.replica_service import ReplicaService
 from dynamo.model.types import TableId
+from dynamo.records.codec import decode_record, encode_record
 from dynamo.repair.anti_entropy import trees
+from dynamo.repair.handoff.former_owner import FormerOwnerHandoff
+from dynamo.repair.recovery.rebuild import Rebuild
+from dynamo.replica.replica import Replica
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo_client import Database
 
@@ -208,3 +215,119 @@ def test_expiry_ignores_a_region_that_only_another_table_has_left(monkeypatch) -
         assert not watch.leaks
 
     RegionSimulation(0, build_shape(replace(SESSION, regions=BOTH), CARDS)).run(scenario)
+
+
+async def leave_us(simulation: RegionSimulation, eu: Database, table: TableConfig) -> None:
+    await eu.alter_table(table.name, regions={"eu": 3}, timeout_ms=30_000)
+    await simulation.until(lambda: not simulation.cluster.topology.schema.before)
+    await simulation.passing(ROUND_MS)
+
+
+async def put_canary(eu: Database, table: TableConfig) -> None:
+    if table is DOCUMENT:
+        await eu.table(table.name).counter(CANARY).add(1)
+    else:
+        await eu.table(table.name).put(CANARY, 1)
+
+
+def build_expiring_shape(table: TableConfig, **changes):
+    return build_shape(replace(table, regions=BOTH, ttl="3s"), partitions=8, **changes)
+
+
+def pause_handoff(patch: pytest.MonkeyPatch) -> None:
+    start = FormerOwnerHandoff._start_page
+    patch.setattr(
+        FormerOwnerHandoff,
+        "_start_page",
+        lambda self, place, records, _, now_ms: start(self, place, records, set(), now_ms),
+    )
+
+
+def count_expired(simulation: RegionSimulation) -> int:
+    kernels = [get_kernel(simulation, name) for name in ("eu1", "eu2", "eu3")]
+    return sum(kernel.state.metrics.values_expired for kernel in kernels)
+
+
+@pytest.mark.parametrize("table", [SESSION, DOCUMENT], ids=["value", "document"])
+def test_expiry_sends_no_key_to_a_region_that_the_table_has_left(table, monkeypatch) -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        await leave_us(simulation, eu, table)
+        watch = Watch(monkeypatch, simulation)
+        await put_canary(eu, table)
+        await simulation.passing(3000 + ROUND_MS)
+        assert count_expired(simulation) == 1
+        await simulation.until(lambda: not simulation.list_holders(table, b"canary"))
+        assert not watch.leaks
+
+    RegionSimulation(0, build_expiring_shape(table)).run(scenario)
+
+
+@pytest.mark.parametrize("table", [SESSION, DOCUMENT], ids=["value", "document"])
+def test_an_extension_that_only_a_former_region_has_is_kept(table, monkeypatch) -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        await leave_us(simulation, eu, table)
+        watch, item = Watch(monkeypatch, simulation), simulation.cluster.item(table.id, b"canary")
+        await put_canary(eu, table)
+        await simulation.passing(100)
+        record = decode_record(get_kernel(simulation, "eu1").state.store.get(item))
+        later = {operation: at_ms + 60_000 for operation, at_ms in record.expiries.items()}
+        with monkeypatch.context() as patch:
+            pause_handoff(patch)
+            touched = encode_record(record._replace(expiries=later))  # as if it had arrived late
+            get_kernel(simulation, "us2").components.repair.trees.put(item, touched, None)
+            await simulation.passing(3000 + 3 * ROUND_MS)
+            assert not count_expired(simulation)
+            assert not watch.leaks
+        await simulation.until(lambda: "us2" not in simulation.list_holders(table, b"canary"))
+        await simulation.passing(2 * ROUND_MS)
+        if table is DOCUMENT:
+            assert await eu.table(table.name).counter(CANARY).get() == 1
+        else:
+            assert list((await eu.table(table.name).get(CANARY)).values) == [1]
+
+    RegionSimulation(0, build_expiring_shape(table)).run(scenario)
+
+
+def test_a_former_region_lets_a_document_expire_during_a_ring_change(monkeypatch) -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        await leave_us(simulation, eu, DOCUMENT)
+        watch, cluster = Watch(monkeypatch, simulation), simulation.cluster
+        await put_canary(eu, DOCUMENT)
+        monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
+        members = MemberFaults(cluster)
+        members.send_command(cluster.accepting("eu2"), "join", *members.describe_joiner("eu4"))
+        await simulation.passing(2000)
+        assert cluster.topology.is_joint
+        assert not count_expired(simulation)
+        await simulation.until(lambda: count_expired(simulation) > 0)
+        assert cluster.topology.is_joint
+        assert not watch.leaks
+
+    RegionSimulation(0, build_expiring_shape(DOCUMENT, spares=2, limit_ms=20_000)).run(scenario)
+
+
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_a_gap_check_asks_a_former_region_without_the_key(has_copy, monkeypatch) -> None:
+    closed, injected, advance = [], {}, DueWork.advance
+    monkeypatch.setattr(Replica, "close_gaps", lambda _, key, record: closed.append(key))
+    monkeypatch.setattr(
+        DueWork, "advance", lambda self, *rest: advance(self, *rest) + injected.pop(self, [])
+    )
+
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        await leave_us(simulation, eu, SESSION)
+        watch, item = Watch(monkeypatch, simulation), simulation.cluster.item(SESSION.id, b"canary")
+        await put_canary(eu, SESSION)
+        await simulation.passing(100)
+        owner = get_kernel(simulation, "eu1")
+        record = owner.state.store.get(item)
+        if has_copy:
+            pause_handoff(monkeypatch)
+            get_kernel(simulation, "us2").components.repair.trees.put(item, record, None)
+        injected[owner.components.collection.work] = [AllAgree(item, record)]
+        await simulation.passing(ROUND_MS)
+        assert not injected
+        assert closed == ([] if has_copy else [item])
+        assert not watch.leaks
+
+    RegionSimulation(0, build_expiring_shape(SESSION)).run(scenario)
