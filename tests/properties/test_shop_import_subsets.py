@@ -149,6 +149,7 @@ async def test_a_part_of_an_export_changes_nothing(platform: str, tmp_path: Path
             with suppress(InvalidArgument):
                 result = await merchant.load(subset, reset=rng.random() < 0.7, **options)
                 assert result.counts.keys() <= {"unchanged", "unsold", "invalid"}, subset
+                assert not any("warning" in note for note in result.notes), subset
                 accepted += "unchanged" in result.counts
             assert await merchant.read() == before, subset
         assert accepted > len(subsets) // 3, "refusing everything would pass too"

@@ -79,6 +79,9 @@ def import_products(
     fetch_images: Annotated[
         bool, typer.Option("--fetch-images", help="Download all images and store them in the shop.")
     ] = False,
+    compare: Annotated[
+        bool, typer.Option("--compare", help="A dry run that also asks the shop, and warns.")
+    ] = False,
 ) -> None:
     """Import products from a merchant's file or from invoice lines.
 
@@ -102,7 +105,7 @@ def import_products(
         progress=Progress(partial(typer.echo, err=True)),
         skips_invalid=skip_invalid,
     )
-    needs_currency = not (currency or dry_run)
+    needs_currency = not currency and (compare or not dry_run)
     if needs_currency and file.is_file() and file.stat().st_size > REREAD_BYTES:
         code, needs_currency = asyncio.run(_ask_shop(address)).shop_currency_code, False
         options = replace(options, shop_currency=code)
@@ -115,7 +118,12 @@ def import_products(
     check_problems(len(contents.problems), skip_invalid)
     if not contents.products and not contents.withdrawn:
         raise InvalidArgument("FILE", f"{file} has no products to import")
+    if compare:
+        _print_products(contents)
+        asyncio.run(_compare(file, contents, address))
+        return
     if dry_run:
+        typer.echo("a dry run checks only the file; --compare adds the shop's warnings", err=True)
         if not currency:
             typer.echo("a dry run does not ask the shop for its currency; see --currency", err=True)
         _print_products(contents)
@@ -182,6 +190,16 @@ def _print_summary(counts: Counter[str]) -> None:
     for name, text in details.items():
         if counts[name]:
             typer.echo(f"{counts[name]:,} {text}")
+
+
+async def _compare(file: Path, contents: FileContents, address: str) -> None:
+    currencies = (await _ask_shop(address)).known_currency_codes
+    async with Peers(address) as peers:
+        loader = ProductLoader(peers, default_stock=None, reset_stock=False, currencies=currencies)
+        try:
+            await loader.compare(contents, contents.options.progress)
+        finally:
+            _report(file, loader.plan.notes.render(), loader.plan.problems)
 
 
 async def _load(

@@ -27,6 +27,7 @@ from dynamo_shop.tools.importer.lookups import CatalogLookup
 from dynamo_shop.tools.importer.planning import Plan, Planner, Step
 from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.rows import BadRow
+from dynamo_shop.tools.importer.unrecorded import describe_count_risk
 from dynamo_shop.util.concurrency import for_each, split_batches
 from dynamo_shop.util.deadline import Deadline
 
@@ -62,12 +63,17 @@ class ProductLoader:
         """The outcomes of the finished steps, the products that were `stocked`, and those whose
         stock was `kept` although the file's differs."""
 
+    async def compare(self, contents: FileContents, progress: Progress) -> None:
+        """Make the plan, and write nothing. Raises PeerFailed or InvalidArgument."""
+        planner = Planner(contents, self._lookup, self._default_stock, self._currencies)
+        self.plan = await planner.plan(progress)
+        await self._warn_of_counts(describe_count_risk(contents.columns))
+        check_problems(len(self.plan.problems), contents.options.skips_invalid)
+
     async def load(self, contents: FileContents, progress: Progress | None = None) -> None:
         """Raises PeerFailed, Indeterminate, or InvalidArgument before anything is written."""
         progress = progress or Progress()
-        planner = Planner(contents, self._lookup, self._default_stock, self._currencies)
-        self.plan = await planner.plan(progress)
-        check_problems(len(self.plan.problems), contents.options.skips_invalid)
+        await self.compare(contents, progress)
         if not self._reset_stock:
             await self._limit_shared_stock(contents.stock_pools.values())
 
@@ -76,6 +82,15 @@ class ProductLoader:
 
         steps = progress.track("products imported", self.plan.steps, len(self.plan.steps))
         await for_each(_split_steps(steps), load_batch, CONCURRENT_BATCHES)
+
+    async def _warn_of_counts(self, warning: str) -> None:
+        """Units or sales show that an earlier import did not overrule the product's count."""
+        waiting = (self.plan.steps[at] for at in self.plan.unrecorded_counts)
+        while steps := list(islice(waiting, READ_BATCH)):
+            stocks = await self._read_stocks([each.product.product_id for each in steps])
+            for step, stock in zip(steps, stocks, strict=True):
+                if step.stock and not (stock.on_hand or stock.sold):
+                    self.plan.notes.add(warning, step.line)
 
     async def _limit_shared_stock(self, all_pools: Iterable[list[int]]) -> None:
         """Give a new variant only the shared units that earlier imports left to no other."""

@@ -3,6 +3,8 @@
 from collections.abc import AsyncIterator, Iterable, Sequence
 
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
+from dynamo_shop.domain.products.offers import is_offer
+from dynamo_shop.domain.products.samples import read_sample_products
 from dynamo_shop.runtime.peers import Peers, call_with_retries
 from dynamo_shop.tools.importer.batching import STALL_MS, BatchSizer, call_once
 from dynamo_shop.tools.importer.records import Known, decode_record
@@ -44,6 +46,20 @@ class CatalogLookup:
             if not page.next_page_token:
                 return ids
             request.page_token = page.next_page_token
+
+    async def lacks_records(self) -> bool:
+        """Return whether most of the catalog's first page has no complete import record.
+
+        The samples of a new shop and sellers' offers never have one, and do not count.
+        """
+        samples, ids = {each["id"] for each in read_sample_products()}, list[str]()
+        async for product in self.scan():
+            if product.product_id not in samples and not is_offer(product.product_id):
+                ids.append(product.product_id)
+            if len(ids) == PAGE:
+                break
+        await self._sizer.run(ids, self._read)
+        return sum(self._known[id].record.is_complete for id in ids) * 2 < len(ids)
 
     async def scan(self) -> AsyncIterator[catalog_pb2.Product]:
         request = catalog_pb2.ListProductsRequest(limit=PAGE)

@@ -26,6 +26,7 @@ from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.records import ImportRecord, Known
 from dynamo_shop.tools.importer.rows import BadRow, Row
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict, open_scratch
+from dynamo_shop.tools.importer.unrecorded import describe_count_risk, describe_draft_risk
 from dynamo_shop.tools.importer.updates import RowContext, Update
 
 _MASKABLE = (
@@ -62,6 +63,8 @@ class Plan:
     """The number of new products for which neither the file nor the user gives a stock."""
     scheduled: int = 0
     """The number of products whose rows have a sale that has yet to start or end."""
+    unrecorded_counts: Spool[int] = field(default_factory=Spool)
+    """The steps with a count that a missing stock status may have overruled."""
 
 
 class Planner:
@@ -85,6 +88,10 @@ class Planner:
         """By group id, whether the file has every variant that the shop sells."""
         self._unkeyed = open_scratch(self, _UNKEYED)
         """The steps that create a product which the shop may have under another id."""
+        self._new = Spool[int]()
+        """The steps that create a product of which the shop has no trace."""
+        self._draft_risk = describe_draft_risk(contents.columns)
+        self._count_risk = describe_count_risk(contents.columns)
 
     async def plan(self, progress: Progress) -> Plan:
         """Raises PeerFailed or InvalidArgument."""
@@ -98,6 +105,7 @@ class Planner:
                 steps.append(step)
         await self._remember_non_products()
         await self._refuse_namesakes()
+        await self._warn_of_drafts()
         for name, indexes in contents.stock_pools.items():
             await self._check_pool(indexes, name not in self._split_pools)
         return self._plan
@@ -235,6 +243,9 @@ class Planner:
         record = record._replace(draft_cells=drafts or record.draft_cells)
         if "-" in id and not record.sku and (not known.sold or product.name):
             record = record._replace(sku=origin.sku)
+        is_unrecorded = stored is not None and not known.record.is_complete
+        if stock and is_unrecorded and self._count_risk:
+            self._plan.unrecorded_counts.append(len(self._plan.steps))
         stock = self._default_stock if stock is None else stock
         self._plan.without_stock += stored is None and stock is None
         self._plan.scheduled += bool(update.changes and row.cells.keys() & PERIOD)
@@ -258,6 +269,8 @@ class Planner:
         if not self._is_keyed(origin) or row.shares_sku or record.has_shared_sku:
             entry = fold_words(contents.columns.read_name(row)), len(self._plan.steps)
             self._unkeyed.execute("INSERT INTO unkeyed VALUES (?, ?)", entry)
+        if self._draft_risk and not record.left_out_by:
+            self._new.append(len(self._plan.steps))
         return Update(product, contents.prices.list_changes(row))
 
     async def _joins(self, row: Row, parsed: Product, stored: StoredProduct) -> bool:
@@ -355,6 +368,13 @@ class Planner:
         if has_namesakes and "sku" not in columns.titles:
             for (at,) in self._unkeyed.execute("SELECT at FROM unkeyed ORDER BY at"):
                 self._revoke(at, f"the file's other products have SKUs in the shop; {remedy}")
+
+    async def _warn_of_drafts(self) -> None:
+        """Without records, a draft that was left out looks like a new product."""
+        if self._draft_risk and self._new and await self._lookup.lacks_records():
+            for at in self._new:
+                if (step := self._plan.steps[at]).outcome == "created":
+                    self._plan.notes.add(self._draft_risk, step.line)
 
     def _revoke(self, at: int, problem: str) -> None:
         if (step := self._plan.steps[at]).outcome == "created":

@@ -30,6 +30,8 @@ class ImportRecord(NamedTuple):
     """Whether the price column was the selling price, rather than the regular one."""
     draft_cells: Sequence[int] = ()
     """Hashes of the cells in which drafts with the same SKU differ from the product's row."""
+    is_complete: bool = False
+    """Whether an import has seen the product's whole row. If not, an empty field means unknown."""
 
     def encode(self) -> str:
         fields = {name: value for name, value in self._asdict().items() if value}

@@ -19,6 +19,7 @@ from dynamo_shop.tools.importer.platforms import magento, woocommerce
 from dynamo_shop.tools.importer.prices import PERIOD, Prices
 from dynamo_shop.tools.importer.records import ImportRecord
 from dynamo_shop.tools.importer.rows import PARENT_ROW, BadRow, Row
+from dynamo_shop.tools.importer.unrecorded import SALE_WARNING, is_whole_row, list_fallback_risks
 
 _PLAIN_PARTS = ("description", "picture", "categories", "brand", "weight_grams", "featured")
 _MAGENTO_KINDS = ("simple", "configurable", "virtual", "downloadable")
@@ -72,6 +73,7 @@ class RowContext:
             left_out_by=(),
             left_out_with="",
             has_shared_sku=False,
+            is_complete=record.is_complete or is_whole_row(self._contents, parsed, result),
             ranked={**record.ranked, **ranked},
         )
         if self._columns.attribute_fields and parsed.attributes == result.attributes:
@@ -104,6 +106,9 @@ class RowContext:
             if getattr(parsed, part) != getattr(old, part) and self._states(part, old, first):
                 new.ClearField(part)  # type: ignore[arg-type]
                 new.MergeFrom(Product(**{part: getattr(parsed, part)}))
+        if not self._record.is_complete:
+            for warning in list_fallback_risks(self._columns, old, new):
+                self._note(warning)
         new.group_id = self._choose_group(old, parsed, joins_group)
         self._update_attributes(new, parsed)
         new.name = self._choose_name(old, new, first)
@@ -262,6 +267,9 @@ class RowContext:
         new = self._contents.prices.update(row, old, stated, record.has_compare_price)
         if "price" in stated and not stated & {*SOURCES["sale"], "compare price"} and new.has_sale:
             self._note("the sale stays; a `sale price` column with an empty cell ends it")
+        starts_sale = sale and new.has_sale and not old.has_sale
+        if starts_sale and not record.is_complete and not stated & {*PERIOD[1:]}:
+            self._note(SALE_WARNING)
         return new
 
     def _note(self, note: str) -> None:

@@ -81,7 +81,8 @@ async def test_an_import_writes_in_batches(office: BackOffice, tmp_path: Path) -
         "created": 2 * BATCH,
         "stocked": 2 * BATCH - 1,
     }
-    assert writes == {"shop_product": 2, "shop_variant": 2, "shop_stock": 2, "shop_stock_index": 2}
+    tables = ("shop_product", "shop_variant", "shop_stock", "shop_stock_index")
+    assert writes == dict.fromkeys([*tables, "shop_price_schedule"], 2)  # it has import records
 
 
 async def test_unchanged_rows_cause_no_write(office: BackOffice, tmp_path: Path) -> None:
