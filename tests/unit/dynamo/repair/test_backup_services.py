@@ -116,6 +116,18 @@ def test_one_reader_at_a_time(world: SingleNode) -> None:
     assert refusal(world.feed_message(7, READ)) == Code.NOT_SERVING
 
 
+def test_the_stores_view_is_closed_when_its_reader_leaves(
+    world: SingleNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An open view keeps every overwritten row on disk."""
+    view = world.store.pinned()
+    monkeypatch.setattr(world.store, "pinned", lambda: view)
+    world.feed_message(7, BEGIN)
+    assert view.is_open
+    world.feed(ClientGone(7))
+    assert not view.is_open
+
+
 def test_other_connections_read_with_the_token_until_the_owner_leaves(world: SingleNode) -> None:
     join = JoinSnapshot(JOIN_SNAPSHOT, 3, b"t" * 16)
     world.feed_message(7, BEGIN)

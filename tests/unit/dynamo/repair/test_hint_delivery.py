@@ -257,6 +257,15 @@ def test_a_co_owner_that_was_away_gets_the_hint_before_it_is_deleted() -> None:
     assert (world.left, world.handoff.deadline()) == (0, None)
 
 
+def test_a_holder_that_is_a_co_owner_stores_the_hint_before_deleting_it() -> None:
+    world = DeliveryHarness(hints=1)
+    world.begin(Rings(replace(RING, epoch=2, owners=((N1, N3, N2, N10),) * RING.partitions)))
+    world.readdress_all()
+    world.connect(N1)
+    world.acknowledge()
+    assert (world.absorbed, world.left) == ([key_of(b"00000")], 0)
+
+
 @pytest.mark.parametrize("fault", ["refusal", "timeout", "lost link"])
 def test_a_hint_is_kept_for_a_co_owner_that_does_not_store_it(fault: str) -> None:
     world = deliver_after_a_co_owners_absence()

@@ -228,6 +228,21 @@ def test_lmdb_error_without_code_is_classified(
         LmdbTable(str(tmp_path))
 
 
+@pytest.mark.parametrize(
+    ("code", "expected"), [(errno.ENOSPC, DiskFull), (errno.EACCES, StorageFailed)]
+)
+def test_a_system_error_means_a_full_disk_only_if_its_code_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, expected: type[Exception]
+) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(lmdb, "open", fail)
+    with pytest.raises(expected) as caught:
+        LmdbTable(str(tmp_path))
+    assert caught.type is expected
+
+
 def test_macos_syncs_log_and_table_with_fullfsync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

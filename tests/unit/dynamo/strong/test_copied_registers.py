@@ -1,13 +1,18 @@
 """A register copied from another owner is not a vote."""
 
+from types import SimpleNamespace
+
 import pytest
 from membership_cluster import MembershipCluster
+from test_promises import RINGS, TABLE
 from test_votes import KEYS, LEDGER, item
 
-from dynamo.messages.kv import REPLICA_SCAN, ReplicaScan
+from dynamo.messages.kv import REPLICA_PAGE, REPLICA_SCAN, ReplicaPage, ReplicaScan
 from dynamo.messages.strong import STRONG_GET, StrongGet
-from dynamo.model.keys import partition_of_key, register_key
+from dynamo.model.keys import item_key, partition_of_key, register_key
 from dynamo.model.types import ItemKey, NodeId
+from dynamo.protocol import PROTOCOL_MAX
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.strong.acceptor import (
     FIRST_BALLOT,
     INITIAL_ACCEPTOR,
@@ -15,7 +20,10 @@ from dynamo.strong.acceptor import (
     Ballot,
     build_restored_state,
 )
+from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.catch_up import RegisterCatchUp
+from dynamo.strong.gc.copies import RegisterCopies
+from dynamo.strong.gc.floors import Floor, Floors, encode_floors
 from dynamo.strong.register import Register, encode_register
 
 ONE, TWO = Ballot(1, 1, "p1"), Ballot(1, 2, "p2")
@@ -64,6 +72,32 @@ def test_restored_value_counts_as_a_vote() -> None:
     )
     alone = encode_register(Register(2, b"two"))
     assert restored == Acceptor(FIRST_BALLOT, FIRST_BALLOT, alone), "no ballot means anything there"
+
+
+def test_a_reverted_node_copies_from_an_image_all_but_what_it_has_collected() -> None:
+    state = SimpleNamespace(me="n1", rings=RINGS, epoch=1, tables={1: TABLE}, protocol=PROTOCOL_MAX)
+    store = MemoryEngine()
+    floors = Floors(store, lambda table: False)
+    floors.verified = encode_floors({1: Floor(ONE, changes=2)})
+    acceptors = AcceptorStore(state, "a", store, lambda partition: "", [], floors)
+    copies = RegisterCopies(
+        state,
+        store,
+        acceptors,
+        is_transfer=False,
+        is_given_up=lambda node: True,
+        is_image=lambda node: True,
+        intact={0},
+    )
+    collected, missed = item_key(0, 1, b"collected", b""), item_key(0, 1, b"missed", b"")
+    value = encode_register(Register(1, b"value"))
+    rows = (
+        (register_key(collected), Acceptor(ONE, ONE, value).encoded()),
+        (register_key(missed), Acceptor(TWO, TWO, value).encoded()),
+    )
+    page = ReplicaPage(REPLICA_PAGE, 1, rows, last=True, whole=False)
+    copies.merge_page("n2", 0, b"", page, lambda key: False)
+    assert (acceptors.held(collected).value, acceptors.held(missed).value) == (b"", value)
 
 
 @pytest.mark.slow
