@@ -2,7 +2,7 @@
 #
 # make test        after each edit: lint, the quick tests, and a sample of each guarantee and interface
 # .ci/run          for each change: that, mypy, the docs, and every other test function that is not `long`
-# make test-all    after a protocol change: that, a case of every `long` test, new seeds and the drills
+# make test-all    after a protocol change: that, a case of every `long` test, an upgrade, new seeds and the drills
 # .ci/nightly      every case, every release, the compiled core and the tests that need other programs
 #
 # CONTRIBUTING.md has their times, and describes the other targets.
@@ -35,8 +35,9 @@ LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
 UNCOMPILED := $(addprefix tests/unit/dynamo/,membership process testing ring/test_placement.py) \
     $(wildcard tests/unit/dynamo_client/test_cli_*.py) tests/unit/dynamo_client/test_transfer.py
 # Chooses the cases of costly tests, and the new seeds; see tests/support/rotation.py. `all` runs every case.
-export ROTATION := $(or $(ROTATION),$(shell git rev-parse --short=8 HEAD 2>/dev/null),0)
-ROTATED_SEED = $(shell echo '$(ROTATION)' | cksum | cut -d ' ' -f 1)
+COMMIT := $(or $(shell git rev-parse --short=8 HEAD 2>/dev/null),0)
+export ROTATION := $(or $(ROTATION),$(COMMIT))
+ROTATED_SEED = $(shell echo '$(patsubst all,$(COMMIT),$(ROTATION))' | cksum | cut -d ' ' -f 1)
 # At most one worker for each core.
 WORKERS := $(or $(WORKERS),$(shell getconf _NPROCESSORS_ONLN | awk '{ print $$1 < 2 ? $$1 : 2 }'))
 UPGRADE = tests/upgrade/test_rolling_upgrade.py::test_upgrade_roll_back_and_finalize_without_a_failed_operation[$(RELEASE)]
@@ -62,9 +63,9 @@ refuse = $(foreach name,$1,$(if $(findstring command,$(origin $(name))),$(error 
 unexport PYTHONDONTWRITEBYTECODE
 
 # tests/support/stages.py assigns each test to one of these.
-STAGES := short-virtual short-real virtual real processes operations long-virtual long-real exclusive
+STAGES := short-virtual short-real virtual real newest processes operations long-virtual long-real exclusive
 
-.PHONY: $(STAGES) run wheel portable-wheel test test-ci test-rest test-all test-system test-operations test-long upgrade new-seeds drills essential foreground peers-extra test-external test-fast test-upgrade test-lowest test-newest test-newest-compiled quick compiled-client generate docs background check tidy types newest-real compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: $(STAGES) run wheel portable-wheel test test-ci test-rest test-all test-system test-operations test-long upgrade new-seeds drills essential foreground peers-extra test-external test-fast test-upgrade test-lowest test-newest test-newest-compiled quick compiled-client generate docs background check tidy types on-newest compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
 # ARGS takes further options of `dynamo-node up`, such as ARGS=--no-restart.
 run: $(RUNNABLE)
@@ -93,14 +94,14 @@ test:
 
 # What .ci/run runs after it has installed the programs.
 test-ci:
-	+@$(IN_TURN) test test-rest test-system test-operations
+	+@$(IN_TURN) test test-rest test-system operations
 
 test-all:
-	+@$(IN_TURN) test-ci test-long new-seeds drills
+	+@$(IN_TURN) test-ci upgrade test-long new-seeds drills
 
 test-rest: $(INSTALLED)
 	@$(MAKE) --no-print-directory -j $(WORKERS) types docs
-	@$(MAKE) --no-print-directory -j 1 virtual newest-real
+	@$(MAKE) --no-print-directory -j 1 virtual real on-newest
 
 test-system: compiler
 	@$(MAKE) --no-print-directory processes
@@ -120,9 +121,9 @@ exclusive: SELECTION = $(if $(filter all,$(ROTATION)),,--deselect '$(UPGRADE)')
 $(STAGES): $(INSTALLED)
 	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) --stage $@ $(SELECTION)
 
-newest-real: $(if $(HAS_NEWEST),$(NEWEST)/.prepared)
-	@[ -n "$(HAS_NEWEST)" ] || echo "$(NEWEST_PYTHON) is missing, so the stage real runs on the Python of $(VENV)."
-	@$(MAKE) $(if $(HAS_NEWEST),$(ON_NEWEST),--no-print-directory) real
+on-newest: $(if $(HAS_NEWEST),$(NEWEST)/.prepared)
+	@[ -n "$(HAS_NEWEST)" ] || echo "$(NEWEST_PYTHON) is missing, so the stage newest runs on the Python of $(VENV)."
+	@$(MAKE) $(if $(HAS_NEWEST),$(ON_NEWEST),--no-print-directory) newest
 
 upgrade: $(INSTALLED)
 	@$(if $(HAS_RELEASE),$(TIMED) $(BIN)/pytest -q '$(UPGRADE)',echo "Skipped: the rolling upgrade needs the commit $(RELEASE); use a full clone.")

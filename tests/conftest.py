@@ -5,6 +5,7 @@ import os
 
 import pytest
 import structlog
+import typer.testing
 from example_counts import scale_examples
 from hypothesis import HealthCheck, settings
 
@@ -57,6 +58,22 @@ def default_logging():
     structlog.reset_defaults()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(structlog, "configure", configure_uncached)
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def cached_commands():
+    """`CliRunner` would build all of an application's commands for each call."""
+    commands = {}
+
+    def build_once(app):
+        key = app, repr(app.info.context_settings)
+        if key not in commands:
+            commands[key] = typer.main.get_command(app)
+        return commands[key]
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(typer.testing, "_get_command", build_once)
         yield
 
 

@@ -1,6 +1,7 @@
 """Plans a ring with regions, one region at a time (decision 250)."""
 
 from collections.abc import Sequence
+from functools import lru_cache
 
 from dynamo.config import ClusterConfig
 from dynamo.model.effective_tables import find_placement
@@ -75,7 +76,7 @@ def plan_first_ring(members: Sequence[Member], config: ClusterConfig) -> Ring:
     tables = founding_schema(config.tables, tuple(slots.items())).tables
     widest = unite(*(find_placement(table, slots) for table in tables))
     if not slots:
-        return plan(members, config.partitions, max((t.n for t in tables), default=1)).ring
+        return _plan_once(tuple(members), config.partitions, max((t.n for t in tables), default=1))
     regions = [
         Region(
             name,
@@ -87,3 +88,9 @@ def plan_first_ring(members: Sequence[Member], config: ClusterConfig) -> Ring:
     ]
     regions = [region for region in regions if region.members]
     return plan_regions(members, regions, config.partitions).ring
+
+
+@lru_cache(maxsize=1)
+def _plan_once(members: tuple[Member, ...], partitions: int, n: int) -> Ring:
+    """The nodes of an in-process cluster all plan the same ring."""
+    return plan(members, partitions, n).ring

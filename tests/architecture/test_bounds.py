@@ -47,7 +47,8 @@ def is_duration(limit: str) -> bool:
 
 @pytest.fixture(scope="module")
 def declared_limits() -> set[str]:
-    return {limit for source in read_sources(ROOT) for limit in find_limits(source)}
+    sources = [source for source in read_sources(ROOT) if "_max" in source.text.lower()]
+    return {limit for source in sources for limit in find_limits(source)}
 
 
 @pytest.mark.slow

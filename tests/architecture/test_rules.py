@@ -41,9 +41,10 @@ def test_sources_include_packages_and_tests(sources: list[SourceFile]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
-def test_repository_follows_rule(rule: Rule, sources: list[SourceFile]) -> None:
-    violations = [violation for source in sources for violation in rule(source)]
+def test_repository_follows_the_rules() -> None:
+    """Each syntax tree is freed at once, because garbage collections would scan them all."""
+    sources = (SourceFile(each.path, each.text) for each in read_sources(ROOT))
+    violations = [violation for source in sources for rule in RULES for violation in rule(source)]
     assert not violations, "\n" + "\n".join(violations)
 
 

@@ -1,6 +1,7 @@
 """The stages divide the tests, rotation keeps every function, and a run ends with its report."""
 
 import os
+import re
 import subprocess
 import sys
 from itertools import combinations
@@ -67,7 +68,7 @@ def build_item(path, name, marks):
 
 def test_each_stage_imports_the_modules_of_its_tests():
     folders = *stages.VIRTUAL_FOLDERS, *stages.QUICK_FOLDERS, "tests/integration/"
-    listed = *stages.SAMPLES, *stages.OPERATIONS, *stages.NEEDS_ION
+    listed = *stages.SAMPLES, *stages.OPERATIONS
     found = set()
     for path in (*(f"{folder}test_a.py" for folder in folders), *listed):
         for marks in (each for size in range(4) for each in combinations(MARKS, size)):
@@ -75,6 +76,12 @@ def test_each_stage_imports_the_modules_of_its_tests():
                 found.add(stage := stages.find_stage(build_item(path, name, marks)))
                 assert stages.may_have_tests(stage, path), (stage, path, marks)
     assert found == {*stages.STAGES}
+
+
+def test_only_test_modules_apply_the_markers_that_stages_search_for():
+    helpers = [path for path in stages.ROOT.glob("tests/**/*.py") if not path.match("test_*.py")]
+    pattern = re.compile(rf"mark\.({'|'.join(stages.OWN_MARKERS.values())})")
+    assert {path.parent.name for path in helpers if pattern.search(path.read_text())} == {"deploy"}
 
 
 def test_make_runs_every_stage():

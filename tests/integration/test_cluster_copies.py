@@ -60,6 +60,7 @@ async def list_clusters(location: Path) -> list[list[int]]:
     return sorted(found.values())
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("name", ["local", "staging"], ids=["the same name", "another name"])
 async def test_a_restored_clone_never_stands_in_for_an_archived_original(
     tmp_path: Path, name: str

@@ -141,6 +141,7 @@ async def test_a_cancelled_opening_releases_the_directory(tmp_path: Path) -> Non
     OsFiles(str(tmp_path / "n1")).release()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("nodes", [0, 1], ids=["Embedded", "ThreadedCluster"])
 def test_a_nearly_empty_store_stays_small(nodes: int, tmp_path: Path) -> None:
     @contextmanager

@@ -152,6 +152,7 @@ async def read_with_grpc(site: Site, kind: str, cursor: bytes, call: str, key: b
     raise AssertionError("the stream ended")
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", TABLES)
 async def test_no_read_returns_an_expired_item(site: Site, kind: str) -> None:
     """Each read has its own item, because the first read of a strong item may delete it."""
@@ -208,6 +209,7 @@ async def test_updates_and_new_streams_see_no_expired_item(site: Site, kind: str
     assert change.sort_key == b"d"
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", TABLES)
 @pytest.mark.parametrize("dead", ["expired", "deleted"])
 async def test_a_small_page_costs_no_more_than_reading_past_what_it_skips(

@@ -34,6 +34,7 @@ async def test_a_restore_keeps_indexes_and_expiry(db: Database, tmp_path: Path, 
         await check_typed(target, "typed")
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("extension", ["jsonl", "json", "csv", "parquet"])
 async def test_an_import_fills_the_indexes(db: Database, tmp_path: Path, extension: str) -> None:
     await backups.export_table(db, "typed", file := tmp_path / f"items.{extension}")

@@ -66,6 +66,7 @@ async def test_edited_members_are_ignored_and_logged(
     assert notices[2][0]["cluster_yml"][0] == "n1 (host n1, zone -, weight 2.0)"
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("durable", [False, True], ids=["memory", "path"])
 async def test_a_node_stops_and_starts_while_writes_go_on(durable: bool, tmp_path: Path) -> None:

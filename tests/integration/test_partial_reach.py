@@ -70,6 +70,7 @@ async def check_items(db: Database) -> None:
         assert sorted([entry.value async for entry in table.scan()]) == sorted(2 * KEYS)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("policy", ["refuse", "drop"])
 async def test_everything_works_through_one_port_forward(policy: Policy, tmp_path: Path) -> None:
     async with (

@@ -77,6 +77,7 @@ class Order:
     paid: bool = False
 
 
+@pytest.mark.rotating
 def test_typed_fields_are_queried_by_their_values(tables: sync.Transactions) -> None:
     name, customer, now = uuid4().hex, uuid4(), datetime.now(UTC)
     placed = Field("placed", "datetime")

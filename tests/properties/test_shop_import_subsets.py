@@ -138,6 +138,7 @@ def draw_subsets(text: str, rng: Random) -> Iterator[str]:
         yield file.getvalue()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("platform", EXPORTS)
 async def test_a_part_of_an_export_changes_nothing(platform: str, tmp_path: Path) -> None:
     (text, sold, options), rng = EXPORTS[platform], Random(platform)

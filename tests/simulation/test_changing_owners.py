@@ -12,6 +12,7 @@ SLOW_ANTI_ENTROPY = replace(TIMING, exchange_interval_ms=5000)
 CONFIG = ScenarioConfig(nodes=5, keys=40, tracks=5, kinds=KINDS, timing=SLOW_ANTI_ENTROPY)
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [161, 162, *(pytest.param(seed, marks=pytest.mark.long) for seed in (163, 164))]

@@ -6,6 +6,7 @@ from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.workloads.workload import Mix
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize(

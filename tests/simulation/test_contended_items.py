@@ -96,6 +96,7 @@ def simulate(kind: str, scenario: Callable[[Crowd], Awaitable[None]]) -> None:
     Simulation(0, SHAPE).run(run)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", KINDS)
 def test_32_clients_take_turns(kind: str) -> None:
     async def scenario(crowd: Crowd) -> None:
@@ -110,6 +111,7 @@ def test_32_clients_take_turns(kind: str) -> None:
     simulate(kind, scenario)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", ["update", "transact"])
 @pytest.mark.parametrize("has_stalled", [False, True])
 def test_clients_that_have_ejected_the_node_share_its_queue_until_turns_stall(
@@ -181,6 +183,7 @@ def test_a_client_that_always_wins_lets_a_slower_one_in(kind: str) -> None:
     simulate(kind, scenario)
 
 
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize("kind", ["update", "transact"])
 @pytest.mark.parametrize("fault", ["pause", "cancel", "error"])
 def test_a_client_that_stops_in_its_turn_delays_others_briefly(kind: str, fault: str) -> None:

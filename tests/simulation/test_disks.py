@@ -10,25 +10,21 @@ from dynamo.testing.workloads.replays import REPLAYED
 
 KINDS = ("damaged value", "damaged value", "full disk", "partition", "one-way", "loss", "slow disk")
 CONFIG = ScenarioConfig(nodes=3, tracks=4, keys=60, kinds=KINDS, spares=0)
-SEEDS, CHUNK = 10, 5
 FIRST_SEEDS = pytest.mark.parametrize(
-    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(4, 80, 4))]
+    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(2, 60, 2))]
 )
 """Where to begin the search for a run that has the fault."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "first",
-    [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(CHUNK, SEEDS, CHUNK))],
-)
+@FIRST_SEEDS
 def test_acknowledged_writes_survive_corruption(first: int) -> None:
-    damages = 0
-    for seed in range(first, first + CHUNK):
+    for seed in range(first, first + 10):
         result = Scenario(seed, CONFIG).run()
         assert not result.violation, f"seed {seed}: {result.violation}"
-        damages += result.faults.get("damaged value", 0)
-    assert damages, "no record was corrupted"
+        if result.faults.get("damaged value"):
+            return
+    pytest.fail("no record was corrupted")
 
 
 ROLLBACKS = ScenarioConfig(

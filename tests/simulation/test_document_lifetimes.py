@@ -142,6 +142,7 @@ async def outlive_the_entry(carts, how):
     assert carts.count() == (3 if how == "permanent and replaced" else 0)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     "how",
     [
@@ -274,6 +275,7 @@ async def keep_extension(carts, when):
 LATE = ["late", "late as a fallback", "late restart", "late touch"]
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("when", LATE)
 def test_a_lone_host_stays_writable_and_loses_nothing(when):
     run(keep_extension, when)
@@ -301,6 +303,7 @@ async def outlast_lease_beside_0_6_0(carts, when, monkeypatch):
 
 @pytest.mark.usefixtures("unfinalized")
 class TestBeforeTheUpgradeIsFinalized:
+    @pytest.mark.rotating
     @pytest.mark.parametrize("when", LATE)
     def test_a_lone_host_obeys_the_lease(self, when, monkeypatch):
         run(outlast_lease_beside_0_6_0, when, monkeypatch)

@@ -34,6 +34,7 @@ def count_payloads(simulation: Simulation, prefix: str = "") -> int:
     )
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(("rule", "workers"), [("siblings", 2), ("lww", 1)])
 def test_readers_and_backups_skip_stripped_values(rule: str, workers: int, tmp_path: Path) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:

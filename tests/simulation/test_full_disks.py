@@ -283,6 +283,7 @@ def list_rows(world: Simulation, nodes: list[str]) -> list[bytes]:
     return [row for at in nodes for _, row in find_store(world, at).scan(b"", b"\xff" * 9, 1 << 20)]
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("recovery", ["restart", "rebuild", "replace"])
 def test_full_nodes_that_missed_writes_collect_what_expired_during_an_outage(

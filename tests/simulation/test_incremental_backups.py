@@ -66,6 +66,7 @@ async def restart_all(simulation: Simulation) -> None:
     await simulation.passing(4000)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", KINDS)
 def test_only_changed_records_are_read(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -100,6 +101,7 @@ def test_only_changed_records_are_read(
     Simulation(0, FIVE).run(scenario)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 10))]
 )
@@ -243,6 +245,7 @@ def test_a_modified_ancestor_is_read_at_once(
     Simulation(0, FIVE).run(scenario)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", ["siblings", "strong"])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_machines_that_were_reverted_with_their_memory_are_read_again(

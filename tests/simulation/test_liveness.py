@@ -25,6 +25,7 @@ def mark_runs(runs: list[tuple], quick: set[tuple]) -> list[object]:
     return [pytest.param(*run, marks=() if run in quick else pytest.mark.long) for run in runs]
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("fault", "change", "seed"),
     mark_runs(
@@ -35,6 +36,7 @@ def test_one_faulty_node_fails_no_request(fault: str, change: str, seed: int) ->
     assert Run(seed, fault, change).find_failures() == []
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("change", "frozen", "seed"),
     mark_runs(

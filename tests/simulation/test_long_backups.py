@@ -61,6 +61,7 @@ async def count_views(db: Database) -> int:
     return sum(node.get("snapshots_read", 0) for node in (await db.status())["nodes"].values())
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("pause_ms", [1.2 * IDLE_MS, pytest.param(HOUR_MS, marks=pytest.mark.long)])
 @pytest.mark.parametrize(
     ("kind", "workers"), [("backup", 2), ("snapshot", 1), ("archiver", 1), ("gateway", 1)]
@@ -116,6 +117,7 @@ def test_a_slow_reader_keeps_its_instant_through_table_changes_and_a_restart(
     Simulation(0, SIX._replace(workers=workers)).run(scenario)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("take", [backups.create_backup, backups.snapshot])
 @pytest.mark.parametrize("returns", [True, False])
 def test_a_backup_that_needs_a_restarted_node_starts_again(

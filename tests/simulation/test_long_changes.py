@@ -112,6 +112,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dynamo.repair.recovery.rebuild.SCANS_MAX", 1)
 
 
+@pytest.mark.rotating
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("operation", ["join", "leave", "replace", "rebuild"])
 def test_no_page_is_copied_twice_in_hours_of_table_changes(operation: str) -> None:

@@ -28,6 +28,7 @@ def list_positions(simulation: Simulation) -> dict[str, int]:
     return {each.name: each.process.store.engine.feed.position() for each in machines}
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("then", ["nothing", "restart", "reconnect", "same position"])
 def test_machines_that_were_reverted_with_their_memory(tmp_path: Path, then: str) -> None:
     """Two runs of one seed share their beginning, which stands for the images."""
@@ -70,6 +71,7 @@ def test_machines_that_were_reverted_with_their_memory(tmp_path: Path, then: str
     simulate(after)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("is_reverted", [True, False])
 def test_all_nodes_restart_between_two_points(tmp_path: Path, is_reverted: bool) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:

@@ -25,7 +25,7 @@ def draw_favouring(kind: str, seed: int) -> ScenarioConfig:
 
 
 @pytest.mark.slow
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize(
     "seed", [pytest.param(n, marks=[pytest.mark.long] * (n >= QUICK_SEEDS)) for n in range(SEEDS)]
 )

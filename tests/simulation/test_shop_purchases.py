@@ -51,6 +51,7 @@ async def run_schedule(seed: int) -> tuple[int, int]:
     return sold, len(scenario.shop.store.strong("shop_order").items) - sold
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(12))
 def test_a_schedule_of_purchases_preserves_the_invariants(
@@ -99,6 +100,7 @@ async def run_journeys(seed: int) -> list[Any]:
     return orders
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(5))
 def test_a_schedule_of_journeys_preserves_the_invariants(

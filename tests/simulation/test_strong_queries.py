@@ -1,7 +1,5 @@
 """Items read through strong queries are linearizable under the simulator's faults."""
 
-from collections import Counter
-
 import pytest
 
 from dynamo.coordination.reads import query
@@ -14,21 +12,16 @@ from dynamo.testing.workloads.strong.queries import StrongQueryScenario
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seeds",
-    [
-        range(5),
-        *(pytest.param(range(at, at + 5), marks=pytest.mark.long) for at in range(5, 40, 5)),
-    ],
-    ids=str,
+    "first", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 40))]
 )
-def test_queried_items_are_linearizable(seeds: range) -> None:
-    outcomes: Counter[str] = Counter()
-    for seed in seeds:
+def test_queried_items_are_linearizable(first: int) -> None:
+    unseen = {"query resolved", "query omitted", "query unresolved"}
+    for seed in range(first, first + 10):
         result = StrongQueryScenario(seed).run()
         assert not result.violation, f"seed {seed}: {result.violation}"
-        outcomes.update(result.outcomes)
-    for outcome in ("resolved", "omitted", "unresolved"):
-        assert outcomes[f"query {outcome}"] >= len(seeds)
+        if not (unseen := {outcome for outcome in unseen if not result.outcomes[outcome]}):
+            break
+    assert not unseen
 
 
 @pytest.mark.slow

@@ -202,6 +202,7 @@ def test_an_outage_leaves_the_table_closed_with_its_settings_and_says_how_to_go_
     simulate(scenario)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", ["siblings", "dynamodb"])
 @pytest.mark.parametrize("points", [5, pytest.param(30, marks=pytest.mark.long)])
 def test_a_restore_that_dies_at_any_moment_can_be_resumed_or_given_up(

@@ -25,6 +25,7 @@ CONFIG = WEAK_TOUCHES._replace(
 SEEDS = [0, 1, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20)]]
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_touched_values_survive(seed: int) -> None:

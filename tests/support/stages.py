@@ -1,7 +1,7 @@
 """Assigns each test to one stage, which `--stage NAME` runs. The Makefile has a target for each.
 
 A stage has tests of one kind, so that those in real time never compete with the CPU-bound ones in
-virtual time. A stage does not import a module whose path rules it out.
+virtual time. Importing all modules takes half a minute, so a stage skips those that it can.
 """
 
 import re
@@ -14,7 +14,7 @@ RELEASE = re.search(r"(?m)^RELEASE \?= (\w+)", (ROOT / "Makefile").read_text())[
 
 STAGES = (
     *("short-virtual", "short-real"),  # `make test`
-    *("virtual", "real", "processes", "operations"),  # the rest of `.ci/run`
+    *("virtual", "real", "newest", "processes", "operations"),  # the rest of `.ci/run`
     *("long-virtual", "long-real", "exclusive"),  # the rest of `make test-all`
     "external",
 )
@@ -38,7 +38,9 @@ QUICK_FOLDERS = (
 )
 """Their tests are in `make test`, unless they are `slow` or start processes."""
 SAMPLES = {
-    "tests/compatibility/test_released_data.py": f"(?!.*(shop|embedded|shared|restored|locks)).*{RELEASE}",
+    "tests/compatibility/test_released_data.py": (
+        f"(?!.*(shop|embedded|shared|restored|locks)).*{RELEASE}"
+    ),
     "tests/guarantees/durability/test_killed_processes.py": "test_",
     "tests/guarantees/matrix/test_every_kind.py": "test_",
     "tests/integration/test_ddb_local.py": "test_tables_streams_and_backups_survive_a_restart",
@@ -53,11 +55,10 @@ OPERATIONS = {
     "tests/integration/test_workers.py": "test_a_node_runs_restarts_and_resizes_its_workers",
 }
 """The `long` tests that every change must pass."""
-NEEDS_ION = (
-    "tests/unit/dynamo_ddb/backups/test_ddb_ion_text.py",
-    "tests/unit/dynamo_ddb/backups/test_ddb_s3_transfers.py",
-)
-"""amazon.ion has no wheel for the newest Python, which runs the stage `real`."""
+NEWEST_FOLDERS = ("tests/unit/dynamo_client/", "tests/unit/dynamo_node/")
+"""Their slow tests are the stage `newest`, which runs on the newest Python."""
+OWN_MARKERS = {"processes": "integration", "exclusive": "exclusive"}
+"""Stages that import only the modules which name their marker. In tests/deploy, a helper does."""
 
 
 def is_listed(item, patterns):
@@ -78,7 +79,9 @@ def find_stage(item):
     is_quick = path.startswith(QUICK_FOLDERS) and not marks & {"slow", "integration"}
     if is_quick or is_listed(item, SAMPLES):
         return f"short-{kind}"
-    return "processes" if "integration" in marks or path in NEEDS_ION else kind
+    if "integration" in marks:
+        return "processes"
+    return "newest" if path.startswith(NEWEST_FOLDERS) else kind
 
 
 def may_have_tests(stage, path):
@@ -88,8 +91,8 @@ def may_have_tests(stage, path):
     if stage.startswith("short"):
         is_quick = path.startswith(QUICK_FOLDERS) and is_virtual == (stage == "short-virtual")
         return is_quick or path in SAMPLES
-    if stage == "real":
-        return not is_virtual and path not in NEEDS_ION
+    if stage in ("real", "newest"):
+        return not is_virtual and path.startswith(NEWEST_FOLDERS) == (stage == "newest")
     return stage != "operations" or path in OPERATIONS
 
 
@@ -99,7 +102,10 @@ def pytest_addoption(parser):
 
 def pytest_ignore_collect(collection_path, config):
     if (stage := config.getoption("stage")) and collection_path.match("test_*.py"):
-        return not may_have_tests(stage, collection_path.relative_to(ROOT).as_posix()) or None
+        path = collection_path.relative_to(ROOT).as_posix()
+        if stage in OWN_MARKERS and not path.startswith("tests/deploy/"):
+            return f"mark.{OWN_MARKERS[stage]}" not in collection_path.read_text("utf-8") or None
+        return not may_have_tests(stage, path) or None
     return None
 
 

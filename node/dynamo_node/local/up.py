@@ -48,7 +48,7 @@ def up(options: UpOptions) -> int:
         requested, overrides = fit_to_directory(requested, file, options.data, grows=options.grow)
     resolved = _resolve_workers(requested)
     directory = ClusterDirectory(options.data)
-    nodes = {node.name: () for node in requested.nodes}
+    nodes: dict[str, Sequence[str]] = {node.name: () for node in requested.nodes}
     with fork_spares(nodes, NODE_MODULES), directory.lock():
         require_free(resolved.nodes)
         if options.dynamodb_port is not None:

@@ -8,6 +8,7 @@ from dynamo.repair.passes.records import RecordPasses
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("co_owners", ["reachable", "cut off"])
 @pytest.mark.parametrize("fallback", ["running", "restarted"])
 def test_the_write_survives_the_removal_of_the_hints_owner(fallback, co_owners, monkeypatch):

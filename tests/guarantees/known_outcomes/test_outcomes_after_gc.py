@@ -86,6 +86,7 @@ def _wipe_all_disks(world: CollectedDeletes) -> NodeId:
     return N3
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("copied", [_replace_founders, _wipe_all_disks])
 def test_copied_partition_keeps_its_low_watermark(
@@ -103,6 +104,7 @@ def test_copied_partition_keeps_its_low_watermark(
     assert world.resolves_new_operations(by)
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("copied", [_replace_founders, _wipe_all_disks])
 def test_mutation_that_drops_the_watermark_is_detected(

@@ -87,6 +87,7 @@ def filled(nodes, n):
     return cluster, table
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(("before", "after"), [(1, 3), (1, 2), (2, 3), (3, 5), (5, 3), (3, 1)])
 def test_each_new_owner_has_every_item_and_no_other_node_does(before, after):
     cluster, table = filled(5, before)

@@ -16,6 +16,7 @@ KEYS = [f"key {number:02}" for number in range(40)]
 KEPT, GONE = KEYS[::2], KEYS[1::2]
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("rows", [1, 2])
 @pytest.mark.parametrize("kind", [Sibling, Strong])
 def test_no_page_deletes_the_values_of_another(

@@ -95,12 +95,14 @@ def check_revert(kind: type[TableKind], is_detected: bool, node: str = "n3", **s
     run_on_table(kind, scenario, **SHORT_DAYS, **shape)
 
 
+@pytest.mark.rotating(2)
 @both_ways
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_store_keeps_a_deleted_value(kind: type[TableKind], is_detected: bool) -> None:
     check_revert(kind, is_detected)
 
 
+@pytest.mark.rotating
 @both_ways
 @pytest.mark.parametrize("kind", [Sibling, Strong])
 def test_a_node_with_workers(kind: type[TableKind], is_detected: bool) -> None:
@@ -239,6 +241,7 @@ def test_a_change_of_n_loses_no_evidence(is_detected: bool) -> None:
     run_on_table(Sibling, scenario, **SHORT_DAYS)
 
 
+@pytest.mark.rotating
 @both_ways
 @pytest.mark.parametrize("kind", [Sibling, Strong])
 def test_an_image_from_before_a_ring_change(kind: type[TableKind], is_detected: bool) -> None:
@@ -256,6 +259,7 @@ def test_an_image_from_before_a_ring_change(kind: type[TableKind], is_detected: 
     run_on_table(kind, scenario, **SHORT_DAYS, spares=1)
 
 
+@pytest.mark.rotating
 @both_ways
 @pytest.mark.parametrize(
     "seed", [*range(6), *(pytest.param(each, marks=pytest.mark.long) for each in range(6, 48))]
@@ -301,6 +305,7 @@ def test_a_backup_during_the_rebuild_has_no_deleted_value(
     run_on_table(kind, scenario, **SHORT_DAYS)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", [Sibling, Strong])
 def test_no_restore_point_across_a_revert_has_a_deleted_value(
     kind: type[TableKind], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
@@ -329,6 +334,7 @@ def test_no_restore_point_across_a_revert_has_a_deleted_value(
     run_on_table(kind, scenario, **SHORT_DAYS)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", [Sibling, Strong])
 @pytest.mark.parametrize("is_witness_reverted", [False, True])
 def test_one_witness_suffices_if_most_owners_are_reverted(
@@ -380,6 +386,7 @@ def test_a_revert_within_one_mark_loses_one_copy_of_the_last_writes(
     run_on_table(kind, scenario, **SHORT_DAYS)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", [Sibling, Strong])
 @pytest.mark.parametrize("is_deleted_first", [False, True])
 def test_an_image_of_a_former_owner(kind: type[TableKind], is_deleted_first: bool) -> None:

@@ -212,6 +212,7 @@ def test_last_copy_of_a_tombstone_is_collected() -> None:
     assert removed(cluster, KEYS[0])
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("alone", [True, False])
 @pytest.mark.usefixtures("without_renewals")
@@ -399,6 +400,7 @@ def list_stored(cluster: DiskCluster) -> list[list[bytes]]:
     return [sorted(value.payload for value in cluster.record(at, KEYS[0]).values) for at in NODES]
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("loser", ["n1", pytest.param("n3", marks=pytest.mark.long)])
 @pytest.mark.parametrize("trees", ["saved", "scanned at the start", "scanned later"])

@@ -226,6 +226,7 @@ def test_late_copy_does_not_revive_an_expired_value() -> None:
     assert is_gone(cluster, KEY)
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("durability", ["memory", "interval"])
 def test_values_and_tombstones_are_removed_without_fsync(durability: str) -> None:

@@ -93,6 +93,7 @@ class Cluster(MembershipCluster):
         self.loses_puts = False
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["returns", "replaced"])
 def test_a_dead_owner_keeps_no_value_on_the_others(nodes, is_replaced):
@@ -114,6 +115,7 @@ def test_a_dead_owner_keeps_no_value_on_the_others(nodes, is_replaced):
     assert (cluster.count(), cluster.copied) == (0, 0)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("stalled", ["join", "rebuild", "replacement", "silent owner"])
 def test_values_are_freed_during_a_stalled(stalled, monkeypatch):
     cluster = Cluster()
@@ -271,6 +273,7 @@ def test_a_removal_succeeds_after_the_document_has_expired(event, monkeypatch):
     assert cluster.count(VALUE) == 0
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("writer", ["owner", "fallback", "fallback with a slow handoff"])
 def test_a_change_extends_entries_that_its_coordinator_never_had(writer, monkeypatch):
     cluster = Cluster(5)

@@ -64,6 +64,7 @@ def race_joins(seed: int) -> tuple[EpochSimulation, list[str]]:
     return world, [world.results[ticket].verdict for ticket in tickets if ticket in world.results]
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("batch", range(4))
 def test_agreement_holds_under_faults(batch: int) -> None:

@@ -91,6 +91,7 @@ def count_copies(cluster, key, owners):
     return min(len({*each}) for each in zip(*copies, strict=True))
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("change", CHANGES)
 def test_any_two_nodes_store_a_sloppy_write_twice_for_each_ring(change):
     for up in combinations(topology(begin(change)).members, 2):
@@ -111,6 +112,7 @@ def test_any_two_nodes_store_a_sloppy_write_twice_for_each_ring(change):
                 assert cluster.read(up[1], key) == (b"v",)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("change", ["join", "workers"])
 @pytest.mark.parametrize("size", [2, 3])
 def test_a_strict_request_is_served_exactly_if_each_ring_has_its_quorum(change, size):
@@ -123,6 +125,7 @@ def test_a_strict_request_is_served_exactly_if_each_ring_has_its_quorum(change, 
                 assert cluster.ask(up[0], request).kind == (kind if is_served else FAILED), request
 
 
+@pytest.mark.rotating(5)
 @pytest.mark.parametrize("ending", ["finished", "cancelled"])
 @pytest.mark.parametrize("sloppy", [True, False])
 @pytest.mark.parametrize("index", range(5))

@@ -17,6 +17,7 @@ TABLES = (
 SHAPE = THREE_REGIONS._replace(nodes=3, regions=("eu", "us"), partitions=16, tables=TABLES)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("error_ms", [10 * MINUTE_MS, -10 * MINUTE_MS, 3 * YEAR_MS, -3 * YEAR_MS])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_ttls_are_exact_in_a_region_whose_only_clock_is_wrong(

@@ -87,6 +87,7 @@ def test_a_counter_is_compacted_although_a_remote_owner_is_slow() -> None:
     ShippingSimulation().run(scenario)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("increments", "padding", "waits"), [(3, 5000, False), (45, 140_000, False), (45, 0, True)]
 )

@@ -25,6 +25,7 @@ def test_an_isolated_region_keeps_writing_local_tables_and_converges() -> None:
     RegionSimulation().run(scenario)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("lost", ["eu", "us", "ap"])
 def test_global_tables_and_epochs_survive_any_one_region(lost: str) -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:

@@ -132,6 +132,7 @@ def test_a_backlog_at_its_limit_is_left_to_anti_entropy(
     ShippingSimulation().run(scenario)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("case", ["puts", "batches", "outage", "PAUSED_MAX", "PAUSE_MS_MAX"])
 def test_writers_that_outrun_shipping_slow_down(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
     monkeypatch.setattr(shipper, "WINDOW_BYTES_MAX", 1)

@@ -96,6 +96,7 @@ def test_an_unsupported_container_is_named(packed: bytes, cause: str) -> None:
         read(packed)
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "pack",

@@ -56,6 +56,7 @@ def read_table(cluster: ClusterThread, table: str) -> dict[tuple[bytes, bytes], 
         return {(entry.key, entry.sort_key): sorted(entry.values) for entry in entries}
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.usefixtures("filled")
 @pytest.mark.parametrize("name", ["cart.jsonl", "cart.parquet"])
@@ -87,6 +88,7 @@ def test_exported_lines_are_readable(dynamo: Dynamo, tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.usefixtures("filled")
 @pytest.mark.parametrize("left", [0, 1, 120])

@@ -132,6 +132,7 @@ async def catch_up(reader: Any, admin: Database) -> None:
         await (reader.tables() if type(reader) is Database else asyncio.to_thread(reader.tables))
 
 
+@pytest.mark.rotating(30)
 @pytest.mark.parametrize("way", PATHS)
 @pytest.mark.parametrize("situation", SITUATIONS)
 @pytest.mark.parametrize("name", TABLES)
@@ -218,6 +219,7 @@ async def test_an_export_does_not_get_the_expiry_from_before_a_touch(change: Sit
             assert await read_expiries() <= {NEVER, None}
 
 
+@pytest.mark.rotating(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("way", QUICK_PATHS)
 @pytest.mark.parametrize("change", REPLICA_CHANGES)

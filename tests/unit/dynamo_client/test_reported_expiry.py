@@ -176,6 +176,7 @@ def test_a_conflict_tells_when_the_holder_expires(
     assert conflict.value.item.expires_at == expiries["ledger"]
 
 
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize("name", [*TABLES, "seats"])
 def test_dynamo_get_prints_the_expiry(
     cluster: ThreadedCluster, expiries: dict[str, datetime], name: str

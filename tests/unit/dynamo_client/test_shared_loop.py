@@ -185,6 +185,7 @@ def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
     gc.collect()  # coroutines that were interrupted before they began warn here, not later
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.usefixtures("explicit_collections")
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -202,6 +203,7 @@ def test_an_interrupt_of_a_request_that_is_handed_over_reaches_the_caller(
     gc.collect()
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.usefixtures("explicit_collections")
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")

@@ -207,6 +207,7 @@ def test_exports_match_the_asyncio_client() -> None:
             assert getattr(sync, name) is getattr(dynamo_client, name)
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("create", [connect, sync.Client])
 def test_an_abandoned_client_closes_after_its_last_iterator(

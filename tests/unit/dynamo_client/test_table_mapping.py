@@ -65,6 +65,7 @@ def test_it_behaves_like_a_dict(db, steps):
     assert view.get_many(list("abé")) == model
 
 
+@pytest.mark.rotating
 def test_scans_cover_only_the_items_that_have_a_str_key(db, view):
     assert isinstance(view, MutableMapping)
     view.update(a=1, b=2)
@@ -112,6 +113,7 @@ def test_concurrent_calls_are_atomic(view):
             view.increment("hits", **bound)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("count", "size"), [(1100, 1), pytest.param(18, 1_000_000, marks=pytest.mark.long)]
 )

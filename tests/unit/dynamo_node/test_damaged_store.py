@@ -99,6 +99,7 @@ async def test_reported_damage_quarantines_only_if_verified(
     assert not recovery.damaged, "once is enough"
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [FENCE, EPOCH_STATE])
 async def test_corrupt_metadata_starts_a_new_incarnation(

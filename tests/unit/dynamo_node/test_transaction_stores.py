@@ -100,6 +100,7 @@ async def test_pages(store, strong):
         await read_all(store, table, Segment(other, 3, whole[0][:2]), 5)
 
 
+@pytest.mark.rotating
 async def test_a_scan_by_prefix_reads_no_other_rows(store, monkeypatch):
     table = await create(store, "prefixes", False)
     rows = [

@@ -42,6 +42,7 @@ def send_gets(world: SingleNode, every: int, *, frame: int = 10, count: int = 20
         world.now_ms += 60_000 * frame / count
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("frame", [1, 10, 200])
 def test_a_hot_key_is_reported_at_any_frame_size(world: SingleNode, frame: int) -> None:

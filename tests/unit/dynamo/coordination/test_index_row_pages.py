@@ -44,6 +44,7 @@ def test_the_head_of_a_queue_costs_the_same_after_many_deletes(
     assert 0 < len(scanned) <= 4 * range_reader.ROWS_AT_ONCE
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_pages_equal_the_live_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

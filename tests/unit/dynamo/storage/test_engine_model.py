@@ -99,6 +99,7 @@ class History:
         return [key for key in self.store.model if self.random.random() < share]
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 60))]

@@ -91,6 +91,7 @@ def run_until_power_fails(call: int, seed: int) -> bool:
     return failed
 
 
+@pytest.mark.rotating(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_no_synced_group_is_lost(seed: int) -> None:

@@ -54,6 +54,7 @@ def test_a_log_segment_leaves_room_for_checkpoints(
     store.engine.close()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("has_failed_flush", [False, True])
 def test_repacking_needs_no_room_for_a_copy_of_the_live_values(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_failed_flush: bool
@@ -108,6 +109,7 @@ def test_synced_deletes_make_room_for_a_log_that_has_none(
     store.engine.close()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("remainder", [None, bytes(90)], ids=["removed", "tombstones"])
 def test_small_records_free_their_space_without_room_for_a_copy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remainder: bytes | None

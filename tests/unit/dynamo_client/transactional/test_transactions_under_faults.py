@@ -11,6 +11,7 @@ from virtual_loop import passing
 SEEDS = [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 200))]
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @virtually

@@ -46,6 +46,7 @@ async def run_writers(write, writers, seconds, measure):
     return next(numbers), samples
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("width_factor", [1, expiry_pace.WIDTH_FACTOR])
 @virtually
 async def test_expiry_widens_or_slows_the_writers(width_factor, monkeypatch):
@@ -142,6 +143,7 @@ async def test_dropping_a_table_amid_its_expiry_does_not_stop_that_of_another():
         assert not cluster.list_live("tx.t")
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("fault", ["page", "index", "owners"])
 @virtually
 async def test_items_expire_despite_a_loss(fault):

@@ -118,6 +118,7 @@ def test_they_are_listed_and_verified_but_not_pruned(
     assert dynamo(*restoring, draw_name(), "--backup", id).stdout.startswith("1 items")
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("damage", ["flip", "remove", "manifest"])
 def test_damage_is_found_before_a_table_is_created(
     ddb: Client, options: BackupOptions, dynamo: Any, tmp_path: Path, damage: str

@@ -47,6 +47,7 @@ async def become(shopper: Shopper, identity: str) -> None:
         shopper.user_id = (await shopper.client.ok("GET", "/api/auth/session"))["user_id"]
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     "identities", ["", "guest", "guest guest", "guest signed-out", "account", "guest account"]
 )

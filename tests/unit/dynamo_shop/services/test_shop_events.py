@@ -390,6 +390,7 @@ async def run_schedule(seed: int, partitions: tuple[int, ...]) -> None:
             assert first_deliveries == [f"{key}{number}" for number in range(10)]
 
 
+@pytest.mark.rotating(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4))
 @pytest.mark.parametrize("partitions", [(1, 1, 1, 1), (1, 3, 1, 2)])

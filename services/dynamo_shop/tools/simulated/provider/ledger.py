@@ -7,6 +7,7 @@ import asyncio
 import sqlite3
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -55,7 +56,10 @@ class Ledger:
         self._thread = ThreadPoolExecutor(1, "ledger")
         try:
             self._connection = sqlite3.connect(file, isolation_level=None, check_same_thread=False)
-            self._initialize()
+            with ExitStack() as unless_usable:
+                unless_usable.callback(self._connection.close)
+                self._initialize()
+                unless_usable.pop_all()
         except sqlite3.Error as error:
             raise CannotServe(f"{file} cannot be used as a ledger: {error}") from error
 
