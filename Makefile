@@ -100,7 +100,7 @@ test-all:
 	+@$(IN_TURN) test-ci upgrade test-long new-seeds drills
 
 test-rest: $(INSTALLED)
-	@$(MAKE) --no-print-directory -j $(WORKERS) types docs
+	@$(MAKE) --no-print-directory -j $(WORKERS) types docs $(if $(HAS_NEWEST),$(NEWEST)/.prepared)
 	@$(MAKE) --no-print-directory -j 1 virtual real on-newest
 
 test-system: compiler

@@ -182,6 +182,7 @@ def flip_bits(file: Path, near: bytes) -> int:
     return count
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("how", ["pages", "cut", "header"])
 async def test_corrupt_table_triggers_a_rebuild(nodes: DamagedCluster, how: str) -> None:
     """LMDB detects the damage at startup, and the node quarantines its files."""

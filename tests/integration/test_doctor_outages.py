@@ -96,6 +96,7 @@ async def test_a_rebuilding_node_beside_a_stopped_one(tmp_path: Path) -> None:
             await require_agreement(cluster, set())
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("nodes", [3, 5])
 async def test_rebuilds_that_wait_for_each_other(tmp_path: Path, nodes: int) -> None:
     def list_remedies(report: dict[str, Any]) -> str:

@@ -118,6 +118,7 @@ async def test_a_blocked_node_exits_where_nothing_else_would_end_it(tmp_path: Pa
         assert "in <lambda>" in "".join(output)  # The stack may be deeper than the output's tail.
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(("stopped_s", "running_s"), [(0.2, 0.2), (0.07, 0.03)])
 async def test_a_stuttering_node_is_named(
     stopped_s: float, running_s: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -28,6 +28,7 @@ def find_nodes_with(root: Path, text: bytes) -> set[str]:
     return {file.relative_to(root).parts[0] for file in files}
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(("lost", "forced"), [(3, False), (2, False), (3, True)])
 async def test_recover_keeps_old_data_and_later_writes(
     tmp_path: Path, lost: int, forced: bool

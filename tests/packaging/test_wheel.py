@@ -186,7 +186,7 @@ def test_the_wheel_has_every_file_of_its_packages(site: Path) -> None:
     assert [file for file in files if not (site / file).exists()] == []
 
 
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize(
     "extra",
     [pytest.param(each, marks=DOWNLOADS if each in ("fuzz", "peers") else ()) for each in PACKAGES],

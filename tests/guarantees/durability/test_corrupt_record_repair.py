@@ -34,6 +34,7 @@ def cluster_with_corrupt_copy() -> DiskCluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_corrupt_record_is_not_repaired_from_a_single_owner() -> None:
     """After a repair from n3 alone, a quorum of n1 and n3 would miss `acknowledged`."""
     cluster = cluster_with_corrupt_copy()

@@ -166,6 +166,7 @@ def test_retry_through_another_member_reports_applied() -> None:
     assert result_of(again)[:2] == (Verdict.APPLIED, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lost", "outcome", "shown"),
     [("answer", Verdict.APPLIED, (2, b"a")), ("question", Verdict.CONFLICT, (1, b"0"))],

@@ -168,6 +168,7 @@ def test_read_writes_back_when_two_owners_differ_and_one_is_silent(
     assert [ledger.read(node) for node in ("n2", "n1")] == [ReadCost(2, 60.0)] * 2
 
 
+@pytest.mark.slow
 def test_contended_read_needs_at_most_one_accept_round() -> None:
     ledger = WanLedger()
     ledger.set_latencies(30.0, 80.0, 80.0)

@@ -71,6 +71,7 @@ def isolate(cluster: DiskCluster, node: str) -> None:
             cluster.hold(other, node)
 
 
+@pytest.mark.slow
 def test_each_change_extends_the_whole_document(cluster: DiskCluster) -> None:
     for number, line in enumerate(("apples", "pears", "plums")):
         add(cluster, NODES[number], line)

@@ -129,6 +129,7 @@ def test_an_upgraded_node_takes_the_time_of_older_ones_when_it_links(
     check_lifetime(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error_ms", ERRORS_MS)
 def test_upgraded_nodes_outvote_the_clock_of_an_older_one(
     monkeypatch: pytest.MonkeyPatch, error_ms: int
@@ -165,6 +166,7 @@ def test_a_node_that_starts_alone_restarts_no_document_by_its_own_clock() -> Non
     assert refusal.code == Code.NOT_SERVING
 
 
+@pytest.mark.slow
 def test_a_node_that_starts_alone_deletes_nothing_by_its_own_clock() -> None:
     config = small(3)
     single = tuple(replace(table, n=1, r=1, w=1) for table in config.tables if table.id == SESSION)

@@ -52,6 +52,7 @@ def test_strict_write_does_not_count_the_wiped_node() -> None:
     assert {read.payloads for read in reads if read.kind == GET_RESPONSE} == {(b"old",)}
 
 
+@pytest.mark.slow
 def test_strict_batch_does_not_count_the_wiped_node() -> None:
     cluster = split_across_epochs()
     puts = [cluster.put_message(key, b"new") for key in KEYS]
@@ -61,6 +62,7 @@ def test_strict_batch_does_not_count_the_wiped_node() -> None:
     assert all(is_unsure(answer) for answer in response.answers)
 
 
+@pytest.mark.slow
 def test_sloppy_write_counts_the_wiped_node() -> None:
     cluster = split_across_epochs(sloppy=True)
     for key in KEYS:
@@ -68,6 +70,7 @@ def test_sloppy_write_counts_the_wiped_node() -> None:
         cluster.put_ok(N3, key, b"by n3")
 
 
+@pytest.mark.slow
 def test_write_received_before_learning_the_ring_does_not_count_later() -> None:
     cluster = split_across_epochs()
     put = cluster.put_message(KEYS[0], b"new")

@@ -117,6 +117,7 @@ def test_clean_shutdown_marks_a_node_left_until_it_restarts() -> None:
     )
 
 
+@pytest.mark.slow
 def test_flapping_node_waits_longer_each_time() -> None:
     cluster = start_cluster(3)
     for _ in range(5):

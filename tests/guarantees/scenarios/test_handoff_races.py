@@ -23,6 +23,7 @@ def stored_values(cluster: DiskCluster, node: str) -> list[bytes]:
     return sorted(value.payload or b"" for value in cluster.record(node, KEY).values)
 
 
+@pytest.mark.slow
 def test_write_merged_into_a_hint_during_delivery_is_kept() -> None:
     """a's second write is merged into the hint that d is already delivering to b."""
     cluster = DiskCluster(4)
@@ -45,6 +46,7 @@ def test_write_merged_into_a_hint_during_delivery_is_kept() -> None:
         assert stored_values(cluster, owner) == [b"second", b"third"]
 
 
+@pytest.mark.slow
 def test_lost_acknowledgement_causes_a_harmless_redelivery() -> None:
     cluster = DiskCluster(4)
     a, b, _, d = preference_order(cluster)

@@ -73,6 +73,7 @@ def test_write_held_by_no_member_is_not_applied() -> None:
     assert MovedItem().outcome() == NOT_APPLIED
 
 
+@pytest.mark.slow
 def test_write_on_a_former_owner_is_found_and_replicated() -> None:
     world = MovedItem()
     world.store_partial_write(N1)
@@ -92,6 +93,7 @@ def test_outcome_is_unknown_while_a_former_owner_is_down() -> None:
     assert world.outcome() == APPLIED
 
 
+@pytest.mark.slow
 def test_hint_on_another_owner_is_found() -> None:
     world = MovedItem()
     _, holder, target = world.owners
@@ -128,6 +130,7 @@ def test_hint_in_transit_is_found_in_the_second_round() -> None:
     assert world.outcome() == APPLIED
 
 
+@pytest.mark.slow
 def test_peer_counts_only_after_confirming_the_epoch() -> None:
     world = MovedItem()
     others = [node for node in world.cluster.cores if node not in world.owners]

@@ -68,6 +68,7 @@ def _make_n1_an_owner(world: NonOwnerCluster) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_non_member_stores_no_hints() -> None:
     world = NonOwnerCluster()
     non_member = NodeId("n6")

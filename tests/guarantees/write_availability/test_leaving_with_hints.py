@@ -71,6 +71,7 @@ def test_leaving_node_accepts_no_new_hints() -> None:
     assert world.hints(other) == 1, "the next fallback node takes the hint"
 
 
+@pytest.mark.slow
 def test_leave_does_not_wait_for_a_dead_member() -> None:
     world = HintedCluster()
     holder = world.fallbacks[0]

@@ -59,6 +59,7 @@ def assert_owners_store(cluster: DiskCluster, key: bytes, *values: bytes) -> Non
         assert sorted(held) == sorted(values), owner
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [(1,), (2,), (1, 2)])
 def test_write_reaches_failed_owners_after_they_restart(
     lost: tuple[int, ...],
@@ -203,6 +204,7 @@ def test_write_skips_an_unresponsive_fallback() -> None:
     assert_owners_store(cluster, KEY, NEW)
 
 
+@pytest.mark.slow
 def test_write_falls_back_from_a_full_owner(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = start_cluster()
     owners, fallbacks = roles(cluster)
@@ -315,6 +317,7 @@ def two_owners_down() -> tuple[DiskCluster, list[NodeId], list[NodeId]]:
     return cluster, owners, fallbacks
 
 
+@pytest.mark.slow
 def test_the_outcome_of_a_write_counts_hints(
     two_owners_down: tuple[DiskCluster, list[NodeId], list[NodeId]],
 ) -> None:
@@ -339,6 +342,7 @@ def test_not_applied_requires_a_response_from_every_fallback() -> None:
     assert cluster.outcome(owners[0], KEY, never) == "not applied"
 
 
+@pytest.mark.slow
 def test_hints_survive_a_crash_of_their_holder() -> None:
     cluster = start_cluster()
     owners, fallbacks = roles(cluster)

@@ -351,6 +351,7 @@ def test_items_of_one_partition_cause_no_history_gaps() -> None:
     assert [gaps_in(context) for context in contexts.values()] == [0, 0]
 
 
+@pytest.mark.slow
 def test_outcome_coordinator_also_remembers_the_fence() -> None:
     world = OwnerOutage()
     cluster, operation = world.cluster, world.cluster.operation()

@@ -40,6 +40,7 @@ def test_lines_are_written_and_read(dynamo: Dynamo) -> None:
     assert (result.exit_code, result.stdout) == (0, "a: [1]\nb: two\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["cart", "ledger"])
 def test_keys_and_lines_are_deleted(dynamo: Dynamo, table: str) -> None:
     items = [{"key": "gone", "sort_key": sort_key} for sort_key in ("", "a", "kept")]
@@ -58,6 +59,7 @@ def test_input_may_repeat_a_key(dynamo: Dynamo) -> None:
     assert dynamo("batch-get", "cart", "twice").stdout == "twice: 2\n"
 
 
+@pytest.mark.slow
 def test_contexts_round_trip(dynamo: Dynamo) -> None:
     dynamo("batch-put", "cart", input=lines({"key": "round", "value": 1}))
     report = json.loads(dynamo("--json", "batch-get", "cart", "round").stdout)
@@ -68,6 +70,7 @@ def test_contexts_round_trip(dynamo: Dynamo) -> None:
     assert dynamo("batch-get", "cart", "round").stdout == "round: 2\n"
 
 
+@pytest.mark.slow
 def test_missing_keys_are_reported(dynamo: Dynamo) -> None:
     dynamo("batch-put", "cart", input=lines({"key": "here", "value": 1}))
     result = dynamo("batch-get", "cart", "here", "nowhere")

@@ -87,6 +87,7 @@ def test_get_with_blocking_repair(dynamo: Dynamo, cluster: ClusterThread) -> Non
     assert set(asked) == {True}  # the client repeats a slow request at another node
 
 
+@pytest.mark.slow
 def test_siblings_are_printed_with_the_context_that_merges_them(dynamo: Dynamo) -> None:
     dynamo("put", "cart", "bob", "apples", "--blind", "--sort-key", "s")
     dynamo("put", "cart", "bob", "pears", "--blind", "--sort-key", "s")
@@ -140,6 +141,7 @@ def test_oversized_numbers_are_usage_errors(dynamo: Dynamo) -> None:
     assert dynamo("table", "create", "wide", f"n={huge}").exit_code == 2
 
 
+@pytest.mark.slow
 def test_a_lock_on_the_command_line(dynamo: Dynamo) -> None:
     assert dynamo("put", "ledger", "lock", "me", "--if-version", "0", "--ttl", "30s").exit_code == 0
     assert dynamo("touch", "ledger", "lock", "--ttl", "1m").stdout == "touched\n"
@@ -186,6 +188,7 @@ def test_stdin_prompts_on_a_terminal(
     assert capsys.readouterr().err == json_output
 
 
+@pytest.mark.slow
 def test_json_output(dynamo: Dynamo) -> None:
     written = json_output(dynamo("--json", "put", "session", "alice", "1"))
     assert written["outcome"] == "applied"
@@ -237,6 +240,7 @@ def test_not_applied_exits_1_with_quorum_details(dynamo: Dynamo, cluster: Cluste
     }.items() <= json_output(answer).items()
 
 
+@pytest.mark.slow
 def test_unknown_outcome_exits_4_and_can_be_checked(dynamo: Dynamo, cluster: ClusterThread) -> None:
     cluster.do(leave_puts_unknown)
     result = dynamo("put", "cart", "carol", "1")
@@ -252,6 +256,7 @@ def test_unknown_outcome_exits_4_and_can_be_checked(dynamo: Dynamo, cluster: Clu
     )
 
 
+@pytest.mark.slow
 def test_negative_numbers_as_keys_and_values(dynamo: Dynamo) -> None:
     assert dynamo("put", "cart", "-5", "-1.5", "--w", "3").exit_code == 0
     assert dynamo("get", "cart", "-5").stdout == "-1.5\n"

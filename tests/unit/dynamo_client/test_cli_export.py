@@ -186,6 +186,7 @@ def test_crdts_export_as_plain_values(
     assert read_table(cluster, "copy")[b"visits", b""] == [b"\x03"]
 
 
+@pytest.mark.slow
 def test_failed_export_suggests_resume(
     dynamo: Dynamo, cluster: ClusterThread, tmp_path: Path
 ) -> None:

@@ -58,6 +58,7 @@ def test_a_plan_in_json_lists_every_move(
     assert report["copies"] == len(gained) > 0
 
 
+@pytest.mark.slow
 def test_invalid_change_is_a_usage_error(dynamo: Dynamo) -> None:
     for words, reason in (
         (("leave", "n7"), "unknown member n7"),

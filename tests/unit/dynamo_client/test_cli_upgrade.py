@@ -33,6 +33,7 @@ def test_finalize_names_the_nodes_of_any_older_release(
     assert "upgrade n2 first" in report["reason"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("worker", "expected"),
     [

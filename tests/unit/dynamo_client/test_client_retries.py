@@ -207,6 +207,7 @@ async def test_unknown_outcome_has_a_checkable_operation_id(
     assert await db.outcome(error.value.operation_id) == "applied"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fast_failover")
 async def test_a_write_that_never_arrived_is_fenced_off(db: Database, cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():

@@ -56,6 +56,7 @@ async def test_other_table_kinds_stay_writable(fast_clocks: pytest.MonkeyPatch) 
         assert (await db.strong("ledger").get("key")).value == 3
 
 
+@pytest.mark.slow
 async def test_future_stamps_stay_with_their_item(fast_clocks: pytest.MonkeyPatch) -> None:
     async with fake.fake_cluster(3) as cluster, connect(cluster.seeds) as db:
         table = db.table("session")

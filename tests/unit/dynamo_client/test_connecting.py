@@ -14,6 +14,7 @@ from dynamo_client import InvalidRequest, NoNodeAnswered, ProtocolViolation, con
 from dynamo_client._cluster.seeds import Seed, parse_seeds
 
 
+@pytest.mark.slow
 async def test_one_answering_seed_is_enough() -> None:
     async with fake_cluster() as cluster:
         seeds = (f"127.0.0.1:{reserve_port()}", f"127.0.0.1:{cluster['n2'].port}")

@@ -101,6 +101,7 @@ async def test_a_scan_has_all_items_of_its_table(orders: Table, db: Database) ->
     assert rest.cursor is None
 
 
+@pytest.mark.slow
 async def test_pages_are_asked_for_when_they_are_needed(db: Database, cluster: FakeCluster) -> None:
     table = db.table("cart")
     for number in range(RANGE_ITEMS_MAX + 1):

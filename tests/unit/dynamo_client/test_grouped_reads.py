@@ -147,6 +147,7 @@ async def test_an_undecodable_value_fails_only_its_own_get(db: Database) -> None
     assert isinstance(error, CannotDecode)
 
 
+@pytest.mark.slow
 async def test_values_beyond_one_response_are_all_returned(db: Database) -> None:
     table, value = db.table("cart", RAW), bytes(400_000)
     for key in "abcdef":

@@ -86,6 +86,7 @@ async def test_overflow_is_refused(db: Database) -> None:
         assert raised.value.value == limit == (await table.get(key)).value
 
 
+@pytest.mark.slow
 async def test_other_values_stay_unchanged(db: Database) -> None:
     values = True, 1.0, "1", None, [1], TOP + 1
     cases = [(codec, each) for codec in (MSGPACK, JSON, ZLIB) for each in values]

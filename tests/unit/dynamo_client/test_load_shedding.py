@@ -127,6 +127,7 @@ def test_a_short_stall_is_not_taken_for_the_capacity() -> None:
     assert {each.outcome for each in run_virtually(scenario())} == {"ok"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("callers", "stall_ms"), [(1000, 0), (1600, 0), (800, 400)])
 def test_many_callers_that_wait_for_their_responses_are_not_shed(callers, stall_ms) -> None:
     async def scenario() -> list[Result]:

@@ -140,6 +140,7 @@ async def test_a_merge_without_a_return_does_not_erase_the_siblings(db: Database
     assert cleared.values == [None]
 
 
+@pytest.mark.slow
 async def test_a_failed_merge_reaches_the_caller_and_changes_nothing(db: Database) -> None:
     carts = db.table("cart", typed(Cart), merge=lambda _: 1 / 0)
     entries, changes = carts.query("alice"), carts.watch(existing=True)

@@ -47,6 +47,7 @@ async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
         yield db
 
 
+@pytest.mark.slow
 async def test_a_silent_replica_is_hedged(db: Database, cluster: FakeCluster) -> None:
     await db.table("cart").put("alice", 1, w=3)
     cluster["n1"].rule(REPLICA_GET, silent)

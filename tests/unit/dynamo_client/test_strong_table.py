@@ -191,6 +191,7 @@ async def test_only_the_holder_renews_a_lock(ledger: StrongTable) -> None:
         await ledger.touch("lock")
 
 
+@pytest.mark.slow
 async def test_query_and_scan_match_get(cluster: FakeCluster, ledger: StrongTable) -> None:
     names = [b"%03d" % number for number in range(40)]
     for name in names:

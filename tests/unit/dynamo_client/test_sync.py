@@ -129,6 +129,7 @@ def test_opening_fails_with_the_reason() -> None:
         pass
 
 
+@pytest.mark.slow
 def test_a_database_opens_on_first_use_and_stays_closed(cluster: ClusterThread) -> None:
     db = connect(cluster.seeds)
     assert not db.table("cart").get("alice").found
@@ -141,6 +142,7 @@ def test_a_database_opens_on_first_use_and_stays_closed(cluster: ClusterThread) 
             use()
 
 
+@pytest.mark.slow
 def test_use_on_the_loop_thread_raises_closed(db: Database) -> None:
     async def inside() -> None:
         db.table("cart").get("alice")
@@ -241,6 +243,7 @@ def test_an_abandoned_asyncio_client_closes_unless_its_database_was_taken(
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_threads_queue_for_a_strong_item(db: Database) -> None:
     table, seen = db.strong("ledger"), []
 

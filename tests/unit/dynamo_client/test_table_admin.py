@@ -65,6 +65,7 @@ async def test_command_with_a_lost_response_may_have_applied(
         await db.create_table("cart", n=3)
 
 
+@pytest.mark.slow
 async def test_drop_retries_send_the_same_table_id(db: Database, cluster: FakeCluster) -> None:
     """By the time of a retry, the name may belong to a new table."""
     id = (await db.tables())["cart"]["id"]

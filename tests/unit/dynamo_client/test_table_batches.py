@@ -207,6 +207,7 @@ async def test_missed_quorum_is_not_reported_as_missing(db: Database, cluster: F
     assert [type(error) for error in found] == [QuorumNotReached] * 5
 
 
+@pytest.mark.slow
 async def test_replicas_that_differ_are_merged(db: Database, cluster: FakeCluster) -> None:
     cart = db.table("cart")
     await cart.batch_put([(key, key) for key in KEYS], w=3)
@@ -326,6 +327,7 @@ async def test_items_beyond_the_coordinator_limit_are_not_retried(
     assert cluster.requests(GET) == []
 
 
+@pytest.mark.slow
 async def test_a_session_reads_its_own_batches(db: Database, cluster: FakeCluster) -> None:
     """The preferred replica has missed the writes, and does not say so."""
     cluster["n1"].rule(CATCH_UP_WATCH, silent)

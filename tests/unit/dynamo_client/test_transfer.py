@@ -124,6 +124,7 @@ async def test_rows_that_would_lose_data_are_refused(db: Database, file: Path) -
             assert not stored.found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "start"),
     [

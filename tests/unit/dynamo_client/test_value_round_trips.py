@@ -41,6 +41,7 @@ def round_trip(value: Any) -> Any:
     return decode_value(MSGPACK, encode_value(MSGPACK, value))
 
 
+@pytest.mark.slow
 @given(st.dictionaries(KEYS, st.lists(SCALARS, max_size=2), max_size=2))
 def test_supported_values_round_trip(value: Any) -> None:
     assert round_trip(value) == value

@@ -35,6 +35,7 @@ def moving_key(cluster: MembershipCluster) -> bytes:
     return next(key for key in KEYS if rings.is_moving(cluster.place(key)[0], 3))
 
 
+@pytest.mark.slow
 def test_a_node_joins_and_everything_is_readable_through_it() -> None:
     cluster = joining_cluster()
     assert set(cluster.epochs().values()) == {2}
@@ -405,6 +406,7 @@ def test_force_lets_a_rebuild_finish_from_the_remaining_copies() -> None:
     assert cluster.cores[N2].kernel.missing_partitions(), "another loss has not been given up"
 
 
+@pytest.mark.slow
 def test_a_node_wrongly_declared_lost_regains_its_vote() -> None:
     cluster = populated_cluster()
     assert cluster.admin(N2, "force", N1, N2, N3) is not None
@@ -453,6 +455,7 @@ def test_invalid_admin_commands_are_refused(fields: tuple[object, ...], reason: 
     assert answer.text.startswith(reason)
 
 
+@pytest.mark.slow
 def test_a_replacement_can_reuse_the_dead_nodes_address() -> None:
     cluster = populated_cluster()
     cluster.stop(N3)

@@ -106,6 +106,7 @@ def test_the_cluster_stays_closed_across_restarts_and_a_lost_disk() -> None:
     assert cluster.cores[N2].kernel.status()["restored_from"] == "sha"
 
 
+@pytest.mark.slow
 def test_a_node_that_missed_the_beginning_gets_no_write_acknowledged() -> None:
     cluster = MembershipCluster()
     cluster.partition_network(N3)
@@ -117,6 +118,7 @@ def test_a_node_that_missed_the_beginning_gets_no_write_acknowledged() -> None:
     assert type(cluster.answers[request.id]) is Failed
 
 
+@pytest.mark.slow
 def test_the_end_is_refused_after_another_epoch() -> None:
     """A node may have lost records with its disk."""
     cluster = begin_loading(MembershipCluster())

@@ -204,6 +204,7 @@ def test_a_rejected_ballot_does_not_wait_for_a_sick_voter() -> None:
     assert ward.wait_for("n1", ward.strong_put(), 50).version == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_write", [False, True])
 def test_a_forwarded_request_leaves_a_frozen_owner_in_time_for_a_retry(is_write: bool) -> None:
     ward = Ward(4)

@@ -1,5 +1,6 @@
 """A node confirms its tables only if a majority of the voters has the same ones."""
 
+import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster
 
 from dynamo.errors import Code
@@ -25,6 +26,7 @@ def test_a_majority_suffices():
     assert confirm(cluster, N1).kind == EPOCH_CONFIRMED
 
 
+@pytest.mark.slow
 def test_a_node_that_missed_a_table_does_not_confirm_until_it_has_it():
     cluster = MembershipCluster()
     cluster.hold(N3)

@@ -141,6 +141,7 @@ def test_a_write_that_arrives_while_leaves_are_compared_is_not_repaired() -> Non
     assert not world.sent["PullItems"]
 
 
+@pytest.mark.slow
 def test_a_large_partition_is_not_listed_while_its_differences_shrink() -> None:
     world = AntiEntropyReplicas(partitions=1)
     data = record(1)
@@ -334,6 +335,7 @@ def test_keys_outside_the_tree_are_ignored() -> None:
     assert world.held("n1") == {world.key(KEYS[0]): record(2)}
 
 
+@pytest.mark.slow
 def test_throttling_slows_repair() -> None:
     def took_ms(share: float) -> float:
         world = AntiEntropyReplicas()

@@ -111,6 +111,7 @@ def test_hint_stays_until_acknowledged() -> None:
     assert world.left == 0
 
 
+@pytest.mark.slow
 def test_window_follows_aimd() -> None:
     world = DeliveryHarness(hints=2000)
     world.connect(N1)
@@ -125,6 +126,7 @@ def test_window_follows_aimd() -> None:
     assert world.handoff.in_flight() == wide // 2, "one cut for all that were under way"
 
 
+@pytest.mark.slow
 def test_throttle_scales_the_window() -> None:
     world = DeliveryHarness(hints=500)
     world.connect(N1)

@@ -177,6 +177,7 @@ def test_mutation_that_asks_only_a_majority_is_detected() -> None:
         assert any(BLOCKED in read_after_a_missed_delete(owner) for owner in (N1, N2, N3))
 
 
+@pytest.mark.slow
 def test_nothing_changes_before_the_upgrade_is_finalized() -> None:
     cluster = deleted(old_release=(N3,))
     before = [store.scan(*REGISTERS, 10) for store in cluster.stores.values()]

@@ -36,6 +36,7 @@ def read(cluster: MembershipCluster, node: NodeId, key: bytes) -> bytes | None:
     return payload
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_anti_entropy", [False, True])
 def test_copy_does_not_decide_a_minority_value(
     has_anti_entropy: bool, monkeypatch: pytest.MonkeyPatch

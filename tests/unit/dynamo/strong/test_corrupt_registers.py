@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster
 from test_votes import KEYS, item, vote, written
 
@@ -55,6 +56,7 @@ def test_access_is_refused_and_triggers_repair() -> None:
     assert vote(cluster, N3, KEY) == (ACCEPTOR_STATE_RESPONSE, vote(cluster, N1, KEY)[1])
 
 
+@pytest.mark.slow
 def test_repair_needs_a_majority_of_the_other_owners() -> None:
     cluster = written()
     cluster.hold(N2)

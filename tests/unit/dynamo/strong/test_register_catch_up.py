@@ -40,6 +40,7 @@ def is_in_sync(cluster, node):
     return all(each["in_sync"] == each["trees"] for each in counts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [b"new", b"large" * 2000, None], ids=["small", "large", "delete"])
 @pytest.mark.parametrize("had_older", [False, True])
 def test_a_returning_owner_stores_what_it_missed(value, had_older):
@@ -91,6 +92,7 @@ def test_a_page_from_before_a_removal_is_not_copied():
     assert cluster.stores[N3].get(register_key(key)) is None
 
 
+@pytest.mark.slow
 def test_an_older_release_is_reported_and_compared_after_its_upgrade():
     cluster = MembershipCluster(old_release=(N3,))
     miss(cluster, b"new")

@@ -58,6 +58,7 @@ def vote(cluster: MembershipCluster, node: str, key: bytes) -> tuple[int, object
     return answer.message.kind, answer.message[2]
 
 
+@pytest.mark.slow
 def test_new_incarnation_votes_only_after_its_epoch_and_rebuild() -> None:
     cluster = written()
     cluster.hold(N1)

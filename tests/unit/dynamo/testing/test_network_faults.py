@@ -60,6 +60,7 @@ def test_one_way_partition_breaks_connections_only_by_timeout() -> None:
         assert run.joined() == set(run.pairs())
 
 
+@pytest.mark.slow
 def test_flapping_link_breaks_and_reconnects() -> None:
     run = Run(1)
     _, heal = run.faults.flapping()
