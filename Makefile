@@ -40,14 +40,14 @@ export ROTATION := $(or $(ROTATION),$(COMMIT))
 ROTATED_SEED = $(shell echo '$(patsubst all,$(COMMIT),$(ROTATION))' | cksum | cut -d ' ' -f 1)
 # At most one worker for each core.
 WORKERS := $(or $(WORKERS),$(shell getconf _NPROCESSORS_ONLN | awk '{ print $$1 < 2 ? $$1 : 2 }'))
-UPGRADE = tests/upgrade/test_rolling_upgrade.py::test_upgrade_roll_back_and_finalize_without_a_failed_operation[$(RELEASE)]
+UPGRADE = tests/upgrade/test_rolling_upgrade.py::test_upgrade_roll_back_and_finalize_without_a_failed_operation
 HAS_RELEASE = $(shell git cat-file -e '$(RELEASE)^{commit}' 2>/dev/null && echo yes)
 HAS_NEWEST = $(shell $(NEWEST_PYTHON) -c 'print("yes")' 2>/dev/null)
 FAST := tests/architecture tests/guarantees $(addprefix tests/unit/,dynamo dynamo_client dynamo_node)
 SOURCES := setup.py $(shell find dynamo node client bench services protos -name '*.py')
 # Runs a stage, and prints how long it took.
 TIMED = bash -c 'echo "$$0: started"; "$$@"; status=$$?; echo "$$0: took $$SECONDS s"; \
-    [ $$status = 0 ] || echo "$$0: failed; repeat it with: make $$0 ROTATION=$(ROTATION)"; exit $$status' $@
+    [ $$status = 0 ] || echo "$$0: failed; repeat it with: make $(patsubst newest,on-newest,$@) ROTATION=$(ROTATION)"; exit $$status' $@
 # Runs targets one after another, and prints their total time.
 IN_TURN = $(TIMED) $(MAKE) --no-print-directory -j 1
 PYTEST_STAGE = -q -n $(WORKERS) --dist worksteal --rotation $(ROTATION) --junit-xml build/reports/$@.xml
@@ -65,7 +65,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # tests/support/stages.py assigns each test to one of these.
 STAGES := short-virtual short-real virtual real newest processes operations long-virtual long-real exclusive
 
-.PHONY: $(STAGES) run wheel portable-wheel test test-ci test-rest test-all test-system test-operations test-long upgrade new-seeds drills essential foreground peers-extra test-external test-fast test-upgrade test-lowest test-newest test-newest-compiled quick compiled-client generate docs background check tidy types on-newest compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: $(STAGES) run wheel portable-wheel test test-ci test-rest test-all test-system test-operations test-long static upgrade new-seeds drills essential foreground peers-extra test-external test-fast test-upgrade test-lowest test-newest test-newest-compiled quick compiled-client generate docs background check tidy types on-newest compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
 # ARGS takes further options of `dynamo-node up`, such as ARGS=--no-restart.
 run: $(RUNNABLE)
@@ -99,9 +99,12 @@ test-ci:
 test-all:
 	+@$(IN_TURN) test-ci upgrade test-long new-seeds drills
 
-test-rest: $(INSTALLED)
+test-rest:
+	@$(MAKE) --no-print-directory -j 1 static virtual real on-newest
+
+# mypy uses one core, so other work runs beside it.
+static: $(INSTALLED)
 	@$(MAKE) --no-print-directory -j $(WORKERS) types docs $(if $(HAS_NEWEST),$(NEWEST)/.prepared)
-	@$(MAKE) --no-print-directory -j 1 virtual real on-newest
 
 test-system: compiler
 	@$(MAKE) --no-print-directory processes
@@ -117,7 +120,7 @@ test-fast: tidy
 	$(BIN)/pytest -q -m 'not (slow or long or integration)' -n $(WORKERS) --dist worksteal $(FAST)
 
 exclusive: override WORKERS := 0
-exclusive: SELECTION = $(if $(filter all,$(ROTATION)),,--deselect '$(UPGRADE)')
+exclusive: SELECTION = $(if $(filter all,$(ROTATION)),,--deselect $(UPGRADE))
 $(STAGES): $(INSTALLED)
 	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) --stage $@ $(SELECTION)
 
@@ -126,7 +129,7 @@ on-newest: $(if $(HAS_NEWEST),$(NEWEST)/.prepared)
 	@$(MAKE) $(if $(HAS_NEWEST),$(ON_NEWEST),--no-print-directory) newest
 
 upgrade: $(INSTALLED)
-	@$(if $(HAS_RELEASE),$(TIMED) $(BIN)/pytest -q '$(UPGRADE)',echo "Skipped: the rolling upgrade needs the commit $(RELEASE); use a full clone.")
+	@$(if $(HAS_RELEASE),$(TIMED) $(BIN)/pytest -q '$(UPGRADE)[$(RELEASE)]',echo "Skipped: the rolling upgrade needs the commit $(RELEASE); use a full clone.")
 
 new-seeds:
 	+@$(IN_TURN) sim FIRST=$(ROTATED_SEED) SEEDS=20

@@ -66,7 +66,8 @@ def prepare_forks(modules: Iterable[str]) -> bool:
     for module in modules:
         with suppress(ImportError):  # a program that needs it reports that
             import_module(module)
-    _GENERATORS[:] = [each for each in gc.get_objects() if type(each) is Random]
+    # In a fork, this lists only the objects that its parent has not frozen.
+    _GENERATORS.extend(each for each in gc.get_objects() if type(each) is Random)
     gc.freeze()  # a collection would write to every shared page
     _compact_heap()
     return _can_fork()

@@ -55,7 +55,7 @@ def test_the_nightly_run_goes_on_after_a_failed_stage(tmp_path: Path, failing: s
     path, stages = f"{tmp_path}:{os.environ['PATH']}", ("tests", "seeds")
     done = run(ROOT / ".ci/nightly", *stages, cwd=tmp_path, PATH=path, FIRST="7", MINUTES="2")
     assert done.stdout.splitlines() == [
-        "--keep-going test-all test-external",
+        "--keep-going test-all newest test-external",
         "sim FIRST=7 MINUTES=2",
     ]
     assert done.returncode == (failing != "nothing")

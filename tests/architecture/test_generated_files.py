@@ -9,7 +9,6 @@ ROOT = Path(__file__).parents[2]
 GENERATORS = sorted(f"tools/{path.name}" for path in ROOT.glob("tools/generate_*.py"))
 
 
-@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("tool", GENERATORS)
 def test_generated_files_are_current(tool: str) -> None:

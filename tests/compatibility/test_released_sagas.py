@@ -74,7 +74,6 @@ def test_the_recording_has_every_stage(release: Path) -> None:
     assert {read_log(state)[0] for state in read_states(release)} == {each.value for each in Stage}
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("down_s", [1, pytest.param(120, marks=pytest.mark.long)])
 def test_released_sagas_finish_from_every_save(release: Path, down_s: float) -> None:

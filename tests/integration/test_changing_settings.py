@@ -206,7 +206,6 @@ def test_every_setting_has_a_case() -> None:
     assert settings - {path for case in cases for path in case} == set()
 
 
-@pytest.mark.rotating
 @pytest.mark.parametrize("case", ROLLING)
 async def test_a_change_rolls_out(tmp_path: Path, case: str) -> None:
     async with LocalCluster(path=tmp_path, config=CONFIG) as cluster, under_load(cluster) as db:
@@ -218,7 +217,6 @@ async def test_a_change_rolls_out(tmp_path: Path, case: str) -> None:
             assert later.view().limits == config.limits
 
 
-@pytest.mark.rotating
 @pytest.mark.parametrize("path", BY_COMMAND)
 async def test_an_edited_layout_is_refused_until_its_commands_have_run(
     tmp_path: Path, path: str

@@ -152,7 +152,6 @@ async def read_with_grpc(site: Site, kind: str, cursor: bytes, call: str, key: b
     raise AssertionError("the stream ended")
 
 
-@pytest.mark.rotating
 @pytest.mark.parametrize("kind", TABLES)
 async def test_no_read_returns_an_expired_item(site: Site, kind: str) -> None:
     """Each read has its own item, because the first read of a strong item may delete it."""

@@ -238,7 +238,6 @@ async def test_sync_backups(interfaces: Interfaces, tmp_path: Path) -> None:
         await asyncio.to_thread(carry, smaller.seeds)
 
 
-@pytest.mark.rotating
 @pytest.mark.parametrize(("page", "count_min"), [("cli.md", 11), ("../guide/modelling.md", 3)])
 async def test_cli_examples(
     page: str,

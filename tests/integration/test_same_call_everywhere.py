@@ -129,7 +129,6 @@ async def store(ways, table, key):
         await ways["python"].put(table, key)
 
 
-@pytest.mark.rotating(3)
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize("name", ["python", "cli", "grpc"])
 async def test_every_interface_sees_a_put_and_a_delete(ways, name, table):

@@ -76,10 +76,20 @@ class StageReport:
         failures = [*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")]
         if failures:
             terminalreporter.section("to repeat a failure")
+        command = [os.path.relpath(sys.executable), "-m", "pytest"]
+        if os.getenv("DYNAMO_COMPILED"):
+            variables = "DYNAMO_COMPILED=1", f"PYTHONPATH={os.getenv('PYTHONPATH', '')}"
+            command = [
+                "env",
+                *variables,
+                command[0],
+                "-P",
+                *command[1:],
+                "-o",
+                "pythonpath=tests/support",
+            ]
         for test in dict.fromkeys(report.nodeid for report in failures):
-            terminalreporter.line(
-                shlex.join([os.path.relpath(sys.executable), "-m", "pytest", test])
-            )
+            terminalreporter.line(shlex.join([*command, test]))
 
 
 def pytest_configure(config):

@@ -90,7 +90,6 @@ def test_the_annotations_are_valid_at_run_time(tmp_path: Path) -> None:
         assert "transactional" in runpy.run_path(str(tmp_path / name))
 
 
-@pytest.mark.rotating
 @pytest.mark.parametrize("check", [run_mypy, run_pyright])
 def test_exactly_the_planted_mistakes_are_reported(
     check: Callable[[Path], Report], tmp_path: Path

@@ -87,7 +87,10 @@ class MembershipChanger:
     ) -> None:
         """Times at which writes may be retried are appended to `disruptions`."""
         self._nodes, self._auditor, self._disruptions = nodes, auditor, disruptions
-        self._operator, self._during_change = Operator(lambda: nodes.seeds), during_change
+        self._operator, self._during_change = (
+            Operator(lambda: nodes.seeds, forks=True),
+            during_change,
+        )
         self.changes: list[MembershipChange] = []
 
     async def apply_changes(self, fault: Fault) -> None:

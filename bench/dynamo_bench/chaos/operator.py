@@ -4,6 +4,7 @@ import asyncio
 import json
 import sys
 from collections.abc import Callable, Collection
+from pathlib import Path
 from signal import SIGKILL
 from typing import Any
 
@@ -23,11 +24,21 @@ class CommandFailed(Exception):
 
 class Operator:
     def __init__(
-        self, seeds: Callable[[], list[str]], timeout_s: float = COMMAND_TIMEOUT_S
+        self,
+        seeds: Callable[[], list[str]],
+        timeout_s: float = COMMAND_TIMEOUT_S,
+        *,
+        forks: bool = False,
     ) -> None:
-        """`seeds` returns the current members. `timeout_s` applies to each command."""
+        """`seeds` returns the current members. `timeout_s` applies to each command.
+
+        With `forks`, commands skip their imports, which would make a benchmark's times too short.
+        """
         self._seeds, self._timeout_s = seeds, timeout_s
-        import_in_background(PROGRAM)
+        script = Path(sys.executable).with_name("dynamo")
+        self._program = python_command(PROGRAM) if forks else (str(script),)
+        if forks:
+            import_in_background(PROGRAM)
 
     async def member(self, *arguments: str) -> dict[str, Any]:
         """Run `dynamo --json member ...` and return its output. Raises CommandFailed."""
@@ -42,7 +53,7 @@ class Operator:
         stdout: list[str] = []
         stderr: list[str] = []
         process = ForkedProcess(
-            python_command(PROGRAM, *options, *arguments),
+            (*self._program, *options, *arguments),
             on_stdout=stdout.append,
             on_stderr=stderr.append,
             line_bytes=sys.maxsize,

@@ -63,4 +63,7 @@ def _monitor(name: str, control: socket.socket, reports: socket.socket) -> NoRet
 
 if __name__ == "__main__":
     reduce_gc_work()
+    # `nohup` and background jobs ignore these, but a harness may send them to its programs.
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     serve(socket.socket(fileno=int(sys.argv[1])), sys.argv[2:])

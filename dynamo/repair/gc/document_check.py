@@ -106,12 +106,13 @@ class DocumentCheck(Component):
         place: Place,
         rows: Rows,
         over_ms: int,
-        then: Callable[[Rows, list[ItemKey]], list[Effect]],
+        then: Callable[[Rows, list[ItemKey], bool], list[Effect]],
         now_ms: float,
     ) -> list[Effect]:
         """Read every holder's copies of plain values. The caller must then read the owners again.
 
-        `then` gets the rows that have every write that outlives `over_ms`, and the other keys.
+        `then` gets the rows that have every write that outlives `over_ms`, the other keys, and
+        whether all items were refused.
         """
         rule, window = self._state.tables[place.table].conflict_rule, self._state.window
 
@@ -124,7 +125,7 @@ class DocumentCheck(Component):
                         decode_record(data), map(decode_record, others), rule, window, over_ms
                     ):
                         current[key] = data
-            return then([*current.items()], [key for key in items if key not in current])
+            return then([*current.items()], [key for key in items if key not in current], not found)
 
         return self._read_holders(place, rows, finish, now_ms)
 

@@ -66,7 +66,7 @@ class TtlReaper(DueJob):
         self._interval_ms, self._over_ms = interval_ms, stripper.over_ms
         self._may_delete, self._are_stripped = may_delete, are_stripped
         self._refused_ms: dict[Place, float] = {}
-        """When a co-owner last refused a whole batch, as it does while it rebuilds."""
+        """When a holder last refused a whole batch, as it does while it rebuilds."""
 
     def find_cutoff_ms(self) -> int:
         return self._over_ms()
@@ -107,13 +107,21 @@ class TtlReaper(DueJob):
         return Progress(self._read_owners(place, rows, finish, now_ms), started=keys)
 
     def _continue_screened(
-        self, place: Place, over_ms: int, began_ms: float, rows: Rows, waiting: list[ItemKey]
+        self,
+        place: Place,
+        over_ms: int,
+        began_ms: float,
+        rows: Rows,
+        waiting: list[ItemKey],
+        is_refused: bool,
     ) -> list[Effect]:
         """Strip the items that a member has extended or refused, and confirm the `rows`."""
         if place.table not in self._tables:
             return []
         for key in waiting:
             self._strip(key)
+        if is_refused:
+            self._refused_ms[place] = began_ms
         finish = partial(self._finish, place, over_ms, began_ms)
         return self._read_owners(place, rows, finish, began_ms + TIMEOUT_MS) if rows else []
 

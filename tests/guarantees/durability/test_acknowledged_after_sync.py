@@ -88,7 +88,6 @@ async def test_under_load_every_acknowledged_write_is_durable_on_w_disks(
     assert max(syncs) < WRITERS * WRITES, "concurrent writes share syncs"
 
 
-@pytest.mark.rotating
 @pytest.mark.parametrize("w", [1, 2, 3])
 async def test_w_syncs_must_return_first(world: WatchedCluster, w: int) -> None:
     """Block the write's syncs, then release one disk at a time."""

@@ -56,7 +56,6 @@ class Cluster(MembershipCluster):
         return [self.stores[node].get(key) for node in (N1, N2, N3)]
 
 
-@pytest.mark.rotating(3)
 @pytest.mark.parametrize("ttl_ms", [FOREVER_MS, 3_600_000], ids=["never", "hour"])
 @pytest.mark.parametrize("has_key", [False, True], ids=["packed", "keyed"])
 @pytest.mark.parametrize("order", [(N1, N2), (N2, N1)], ids=["retry touched", "first touched"])

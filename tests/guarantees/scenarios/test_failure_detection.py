@@ -117,6 +117,7 @@ def test_clean_shutdown_marks_a_node_left_until_it_restarts() -> None:
     )
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_flapping_node_waits_longer_each_time() -> None:
     cluster = start_cluster(3)
@@ -167,6 +168,7 @@ def test_flapping_node_waits_longer_each_time() -> None:
     )
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_resumed_node_does_not_suspect_its_peers() -> None:
     cluster = start_cluster()

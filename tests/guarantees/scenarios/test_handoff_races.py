@@ -23,6 +23,7 @@ def stored_values(cluster: DiskCluster, node: str) -> list[bytes]:
     return sorted(value.payload or b"" for value in cluster.record(node, KEY).values)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_write_merged_into_a_hint_during_delivery_is_kept() -> None:
     """a's second write is merged into the hint that d is already delivering to b."""
@@ -46,6 +47,7 @@ def test_write_merged_into_a_hint_during_delivery_is_kept() -> None:
         assert stored_values(cluster, owner) == [b"second", b"third"]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_lost_acknowledgement_causes_a_harmless_redelivery() -> None:
     cluster = DiskCluster(4)
@@ -83,6 +85,7 @@ def test_hint_never_holds_a_dot_that_its_coordinator_lost() -> None:
     assert cluster.values(b, KEY, r=3) == [b"kept"]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_hint_survives_the_loss_of_the_coordinators_disk() -> None:
     cluster = DiskCluster(5)

@@ -68,11 +68,13 @@ class MovedItem:
         return state
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_write_held_by_no_member_is_not_applied() -> None:
     assert MovedItem().outcome() == NOT_APPLIED
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_write_on_a_former_owner_is_found_and_replicated() -> None:
     world = MovedItem()
@@ -82,6 +84,7 @@ def test_write_on_a_former_owner_is_found_and_replicated() -> None:
         assert world.cluster.stores[owner].get(world.item) == PARTIAL
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_outcome_is_unknown_while_a_former_owner_is_down() -> None:
     world = MovedItem()
@@ -93,6 +96,7 @@ def test_outcome_is_unknown_while_a_former_owner_is_down() -> None:
     assert world.outcome() == APPLIED
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_hint_on_another_owner_is_found() -> None:
     world = MovedItem()
@@ -101,6 +105,7 @@ def test_hint_on_another_owner_is_found() -> None:
     assert world.outcome() == APPLIED
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_hint_on_the_coordinator_is_found() -> None:
     world = MovedItem()
@@ -109,6 +114,7 @@ def test_hint_on_the_coordinator_is_found() -> None:
     assert world.outcome() == APPLIED
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_hint_in_transit_is_found_in_the_second_round() -> None:
     world = MovedItem()
@@ -130,6 +136,7 @@ def test_hint_in_transit_is_found_in_the_second_round() -> None:
     assert world.outcome() == APPLIED
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_peer_counts_only_after_confirming_the_epoch() -> None:
     world = MovedItem()
@@ -163,6 +170,7 @@ def owners_of(cluster: MembershipCluster, key: bytes) -> tuple[NodeId, ...]:
     return cluster.cores[N2].topology.ring.preference_list(cluster.place(key)[0], 3)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_rejoining_node_does_not_revive_a_fenced_write() -> None:
     """n1 is removed while it is down and holds the only copy."""
@@ -204,6 +212,7 @@ def test_node_that_started_as_a_member_rejoins_with_an_empty_store() -> None:
     assert cluster.stores[N4].get(cluster.place(b"item")[1]) is None
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_removed_member_cannot_write() -> None:
     """Its links briefly outlive its membership."""

@@ -40,6 +40,7 @@ def test_alternating_writers_with_stale_read_contexts() -> None:
             assert len(cluster.values("n3", KEY)) <= 4, "two writers, each with one value unseen"
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_many_writers_under_faults_leave_one_sibling_each() -> None:
     """Beyond one sibling per client, only writes with an unknown outcome may remain."""

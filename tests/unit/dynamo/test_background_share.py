@@ -26,6 +26,7 @@ def shares(cluster: DiskCluster, at: str = "n1") -> dict[str, float]:
     return found
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_the_share_falls_within_two_seconds_and_returns() -> None:
     cluster = DiskCluster()

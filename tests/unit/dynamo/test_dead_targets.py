@@ -32,6 +32,7 @@ def transfer_progress(cluster: MembershipCluster, node: NodeId) -> dict[str, int
     return progress
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_dead_joining_node_is_replaced() -> None:
     cluster = joining_cluster()
@@ -55,6 +56,7 @@ def test_dead_joining_node_is_replaced() -> None:
         assert b"without n4" in cluster.read(N5, key)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_retargeting_restarts_transfers() -> None:
     cluster = joining_cluster()
@@ -87,6 +89,7 @@ def test_old_member_is_replaced_during_a_join() -> None:
         assert cluster.read(N5, key) == (b"old",)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_replacement_with_a_stale_ring_copies_from_later_members() -> None:
     """n4 announces its epoch once, before n5 knows that n4 is a member."""
@@ -120,6 +123,7 @@ def test_only_target_members_can_be_replaced(dead: NodeId, new_member: NodeId, r
     assert answer.text.startswith(reason)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_replaced_node_rejoins_with_an_empty_store() -> None:
     cluster = populated_cluster()

@@ -69,6 +69,7 @@ def test_every_container_is_read_whole(packed: bytes) -> None:
         read(packed[:-30])
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("method", [zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA], ids=["bzip2", "lzma"])
 def test_a_zip_member_of_another_method_is_read_and_checked(method: int) -> None:
@@ -96,7 +97,7 @@ def test_an_unsupported_container_is_named(packed: bytes, cause: str) -> None:
         read(packed)
 
 
-@pytest.mark.rotating
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "pack",
@@ -172,6 +173,7 @@ def test_a_small_workbook_with_huge_content_is_refused(
         read(build_workbook(part, old, new))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_repeated_parquet_value_is_decoded_in_small_batches(
     monkeypatch: pytest.MonkeyPatch,

@@ -78,6 +78,7 @@ def test_a_text_may_be_cut_anywhere(string: str, cut: int) -> None:
         assert meter.is_over
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_limit")
 @pytest.mark.parametrize("indent", [None, 1])

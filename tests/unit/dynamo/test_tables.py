@@ -120,6 +120,7 @@ def test_one_lagging_node_does_not_fail_writes() -> None:
     assert get_from(cluster, N3, NEW, b"k").payloads == (b"v",)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_drop_deletes_data_also_on_a_node_that_was_down() -> None:
     cluster = populated_cluster()
@@ -156,6 +157,7 @@ def test_drop_deletes_hints() -> None:
     assert not any(core.kernel.hints.count() for core in cluster.cores.values())
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_stricter_quorums_apply_until_owners_are_in_sync() -> None:
     cluster = MembershipCluster(sloppy=False)
@@ -189,6 +191,7 @@ def test_blocked_alter_can_be_reverted() -> None:
     cluster.put_ok(N1, KEYS[0], b"v")
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_larger_n_is_replicated_before_it_applies() -> None:
     cluster = MembershipCluster(5, 32, sloppy=False)
@@ -211,6 +214,7 @@ def test_larger_n_is_replicated_before_it_applies() -> None:
             assert get_from(cluster, node, CART, key, r=1).payloads == (b"old",)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_smaller_n_removes_extra_replicas() -> None:
     cluster = MembershipCluster(4, sloppy=False)
@@ -226,6 +230,7 @@ def test_smaller_n_removes_extra_replicas() -> None:
         assert answer.payloads == (b"old",)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_node_relearns_tables_after_a_disk_loss() -> None:
     cluster = populated_cluster()
@@ -242,6 +247,7 @@ def test_node_relearns_tables_after_a_disk_loss() -> None:
     assert not refused
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_changing_n_resets_the_stable_vector() -> None:
     """Otherwise the table's older writes would look stale to its new owners."""

@@ -221,7 +221,6 @@ def list_refusals(db, kind, call):
                     yield f"{call.__name__}({name}={type(value).__name__} {value!r:.40}): {error!r}"
 
 
-@pytest.mark.rotating(3)
 @pytest.mark.parametrize(
     "kind",
     [pytest.param(kind, marks=[pytest.mark.long] if kind in SLOWEST else []) for kind in SUBJECTS],

@@ -99,7 +99,6 @@ async def test_an_item_is_read_and_deleted_like_any_other(db: Database) -> None:
     assert await table.counter("post").get() == 0
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", [lost_answer, hang_up, silent])
 async def test_increment_with_a_lost_response_counts_once(

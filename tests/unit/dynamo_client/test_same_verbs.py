@@ -77,7 +77,6 @@ async def open_client(seeds: str, client: str) -> AsyncIterator[Any]:
         yield db
 
 
-@pytest.mark.rotating(4)
 @pytest.mark.parametrize(("kind", "client"), PLACES)
 async def test_the_table_of_operations_is_true(seeds: str, kind: str, client: str) -> None:
     column = next(at for at, kinds in enumerate(COLUMNS.values()) if kind in kinds)

@@ -402,7 +402,6 @@ def test_a_protected_table_is_not_dropped(site: Site, via: Any, full: str) -> No
         via.drop(full)
 
 
-@pytest.mark.rotating
 @through(*ALL, Released)
 def test_a_protected_replica_is_not_removed(site: Site, via: Any, replicated: str) -> None:
     with site.refusing(replicated, "replica in eu is protected"):
@@ -552,7 +551,6 @@ def test_a_malformed_item_is_refused(site: Site, via: Any, full: str) -> None:
     assert read_items(site.ddb, full) == [ITEM]
 
 
-@pytest.mark.rotating
 @through(Embedded, Grpc, Command)
 def test_the_tables_behind_a_table_are_not_written_or_dropped(
     site: Site, via: Any, full: str

@@ -85,7 +85,7 @@ class Deployment:
         self._sites = {name: sites[name] for name in ALL_NAMES}
         self.seeds = [f"{HOST}:{self._sites[name].port}" for name in NAMES]
         """The addresses of all possible members of the first region, so that they stay valid."""
-        self.operator = Operator(lambda: self.seeds, patience_s)
+        self.operator = Operator(lambda: self.seeds, patience_s, forks=True)
         self.ca_file = str(self.secrets.client.files.ca) if self.secrets else None
         self.probe_tls: ssl.SSLContext | None = None
         options: list[str] = []

@@ -74,6 +74,7 @@ def test_a_page_with_items_is_not_extended_from_a_cold_table(monkeypatch: pytest
     assert cluster.ask(N1, build_request(cluster, CART, span)).upto == b""
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_rebuilding_replica_does_not_count_as_empty() -> None:
     cluster = MembershipCluster(3, PARTITIONS, sloppy=False)

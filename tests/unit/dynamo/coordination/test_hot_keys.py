@@ -42,6 +42,7 @@ def send_gets(world: SingleNode, every: int, *, frame: int = 10, count: int = 20
         world.now_ms += 60_000 * frame / count
 
 
+@pytest.mark.compiled
 @pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("frame", [1, 10, 200])
@@ -53,12 +54,14 @@ def test_a_hot_key_is_reported_at_any_frame_size(world: SingleNode, frame: int) 
     assert 40 < item["per_second"] < 120, "a quarter of 333, as far as a minute shows it"
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_periodic_requests_do_not_bias_sampling(world: SingleNode) -> None:
     send_gets(world, SAMPLED)
     assert hottest(world) == []
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_puts_and_replica_reads_are_sampled(world: SingleNode) -> None:
     _, place = world.place(b"bob")
@@ -84,6 +87,7 @@ def test_every_kind_of_read_is_sampled(world: SingleNode, kind: str) -> None:
     assert [(item["key"], item["share"]) for item in hottest(world)] == [(HOT, 1.0)]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_old_samples_decay(world: SingleNode) -> None:
     send_gets(world, 2)
@@ -95,6 +99,7 @@ def test_old_samples_decay(world: SingleNode) -> None:
     assert [item["key"] for item in hottest(world)] == [HOT]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_invalid_keys_are_ignored(world: SingleNode) -> None:
     unknown = TableId(99)
@@ -112,6 +117,7 @@ def test_the_counters_are_bounded() -> None:
     assert len(hitters.counters) == COUNTERS_MAX
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_the_report_is_bounded(world: SingleNode) -> None:
     for number in range(20_000):

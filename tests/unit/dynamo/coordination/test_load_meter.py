@@ -58,6 +58,7 @@ def report(meter: LoadMeter, now_ms: float, seconds: int = 10) -> LoadReport:
     return summarize_load({"n1": member}, list(traffic), 1)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("per_s", [50, 20_000])
 def test_estimates_are_within_ten_percent(per_s: int) -> None:

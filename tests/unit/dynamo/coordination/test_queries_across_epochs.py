@@ -46,6 +46,7 @@ def read_pages(
     return found, left
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_scan_continues_across_a_join() -> None:
     cluster = populated_cluster()
@@ -62,6 +63,7 @@ def test_a_scan_continues_across_a_join() -> None:
     assert sorted(found + some + rest) == sorted(KEYS)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_an_owner_that_has_not_copied_yet_does_not_count() -> None:
     cluster = joining_cluster()
@@ -70,6 +72,7 @@ def test_an_owner_that_has_not_copied_yet_does_not_count() -> None:
         assert sorted(found) == sorted(KEYS), node
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_an_epoch_change_fails_a_page_in_flight() -> None:
     cluster = populated_cluster()

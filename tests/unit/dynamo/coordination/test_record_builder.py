@@ -82,6 +82,7 @@ def test_one_sibling_too_many_is_refused_but_a_merge_and_a_delete_are_not() -> N
     done(cluster.put("n1", KEY, b"3"))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_oversized_record_accepts_only_deletes() -> None:
     config = replace(builtin(3), partitions=16, timing=PRESETS["test"])

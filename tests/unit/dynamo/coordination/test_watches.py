@@ -87,6 +87,7 @@ def test_a_cursor_outlives_a_restart_of_all_nodes(clean: bool) -> None:
     assert sorted(follower.page("n3")) == [b"a", b"b"]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_rebuilt_node_rejoins_the_stream_without_reporting_copies() -> None:
     cluster = DiskCluster()
@@ -106,6 +107,7 @@ def test_a_rebuilt_node_rejoins_the_stream_without_reporting_copies() -> None:
         assert follower.page(node) == [node.encode()]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_strong_cursor_expires_when_only_one_owner_covers_it() -> None:
     cluster = DiskCluster()
@@ -120,6 +122,7 @@ def test_a_strong_cursor_expires_when_only_one_owner_covers_it() -> None:
     assert answer.code == Code.CURSOR_TOO_OLD
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_hinted_write_is_reported_after_handoff() -> None:
     config = small(5)

@@ -28,6 +28,7 @@ def page(cluster: MembershipCluster, at: NodeId, cursor: bytes) -> tuple[list[by
     return [parse_item_key(key)[2] for key in answer.keys], answer.cursor
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_stream_continues_across_a_join_and_a_leave() -> None:
     cluster = populated_cluster()
@@ -61,6 +62,7 @@ def test_a_watch_in_flight_is_retried_after_a_ring_change() -> None:
     assert page(cluster, N1, cursor)[0] == [b"new"]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_cursor_expires_when_all_owners_of_a_write_leave() -> None:
     cluster = MembershipCluster(founding=6, partitions=32)
@@ -75,6 +77,7 @@ def test_a_cursor_expires_when_all_owners_of_a_write_leave() -> None:
     assert ask(cluster, N4, cursor).code == Code.CURSOR_TOO_OLD
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_cursor_expires_when_all_owners_are_new() -> None:
     """The cursor has no position for them, and no other node sees their writes."""

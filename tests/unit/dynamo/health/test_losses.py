@@ -57,6 +57,7 @@ def check(cluster: ClusterReport) -> list[Finding]:
     return list(check_redundancy(cluster))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @given(st.sets(st.integers(1, 5)), st.sets(st.integers(1, 5)), st.integers(1, 4), st.data())
 def test_impacts_match_a_count_of_each_partition(

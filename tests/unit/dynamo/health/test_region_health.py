@@ -131,6 +131,7 @@ def test_a_region_that_is_still_copying_does_not_count_as_a_replica():
     assert found.losses[0].lost == ("cards",)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @given(st.data())
 def test_impacts_on_a_local_table_match_a_count_of_each_partition(data):

@@ -53,6 +53,7 @@ def test_the_epoch_is_the_first_message_on_a_link() -> None:
     assert any(isinstance(message, ReplicaPut) for message in messages)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_stale_epoch_refusals_become_wrong_ring() -> None:
     """The client retries until the newer ring reaches the coordinator."""
@@ -78,6 +79,7 @@ def test_a_client_can_read_replicas_after_announcing_the_epoch() -> None:
     assert cluster.ask(N1, ReplicaGet(REPLICA_GET, 99, item, None)).record is not None
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_the_joint_epoch_stays_valid_after_the_change_ends() -> None:
     cluster = joining_cluster()

@@ -35,6 +35,7 @@ def moving_key(cluster: MembershipCluster) -> bytes:
     return next(key for key in KEYS if rings.is_moving(cluster.place(key)[0], 3))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_node_joins_and_everything_is_readable_through_it() -> None:
     cluster = joining_cluster()
@@ -51,6 +52,7 @@ def test_a_node_joins_and_everything_is_readable_through_it() -> None:
             assert cluster.stores[N4].get(item) is not None
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_writes_and_reads_continue_during_a_transfer() -> None:
     cluster = joining_cluster()
@@ -64,6 +66,7 @@ def test_writes_and_reads_continue_during_a_transfer() -> None:
         assert b"new" in cluster.read(N4, key)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_member_leaves() -> None:
     cluster = joining_cluster()
@@ -80,6 +83,7 @@ def test_a_member_leaves() -> None:
     assert cluster.read(N2, KEYS[0]) == (b"old",)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_removed_member_is_dropped_from_the_flapping_set() -> None:
     cluster = joining_cluster()
@@ -95,6 +99,7 @@ def test_a_removed_member_is_dropped_from_the_flapping_set() -> None:
         assert not cluster.cores[name].kernel.state.peers.held
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_failure_detector_state_survives_a_ring_change() -> None:
     cluster = populated_cluster()
@@ -161,6 +166,7 @@ def test_a_stale_coordinator_is_refused_and_learns_the_epoch() -> None:
     assert [message for message in cluster.answers.values() if is_ring_error(message, unknown=True)]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_one_of_two_concurrent_joins_wins() -> None:
     cluster = populated_cluster()
@@ -179,6 +185,7 @@ def test_one_of_two_concurrent_joins_wins() -> None:
     assert len(cluster.cores[N1].topology.members) == 4
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_joining_node_resumes_transfers_after_a_restart() -> None:
     cluster = joining_cluster()
@@ -207,6 +214,7 @@ def count_unowned_records(cluster: MembershipCluster) -> int:
     )
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_former_owners_drop_their_records() -> None:
     cluster = joining_cluster()
@@ -219,6 +227,7 @@ def test_former_owners_drop_their_records() -> None:
         assert cluster.read(N1, key) == (b"old",)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_former_owner_hands_off_the_only_copy() -> None:
     """Such as the last copy of a sloppy write whose hint was lost with a disk."""
@@ -259,6 +268,7 @@ def test_a_join_of_a_down_node_waits_and_can_be_cancelled() -> None:
     cluster.put_ok(N1, KEYS[0], b"goes on")
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_forcing_a_change_removes_the_lost_voters() -> None:
     cluster = joining_cluster()
@@ -286,6 +296,7 @@ def test_read_repair_skips_a_corrupt_key(key: bytes) -> None:
     cluster.put_ok(N1, KEYS[0], b"goes on")
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_node_regains_its_vote_after_disk_loss() -> None:
     cluster = populated_cluster()
@@ -307,6 +318,7 @@ def test_a_node_regains_its_vote_after_disk_loss() -> None:
         assert cluster.read(N1, key) == (b"old",)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_new_incarnation_prefers_the_current_ring_to_its_config() -> None:
     cluster = populated_cluster()
@@ -324,6 +336,7 @@ def test_a_new_incarnation_prefers_the_current_ring_to_its_config() -> None:
         assert cluster.read(N2, key) == (b"old",)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_disk_loss_epochs_do_not_bar_clients() -> None:
     cluster = populated_cluster()
@@ -354,6 +367,7 @@ def test_an_unsynced_stable_vector_becomes_durable_in_the_next_epoch() -> None:
     assert settled.durable(name) == {"n9/a": 7}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_votes_are_regained_during_a_stalled_join() -> None:
     cluster = populated_cluster()
@@ -370,6 +384,7 @@ def test_votes_are_regained_during_a_stalled_join() -> None:
     assert answer.verdict == "won"
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_force_recovers_from_the_loss_of_most_voters() -> None:
     cluster = populated_cluster()
@@ -385,6 +400,7 @@ def test_force_recovers_from_the_loss_of_most_voters() -> None:
     assert [voter.node for voter in cluster.cores[N1].topology.voters] == [N1, N2]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_force_lets_a_rebuild_finish_from_the_remaining_copies() -> None:
     cluster = populated_cluster()
@@ -406,6 +422,7 @@ def test_force_lets_a_rebuild_finish_from_the_remaining_copies() -> None:
     assert cluster.cores[N2].kernel.missing_partitions(), "another loss has not been given up"
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_node_wrongly_declared_lost_regains_its_vote() -> None:
     cluster = populated_cluster()
@@ -455,6 +472,7 @@ def test_invalid_admin_commands_are_refused(fields: tuple[object, ...], reason: 
     assert answer.text.startswith(reason)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_replacement_can_reuse_the_dead_nodes_address() -> None:
     cluster = populated_cluster()

@@ -71,6 +71,7 @@ def find_occupied(cluster: MembershipCluster) -> set[str]:
     return {cluster.ask(node, request).table for node, request in requests.items()}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
@@ -90,6 +91,7 @@ def test_table_and_member_commands_wait(words: tuple[Any, ...]) -> None:
     assert command(cluster, *words) == "won"
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_the_cluster_stays_closed_across_restarts_and_a_lost_disk() -> None:
     cluster = begin_loading(MembershipCluster())
@@ -106,6 +108,7 @@ def test_the_cluster_stays_closed_across_restarts_and_a_lost_disk() -> None:
     assert cluster.cores[N2].kernel.status()["restored_from"] == "sha"
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_node_that_missed_the_beginning_gets_no_write_acknowledged() -> None:
     cluster = MembershipCluster()
@@ -118,6 +121,7 @@ def test_a_node_that_missed_the_beginning_gets_no_write_acknowledged() -> None:
     assert type(cluster.answers[request.id]) is Failed
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_the_end_is_refused_after_another_epoch() -> None:
     """A node may have lost records with its disk."""
@@ -131,6 +135,7 @@ def test_the_end_is_refused_after_another_epoch() -> None:
     assert is_closed(put(cluster, N1))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_earlier_ids_are_void_afterwards() -> None:
     cluster = MembershipCluster()
@@ -204,6 +209,7 @@ def test_a_tables_restore_closes_it_to_other_connections() -> None:
     assert type(cluster.ask(N2, cluster.get_message(b"k")._replace(table=CART))) is GetResponse
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("table", ["cart", "ledger"])
 def test_nothing_expires_in_a_half_restored_table(table: str) -> None:
@@ -224,6 +230,7 @@ def test_nothing_expires_in_a_half_restored_table(table: str) -> None:
     assert cluster.stores[N1].get(key) != stored
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_table_restores_are_bounded() -> None:
     cluster = MembershipCluster()

@@ -86,6 +86,7 @@ def test_node_that_missed_revisions_and_one_that_restarted_still_decide_together
     assert cluster.ask(N1, build_strong_put(cluster)).version == 2
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_new_tables_work_at_once_and_are_repaired() -> None:
     cluster = MembershipCluster()
@@ -102,6 +103,7 @@ def test_new_tables_work_at_once_and_are_repaired() -> None:
         core.kernel.validate_store()
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_dropped_table_refuses_requests_and_leaves_nothing() -> None:
     cluster = MembershipCluster()

@@ -121,6 +121,7 @@ class Ward(InMemoryCluster):
         return operation_id(self.now(N1).wall_ms << 16, 1, self.next_id())
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_probe_waits_for_the_nodes_own_disk() -> None:
     ward = Ward()
@@ -167,6 +168,7 @@ def test_concurrent_probes_share_one_check(monkeypatch: pytest.MonkeyPatch) -> N
     assert len(ward.answers) == 10
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_reads_avoid_a_stuttering_peer_until_it_recovers() -> None:
     ward, asked = Ward(), 0
@@ -204,6 +206,7 @@ def test_a_rejected_ballot_does_not_wait_for_a_sick_voter() -> None:
     assert ward.wait_for("n1", ward.strong_put(), 50).version == 4
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("is_write", [False, True])
 def test_a_forwarded_request_leaves_a_frozen_owner_in_time_for_a_retry(is_write: bool) -> None:
@@ -235,6 +238,7 @@ def test_an_increment_is_not_lost_to_an_owner_that_froze_before_it_was_forwarded
     assert ward.count(other) == 1
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_forwarded_increment_succeeds_if_its_owner_froze_after_passing_it_on() -> None:
     ward = Ward(4)
@@ -274,6 +278,7 @@ def test_a_lookup_finds_a_write_without_its_frozen_coordinator(nodes: int) -> No
     assert response.state == "applied"
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_node_sheds_what_it_cannot_finish_in_time() -> None:
     """The peers answer 1 read per ms, and 3 arrive."""

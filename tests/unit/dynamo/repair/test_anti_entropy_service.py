@@ -104,6 +104,7 @@ def test_one_differing_key_is_cheap() -> None:
     assert world.bytes < 3000
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_stale_owner_fetches_a_backlog_from_one_peer() -> None:
     world, keys = AntiEntropyReplicas(3), [b"%d" % number for number in range(1000)]
@@ -141,6 +142,7 @@ def test_a_write_that_arrives_while_leaves_are_compared_is_not_repaired() -> Non
     assert not world.sent["PullItems"]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_large_partition_is_not_listed_while_its_differences_shrink() -> None:
     world = AntiEntropyReplicas(partitions=1)
@@ -335,6 +337,7 @@ def test_keys_outside_the_tree_are_ignored() -> None:
     assert world.held("n1") == {world.key(KEYS[0]): record(2)}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_throttling_slows_repair() -> None:
     def took_ms(share: float) -> float:

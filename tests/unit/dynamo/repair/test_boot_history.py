@@ -60,6 +60,7 @@ def test_a_rollback_is_detected_after_isolated_restarts(restarts: int, first_rel
     assert (peer.later_boot(hello) or 0) > hello.boot
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_no_sequence_of_upgrades_and_downgrades_looks_like_a_rollback() -> None:
     for releases, meetings in product(product([False, True], repeat=5), repeat=2):

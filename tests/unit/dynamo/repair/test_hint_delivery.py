@@ -111,6 +111,7 @@ def test_hint_stays_until_acknowledged() -> None:
     assert world.left == 0
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_window_follows_aimd() -> None:
     world = DeliveryHarness(hints=2000)
@@ -126,6 +127,7 @@ def test_window_follows_aimd() -> None:
     assert world.handoff.in_flight() == wide // 2, "one cut for all that were under way"
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_throttle_scales_the_window() -> None:
     world = DeliveryHarness(hints=500)
@@ -147,6 +149,7 @@ def test_throttle_scales_the_window() -> None:
     assert world.handoff.in_flight() >= wide
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_window_is_bounded_in_count_and_bytes() -> None:
     many = DeliveryHarness(hints=3000)
@@ -309,6 +312,7 @@ def test_hints_for_a_former_owner_are_readdressed() -> None:
     assert not world.sent, "nothing went to the former owner"
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_hints_are_copied_to_future_owners() -> None:
     """The old owner may have been copied before the hint arrives, or the change be cancelled."""

@@ -137,6 +137,7 @@ WRITES = st.lists(
 )
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @settings(max_examples=25)
 @given(before=WRITES, during=WRITES)

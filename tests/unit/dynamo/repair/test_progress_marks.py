@@ -67,6 +67,7 @@ def test_an_idle_cluster_stops_marking() -> None:
     assert [core.marks.deadline() for core in cluster.cores.values()] == [None] * 3
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_the_number_of_marks_does_not_grow_with_the_writes() -> None:
     def count_marks(puts_per_step: int) -> int:

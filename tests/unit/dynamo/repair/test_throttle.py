@@ -137,6 +137,7 @@ slices = st.lists(
 )
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @given(slices)
 def test_share_follows_aimd_within_bounds(

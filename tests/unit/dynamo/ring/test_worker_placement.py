@@ -46,6 +46,7 @@ NODES = st.lists(
 ).filter(lambda nodes: any(weight for _, _, weight in nodes))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @settings(max_examples=40)
 @given(NODES, st.integers(1, 4), st.integers(1, 7))
@@ -71,6 +72,7 @@ def test_workers_never_change_which_nodes_own_a_partition(shapes, n, count):
         assert change.copies == sum(max(after[each] - before.get(each, 0), 0) for each in after)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_three_nodes_of_32_workers_fit_the_default_partitions():
     ring = build_ring([1, 1, 1], 256)

@@ -69,6 +69,7 @@ def policies(first_key: int) -> st.SearchStrategy[Policy]:
     return st.lists(facts, min_size=8, max_size=24).map(lambda facts: build(*facts))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @given(policies(1), policies(4))
 def test_import_changes_no_existing_user_and_raises_no_saved_one(

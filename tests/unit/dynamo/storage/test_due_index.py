@@ -81,6 +81,7 @@ class Store:
         return b"".join(self.engine.get_meta(name) or b"" for name in names)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_every_item_comes_due_across_checkpoints_and_crashes(seed, monkeypatch):

@@ -27,6 +27,7 @@ def test_values_read_back_whatever_form_they_replace(tmp_path: Path) -> None:
             assert listed == {each.encode(): value for each, value in model.items()}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_replacing_a_state_between_random_writes_does_not_extend_the_file(tmp_path: Path) -> None:
     random, state, sizes = Random(1), bytes(512 << 10), []

@@ -64,6 +64,7 @@ class Watched(StorageWorld):
 STEPS = st.tuples(st.integers(1, 25), st.floats(0, 1), st.integers(0, 12), st.booleans())
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @given(st.lists(STEPS, max_size=10), st.randoms(use_true_random=True))
 def test_history_survives_a_crash_at_any_slice(small_parts, steps, rng):

@@ -42,6 +42,7 @@ def test_a_scan_reads_one_page_of_the_table(
     assert read == [limit]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_scan_reads_more_pages_after_removed_items(world: StorageWorld) -> None:
     for number in range(100, 200):

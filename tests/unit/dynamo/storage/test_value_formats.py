@@ -216,7 +216,6 @@ def test_canary_is_in_no_file(tmp_path: Path) -> None:
     store.engine.close()
 
 
-@pytest.mark.rotating(4)
 @pytest.mark.slow
 @pytest.mark.parametrize("steps_before_crash", [0, 3, 9, 14, 18, 1000])
 @pytest.mark.parametrize("old_keys", [[], [FIRST]])

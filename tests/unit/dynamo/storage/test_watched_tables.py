@@ -63,6 +63,7 @@ GROUP = st.lists(st.sampled_from([key for keys in KEYS.values() for key in keys]
 STEP = st.tuples(GROUP, st.integers(1, 6), st.none() | st.integers(0, 12))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @given(st.lists(STEP, max_size=8), st.integers(1, 4), st.randoms(use_true_random=True))
 def test_every_write_survives_a_crash_at_any_slice(steps, limit, rng):

@@ -37,6 +37,7 @@ class DeletedItemCluster(RecordingCluster):
         return self.await_response(StrongVersions(STRONG_VERSIONS, self.next_id(), 0, 0, *request))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("polls_before_removal", [False, True])
 @pytest.mark.parametrize("has_position", [False, True])
@@ -56,6 +57,7 @@ def test_a_consumer_slower_than_collection_catches_up(
     assert cluster.watch(late.cursor).keys == ()
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_tombstone_that_precedes_the_cursor_is_not_recreated() -> None:
     cluster = DeletedItemCluster()
@@ -65,6 +67,7 @@ def test_a_tombstone_that_precedes_the_cursor_is_not_recreated() -> None:
     assert cluster.count_registers() == 0
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_collected_tombstone_does_not_hide_a_write_that_its_owner_missed() -> None:
     cluster = DeletedItemCluster()

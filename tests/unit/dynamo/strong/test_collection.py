@@ -96,6 +96,7 @@ def deleted(**options: Any) -> RecordingCluster:
     return cluster
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_deleted_item_is_removed_after_the_tombstone_age_and_versions_continue() -> None:
     cluster = deleted()
@@ -110,6 +111,7 @@ def test_deleted_item_is_removed_after_the_tombstone_age_and_versions_continue()
     assert cluster.ask(N2, cluster.build_put(KEY, b"new", NO_VALUE)).version == 3
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_expired_items_and_failed_conditions_leave_nothing() -> None:
     cluster = RecordingCluster()
@@ -119,6 +121,7 @@ def test_expired_items_and_failed_conditions_leave_nothing() -> None:
     cluster.collect()
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_late_failed_check_does_not_recreate_a_removed_tombstone() -> None:
     cluster = deleted()
@@ -134,6 +137,7 @@ def test_a_late_failed_check_does_not_recreate_a_removed_tombstone() -> None:
     assert cluster.count_registers() == 0
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_live_items_stay() -> None:
     cluster = deleted()
@@ -143,6 +147,7 @@ def test_live_items_stay() -> None:
     assert cluster.write(KEYS[1], b"still") == 2
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_nothing_is_collected_while_an_owner_is_unreachable() -> None:
     cluster = RecordingCluster()
@@ -165,18 +170,21 @@ def read_after_a_missed_delete(owner: NodeId) -> set[bytes | None]:
     return cluster.read_everywhere(KEY)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("owner", [N1, N2, N3])
 def test_a_linked_owner_that_missed_the_delete_does_not_bring_it_back(owner: NodeId) -> None:
     assert read_after_a_missed_delete(owner) == {None}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_mutation_that_asks_only_a_majority_is_detected() -> None:
     with apply_mutation(RARE["removal asks only a majority"]):
         assert any(BLOCKED in read_after_a_missed_delete(owner) for owner in (N1, N2, N3))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_nothing_changes_before_the_upgrade_is_finalized() -> None:
     cluster = deleted(old_release=(N3,))
@@ -185,6 +193,7 @@ def test_nothing_changes_before_the_upgrade_is_finalized() -> None:
     assert [store.scan(*REGISTERS, 10) for store in cluster.stores.values()] == before
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_late_accept_does_not_bring_the_value_back() -> None:
     cluster = deleted()
@@ -196,6 +205,7 @@ def test_late_accept_does_not_bring_the_value_back() -> None:
     assert cluster.read_everywhere(KEY) == {None}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_late_removal_spares_a_new_value() -> None:
     cluster = deleted()
@@ -206,6 +216,7 @@ def test_late_removal_spares_a_new_value() -> None:
     assert cluster.read_everywhere(KEY) == {b"new"}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_lost_removal_is_repeated() -> None:
     cluster = deleted()
@@ -217,6 +228,7 @@ def test_lost_removal_is_repeated() -> None:
     cluster.collect()
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_late_retry_is_not_applied_again() -> None:
     cluster = RecordingCluster()
@@ -229,6 +241,7 @@ def test_late_retry_is_not_applied_again() -> None:
     assert cluster.read_everywhere(KEY) == {None}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_idempotency_key_is_kept_for_its_window() -> None:
     cluster = RecordingCluster()
@@ -241,6 +254,7 @@ def test_idempotency_key_is_kept_for_its_window() -> None:
     cluster.collect()
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_versions_continue_after_every_disk_is_replaced() -> None:
     cluster = deleted()
@@ -281,12 +295,14 @@ def rebuild_rolled_back_disk() -> RecordingCluster:
     return cluster
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_mutation_that_keeps_collected_registers_is_detected() -> None:
     with apply_mutation(RARE["rebuild keeps collected registers"]):
         assert BLOCKED in rebuild_rolled_back_disk().read_everywhere(KEYS[1])
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_rolled_back_disk_drops_what_was_collected() -> None:
     cluster = rebuild_rolled_back_disk()
@@ -294,6 +310,7 @@ def test_rolled_back_disk_drops_what_was_collected() -> None:
     assert [cluster.read_everywhere(key) for key in KEYS[:2]] == [{b"old"}, {None}]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_returning_owner_neither_offers_nor_keeps_what_was_collected() -> None:
     cluster = RecordingCluster(4)
@@ -314,6 +331,7 @@ def test_returning_owner_neither_offers_nor_keeps_what_was_collected() -> None:
     assert {value for key in KEYS[1:] for value in cluster.read_everywhere(key)} == {None}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_pending_checks_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(removal, "CHECKS_MAX", 2)
@@ -347,6 +365,7 @@ def test_snapshot_of_a_rolled_back_disk_has_no_values() -> None:
         assert [bool(value) for value in values] == [has_values] * len(KEYS)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_rebuild_keeps_a_register_that_its_sources_omit_as_corrupt(
     monkeypatch: pytest.MonkeyPatch,
@@ -365,6 +384,7 @@ def test_rebuild_keeps_a_register_that_its_sources_omit_as_corrupt(
     assert cluster.stores[N3].scan(*REGISTERS, 10) == image
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("has_missed", [False, True])
 def test_the_last_intact_owner_refutes_only_what_it_cannot_have_missed(has_missed: bool) -> None:
@@ -390,6 +410,7 @@ def test_the_last_intact_owner_refutes_only_what_it_cannot_have_missed(has_misse
     assert has_missed or cluster.read_everywhere(KEYS[1]) == {None}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_prepare_phase_ends_at_once_if_the_deciding_owner_is_corrupt() -> None:
     cluster = RecordingCluster()

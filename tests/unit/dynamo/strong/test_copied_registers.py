@@ -36,6 +36,7 @@ def read(cluster: MembershipCluster, node: NodeId, key: bytes) -> bytes | None:
     return payload
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("has_anti_entropy", [False, True])
 def test_copy_does_not_decide_a_minority_value(
@@ -101,6 +102,7 @@ def test_a_reverted_node_copies_from_an_image_all_but_what_it_has_collected() ->
     assert (acceptors.held(collected).value, acceptors.held(missed).value) == (b"", value)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_non_voter_is_no_source_for_a_new_owner(
     monkeypatch: pytest.MonkeyPatch,

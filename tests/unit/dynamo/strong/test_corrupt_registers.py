@@ -56,6 +56,7 @@ def test_access_is_refused_and_triggers_repair() -> None:
     assert vote(cluster, N3, KEY) == (ACCEPTOR_STATE_RESPONSE, vote(cluster, N1, KEY)[1])
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_repair_needs_a_majority_of_the_other_owners() -> None:
     cluster = written()

@@ -69,6 +69,7 @@ def test_an_expired_value_has_no_vote() -> None:
     assert ask(cluster, N2, KEYS[0])[2:5] == ((None,), (0,), (None,))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_node_that_lost_its_disk_has_no_vote_on_what_it_lacks_or_has_copied() -> None:
     cluster = written()

@@ -21,6 +21,7 @@ def build_forced_cluster() -> MembershipCluster:
     return cluster
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_a_second_loss_of_the_same_disks_needs_consent_again() -> None:
     cluster = build_forced_cluster()
@@ -33,6 +34,7 @@ def test_a_second_loss_of_the_same_disks_needs_consent_again() -> None:
     assert [cluster.cores[at].kernel.missing_partitions() for at in (N2, N3)] == [0, 0]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_registers_are_not_copied_from_a_disk_that_was_rolled_back_since() -> None:
     cluster = build_forced_cluster()

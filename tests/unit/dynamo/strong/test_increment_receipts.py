@@ -103,6 +103,7 @@ IDS = st.builds(build_id, st.sampled_from([1, 2, 3, 20_000, 40_000]), st.integer
 STEPS = st.tuples(st.sampled_from(["add", "add", "look up", "put"]), IDS)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @given(st.lists(STEPS, min_size=15, max_size=40))
 def test_any_ids_in_any_order_have_one_outcome(steps: list[tuple[str, bytes]]) -> None:

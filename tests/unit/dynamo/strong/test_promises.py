@@ -184,6 +184,7 @@ REQUESTS = st.tuples(
 EVENTS = st.sampled_from([Owner.sync, Owner.sync, Owner.restart, Owner.rebuild_kernel])
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_limits")
 def test_no_request_below_a_granted_ballot_is_granted():

@@ -40,6 +40,7 @@ def is_in_sync(cluster, node):
     return all(each["in_sync"] == each["trees"] for each in counts)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [b"new", b"large" * 2000, None], ids=["small", "large", "delete"])
 @pytest.mark.parametrize("had_older", [False, True])
@@ -92,6 +93,7 @@ def test_a_page_from_before_a_removal_is_not_copied():
     assert cluster.stores[N3].get(register_key(key)) is None
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_an_older_release_is_reported_and_compared_after_its_upgrade():
     cluster = MembershipCluster(old_release=(N3,))
@@ -150,6 +152,7 @@ def test_constant_quorum_changes_do_not_stall_a_catch_up():
     assert stored(cluster, N3) == {b"new"}
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("is_idle", [False, True])
 def test_a_busy_owner_copies_one_slice_per_pause(is_idle):

@@ -23,6 +23,7 @@ def owners(cluster: MembershipCluster, key: bytes) -> set[NodeId]:
     return set(ring.preference_list(partition_of_key(item(cluster, key)), 3))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_former_owner_deletes_registers_after_the_change() -> None:
     cluster = written()

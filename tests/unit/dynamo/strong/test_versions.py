@@ -158,6 +158,7 @@ def test_changes_per_round_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             assert [payload for _, payload in cluster.history("n1")] == [b"2", *payloads]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_long_history_is_paged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(acceptor_store, "LINKS_BYTES_MAX", 400)

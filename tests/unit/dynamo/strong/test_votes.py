@@ -58,6 +58,7 @@ def vote(cluster: MembershipCluster, node: str, key: bytes) -> tuple[int, object
     return answer.message.kind, answer.message[2]
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_new_incarnation_votes_only_after_its_epoch_and_rebuild() -> None:
     cluster = written()
@@ -79,6 +80,7 @@ def test_new_incarnation_votes_only_after_its_epoch_and_rebuild() -> None:
         assert vote(cluster, N3, key) == (REPLICA_REFUSED, ONLY_COPIED)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 def test_values_survive_sequential_loss_of_all_disks() -> None:
     cluster = written()

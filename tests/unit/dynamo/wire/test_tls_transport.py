@@ -47,6 +47,7 @@ def pair(certificates: CertificateDirectory) -> Pair:
     return Pair(certificates.client_files(), certificates.node_files("n1"))
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 @settings(max_examples=25)
 @given(

@@ -14,6 +14,7 @@ NODE = Hello("node", "n1", b"\x01")
 CALLBACKS = Callbacks(lambda _: NODE, lambda *_: None, lambda *_: None, lambda *_: None)
 
 
+@pytest.mark.compiled
 @pytest.mark.slow
 async def test_http_is_answered_in_http() -> None:
     async with LinkSet(CALLBACKS) as links:

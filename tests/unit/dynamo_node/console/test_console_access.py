@@ -23,7 +23,6 @@ def build_cluster(**console: object) -> LocalCluster:
     return LocalCluster(config=replace(builtin(1), security=security))
 
 
-@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("access", "overview", "keys"),
     [("local", 403, 403), ("status", 200, 403), ("open", 200, 200), ("disabled", 404, 404)],

@@ -58,7 +58,6 @@ def remove_quorum(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(WriteCoalescer, method, fail_with(Failure(Code.QUORUM_NOT_REACHED).error()))
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.parametrize("path", ["/logout", "/api/auth/logout"])
 @pytest.mark.parametrize("fault", ["quorum", "overload", "rate limit", "rate limit, no keys"])
 async def test_cookies_are_deleted_and_the_session_ends(web: Web, fault: str, path: str) -> None:
