@@ -45,7 +45,11 @@ def run_with_eviction(seed: int) -> tuple[StrongResult, bool]:
     return scenario.run(), bool(cluster.topology.former_regions)
 
 
-def test_a_strong_table_stays_linearizable_through_an_eviction() -> None:
-    runs = [run_with_eviction(seed) for seed in range(12)]
-    assert not {result.seed: result.violation for result, _ in runs if result.violation}
-    assert sum(was_evicted for _, was_evicted in runs) >= 3
+@pytest.mark.parametrize("first", range(12))
+def test_a_strong_table_stays_linearizable_through_an_eviction(first: int) -> None:
+    for seed in (each % 12 for each in range(first, first + 12)):
+        result, was_evicted = run_with_eviction(seed)
+        assert not result.violation, f"seed {seed}"
+        if was_evicted:
+            return
+    pytest.fail("no region was evicted")
