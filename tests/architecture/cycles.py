@@ -34,7 +34,7 @@ def build_import_graph(
     graph: dict[str, set[str]] = {name: set() for name in modules}
     for name, source in modules.items():
         skipped = set() if with_annotations else _find_type_checking_nodes(source)
-        for node in source.nodes:
+        for node in source.find(ast.Import, ast.ImportFrom):
             if isinstance(node, ast.Import) and node not in skipped:
                 graph[name].update(alias.name for alias in node.names)
             elif isinstance(node, ast.ImportFrom) and node not in skipped:
@@ -62,7 +62,7 @@ def find_cycle(
 def _find_type_checking_nodes(source: SourceFile) -> set[ast.AST]:
     return {
         statement
-        for node in source.nodes
-        if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"
+        for node in source.find(ast.If)
+        if isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"
         for statement in node.body
     }

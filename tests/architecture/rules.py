@@ -6,6 +6,7 @@ and the client, which do not import each other, and then the applications (bench
 
 import ast
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
@@ -120,6 +121,22 @@ class SourceFile:
     def nodes(self) -> list[ast.AST]:
         return list(ast.walk(self.tree))
 
+    @cached_property
+    def nodes_by_type(self) -> dict[type, list[ast.AST]]:
+        nodes = defaultdict(list)
+        for node in self.nodes:
+            nodes[type(node)].append(node)
+        return nodes
+
+    def find(self, *types: type) -> list[ast.AST]:
+        return [node for each in types for node in self.nodes_by_type[each]]
+
+    @cached_property
+    def calls(self) -> list[tuple[str, ast.Call]]:
+        """Each call of a name or an attribute, with the source text of what it calls."""
+        named = (n for n in self.find(ast.Call) if isinstance(n.func, ast.Name | ast.Attribute))
+        return [(ast.unparse(node.func), node) for node in named]
+
     @property
     def is_test(self) -> bool:
         return self.path.startswith("tests/")
@@ -136,7 +153,7 @@ class SourceFile:
 
     def imports(self) -> Iterator[tuple[int, str]]:
         """Yield (line, module) for each import; `from dynamo import x` counts as `dynamo.x`."""
-        for node in self.nodes:
+        for node in self.find(ast.Import, ast.ImportFrom):
             if isinstance(node, ast.Import):
                 yield from ((node.lineno, alias.name) for alias in node.names)
             elif isinstance(node, ast.ImportFrom):
@@ -256,7 +273,7 @@ def check_io_free_core(source: SourceFile) -> Iterator[str]:
         top = imported.partition(".")[0]
         if top not in CORE_LIBRARIES and top not in PACKAGES:
             yield f"{source.path}:{line}: the I/O-free core must not import {imported}"
-    for name, call in _calls(source):
+    for name, call in source.calls:
         if name in FORBIDDEN_CORE_CALLS:
             yield f"{source.path}:{call.lineno}: the core must not call {name}()"
 
@@ -268,15 +285,13 @@ def _is_core(source: SourceFile) -> bool:
 
 def check_sleeps(source: SourceFile) -> Iterator[str]:
     """Nothing blocks in `time.sleep`; tests wait for events, never for time to pass."""
-    for name, call in _calls(source):
+    for name, call in source.calls:
         if name == "time.sleep":
             yield f"{source.path}:{call.lineno}: time.sleep; wait for an event with a deadline"
         if source.is_test and name == "asyncio.sleep" and not _is_zero(call):
             yield f"{source.path}:{call.lineno}: asyncio.sleep in a test; wait for an event"
-    for node in source.nodes:
-        if not isinstance(node, ast.ImportFrom) or node.module not in ("time", "asyncio"):
-            continue
-        if any(alias.name == "sleep" for alias in node.names):
+    for node in source.find(ast.ImportFrom):
+        if node.module in ("time", "asyncio") and any(each.name == "sleep" for each in node.names):
             yield f"{source.path}:{node.lineno}: import the module {node.module}, not sleep"
 
 
@@ -286,13 +301,12 @@ def _is_zero(call: ast.Call) -> bool:
 
 def check_swallowed_errors(source: SourceFile) -> Iterator[str]:
     """Unexpected exceptions are never silently dropped."""
-    for node in source.nodes:
-        if isinstance(node, ast.ExceptHandler):
-            if node.type is None:
-                yield f"{source.path}:{node.lineno}: bare except"
-            elif _is_catch_all(node.type) and all(_is_no_op(line) for line in node.body):
-                yield f"{source.path}:{node.lineno}: swallows every exception"
-    for name, call in _calls(source):
+    for node in source.find(ast.ExceptHandler):
+        if node.type is None:
+            yield f"{source.path}:{node.lineno}: bare except"
+        elif _is_catch_all(node.type) and all(_is_no_op(line) for line in node.body):
+            yield f"{source.path}:{node.lineno}: swallows every exception"
+    for name, call in source.calls:
         if name.split(".")[-1] == "suppress" and any(_is_catch_all(kind) for kind in call.args):
             yield f"{source.path}:{call.lineno}: suppresses every exception"
 
@@ -312,7 +326,7 @@ def check_prints(source: SourceFile) -> Iterator[str]:
     top = source.module.partition(".")[0]
     if source.is_test or top == "dynamo_bench" or ".cli" in source.module.replace(".client", ""):
         return
-    for name, call in _calls(source):
+    for name, call in source.calls:
         if name == "print":
             yield f"{source.path}:{call.lineno}: print outside a CLI module; log or return instead"
 
@@ -334,11 +348,9 @@ def check_lazy_generators(source: SourceFile) -> Iterator[str]:
     """mypyc evaluates generator expressions eagerly, so lazy code needs generator functions."""
     if source.is_test:
         return
-    literals = [
-        (node, node.elts) for node in source.nodes if isinstance(node, ast.Tuple | ast.List)
-    ]
+    literals = [(node, node.elts) for node in source.find(ast.Tuple, ast.List)]
     lazy_calls = [
-        (call, call.args) for name, call in _calls(source) if name.split(".")[-1] in LAZY_CONSUMERS
+        (call, call.args) for name, call in source.calls if name.split(".")[-1] in LAZY_CONSUMERS
     ]
     for outer, inner in (*literals, *lazy_calls):
         if any(isinstance(each, ast.GeneratorExp) for each in inner):
@@ -371,18 +383,14 @@ def check_decompression(source: SourceFile) -> Iterator[str]:
     """Only DECOMPRESSORS decompress; other modules may compress and compute checksums."""
     if source.is_test or source.module in DECOMPRESSORS:
         return
-    modules = {}
-    for node in source.nodes:
-        if isinstance(node, ast.Import):
-            modules |= {
-                each.asname or each.name.partition(".")[0]: each.name for each in node.names
-            }
+    aliases = [each for node in source.find(ast.Import) for each in node.names]
+    modules = {each.asname or each.name.partition(".")[0]: each.name for each in aliases}
     writers = [
         call.func
-        for name, call in _calls(source)
+        for name, call in source.calls
         if name == "gzip.GzipFile" and "mode='wb'" in map(ast.unparse, call.keywords)
     ]
-    for node in source.nodes:
+    for node in source.find(ast.ImportFrom, ast.Attribute):
         if isinstance(node, ast.ImportFrom):
             module, names = source.resolve_base(node), [each.name for each in node.names]
         elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
@@ -393,12 +401,6 @@ def check_decompression(source: SourceFile) -> Iterator[str]:
         for name in names:
             if name == "unpack_archive" or (is_library and not HARMLESS_NAMES.fullmatch(name)):
                 yield f"{source.path}:{node.lineno}: {module}.{name}; use dynamo.inputs.compression"
-
-
-def _calls(source: SourceFile) -> Iterator[tuple[str, ast.Call]]:
-    for node in source.nodes:
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name | ast.Attribute):
-            yield ast.unparse(node.func), node
 
 
 RULES: tuple[Rule, ...] = (

@@ -11,7 +11,7 @@ from dynamo.testing.workloads.replays import REPLAYED
 KINDS = ("damaged value", "damaged value", "full disk", "partition", "one-way", "loss", "slow disk")
 CONFIG = ScenarioConfig(nodes=3, tracks=4, keys=60, kinds=KINDS, spares=0)
 FIRST_SEEDS = pytest.mark.parametrize(
-    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(2, 60, 2))]
+    "first", [1, *(pytest.param(first, marks=pytest.mark.long) for first in range(0, 60, 2))]
 )
 """Where to begin the search for a run that has the fault."""
 

@@ -18,7 +18,7 @@ CHUNKS = [
     for first in range(0, SEEDS, CHUNK)
 ]
 FIRST_SEEDS = pytest.mark.parametrize(
-    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(1, 32))]
+    "first", [1, *(pytest.param(first, marks=pytest.mark.long) for first in (0, *range(2, 32)))]
 )
 CALLS_MIN = 140
 CREATION_FAULTS = ("crash", "crash", "restart", "delay", "reordering", "slow disk")

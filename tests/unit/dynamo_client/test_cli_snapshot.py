@@ -178,7 +178,7 @@ def test_a_restore_that_lost_records_stays_closed(
         patched.setattr(Database, "ask", lose)
         restored = dynamo(new, "restore", tmp_path / "backup")
     assert (restored.exit_code, "1 partitions differ" in restored.stderr) == (1, True)
-    assert "being restored" in dynamo(new, "get", "cart", "k").stderr
+    assert "being restored" in dynamo(new, "--timeout-ms", 2000, "get", "cart", "k").stderr
     assert "`dynamo restore --abort`" in dynamo(new, "status").stdout
     assert dynamo(new, "restore", "--abort").exit_code == 0
     assert dynamo(new, "restore", "--abort").exit_code == 2
