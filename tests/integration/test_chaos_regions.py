@@ -23,7 +23,7 @@ from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.network.wan import require_wan
 from dynamo_bench.performance.retail.dataset import SAMPLE
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long, pytest.mark.exclusive]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long, pytest.mark.external]
 
 
 @pytest.fixture(autouse=True)
