@@ -54,6 +54,12 @@ async def test_frozen_node_is_suspected_skipped_and_readmitted(tmp_path: Path) -
         for client in (n1, n2):
             await until_seen(client, "n3", 10, state="alive", answers=True)
         assert isinstance(await n1.ask(put(b"k")), PutResponse)
+        # A verdict on an incarnation that n3 has already replaced would need no refutation.
+        await until_metrics(
+            cluster.port,
+            lambda numbers: numbers["dynamo_probes_total"] >= 4,
+            "n1 learns the incarnations of its peers",
+        )
         await cluster.freeze("n3")
         for client in (n1, n2):
             await until_seen(client, "n3", SUSPECT_WITHIN_S, state="suspect", answers=False)

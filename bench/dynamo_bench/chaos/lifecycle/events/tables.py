@@ -6,8 +6,8 @@ from dynamo_bench.chaos.lifecycle.events.event import Event
 from dynamo_bench.chaos.lifecycle.load import HOT_KEYS, TableLoad
 from dynamo_bench.chaos.lifecycle.scenario import Scenario
 from dynamo_bench.chaos.lifecycle.tables.client import TableClient
-from dynamo_bench.chaos.lifecycle.waiting import Problem
-from dynamo_client import TableNotReady, UnknownTable
+from dynamo_bench.chaos.lifecycle.waiting import Problem, eventually
+from dynamo_client import TableNotReady, Unavailable, UnknownTable
 
 
 async def recreate(scenario: Scenario, rng: Random) -> str:
@@ -42,9 +42,18 @@ async def drop(scenario: Scenario, name: str) -> None:
 
 
 async def create(scenario: Scenario, name: str) -> None:
+    """Create a table. After a restart of all nodes, its owner may first have to reconnect."""
     table = scenario.tables[name]
+
+    async def attempt() -> Problem:
+        try:
+            await scenario.owners[name].create()
+        except Unavailable as error:
+            return f"{name} cannot be created: {error}"
+        return None
+
     async with table.lock:
-        await scenario.owners[name].create()
+        await eventually(attempt, scenario.cluster.patience_s)
         table.model.clear()
     await table.fill()
 
