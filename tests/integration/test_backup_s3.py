@@ -1,11 +1,13 @@
 """Backups in S3: faults on a fake server, and versioning and Object Lock on a real one."""
 
 import asyncio
+import pickle
 import shutil
 import socket
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import boto3
@@ -21,7 +23,7 @@ from dynamo.process.child import ChildProcess, tie_to_parent
 from dynamo_client import Database, backups
 from dynamo_client.backups.repository import s3, streams
 from dynamo_client.backups.repository.catalog import Catalog
-from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.repository.files import LocationError, LocationOutage
 from dynamo_client.backups.repository.locations import open_location
 
 pytestmark = pytest.mark.slow
@@ -41,23 +43,71 @@ async def db(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Database]:
 def bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeS3]:
     session = boto3.Session("test", "test-secret")  # Loads the service model only once.
     monkeypatch.setattr(boto3, "Session", lambda: session)
+    monkeypatch.setattr(s3, "RETRY_PAUSES_S", (0.001,) * 5)
     with fake_s3(monkeypatch) as bucket:
         yield bucket
 
 
-@pytest.mark.parametrize("fault", ["SlowDown", DROP])
-def test_an_upload_outlasts_a_brief_outage(
-    bucket: FakeS3, monkeypatch: pytest.MonkeyPatch, fault: str
-) -> None:
-    monkeypatch.setattr(s3, "UPLOAD_PAUSES_S", (0.001,) * 5)
-    location, faults = open_location(PLACE), [fault] * 5
+@pytest.mark.parametrize("fault", ["SlowDown", "InternalError", DROP])
+def test_every_request_outlasts_a_brief_outage(bucket: FakeS3, fault: str) -> None:
+    location, faults = open_location(PLACE), list[str]()
     bucket.fault = lambda method, key: faults.pop() if faults else None
-    location.write("file", b"content")
-    assert location.read("file") == b"content"
-    for lasting in [fault] * 6, ["AccessDenied"]:
-        faults += lasting
-        with pytest.raises(LocationError):
-            location.write("other", b"content")
+    for request in (
+        partial(location.write, "1/file", b"content"),
+        partial(location.read, "1/file"),
+        location.list_files,
+        location.list_deleted,
+        partial(location.delete, "1/file"),
+    ):
+        faults[:] = [fault] * 5
+        request()
+        faults[:] = [fault] * 12
+        with pytest.raises(LocationOutage):
+            request()
+        faults[:] = ["AccessDenied"]
+        with pytest.raises(LocationError, match="AccessDenied"):
+            request()
+
+
+def test_only_an_endpoint_that_has_answered_is_waited_for(
+    bucket: FakeS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("botocore.endpoint.time.sleep", lambda seconds: None)
+    monkeypatch.setattr(s3, "_reached_endpoints", set())
+    location, faults = open_location(PLACE), [DROP] * 5
+    bucket.fault = lambda method, key: faults.pop() if faults else None
+    with pytest.raises(LocationOutage, match="AWS_ENDPOINT_URL"):
+        location.list_files()
+    assert location.list_files() == {}
+    sent_to_worker = pickle.dumps(location)
+    s3._reached_endpoints.clear()
+    faults += [DROP] * 5
+    assert pickle.loads(sent_to_worker).list_files() == {}
+
+
+async def test_a_long_outage_is_not_taken_for_damage(
+    bucket: FakeS3, db: Database, caplog: pytest.LogCaptureFixture
+) -> None:
+    def fail_reads(name: str, fault: str = "SlowDown") -> None:
+        bucket.fault = lambda method, key: fault if method == "GET" and name in key else None
+
+    await backups.create_backup(db, PLACE)
+    newest = await backups.create_backup(db, PLACE, full_every=1)
+    await db.table("cart").put("key", "changed")
+    for file in ("backup.json", "claim", "records", "index", "roots"):
+        fail_reads(f"{newest.id}/{file}")
+        with pytest.raises(LocationOutage):
+            await backups.create_backup(db, PLACE)
+    fail_reads(f"{newest.id}/records")
+    for command in (("verify", PLACE), ("prune", PLACE, "--keep", 1)):
+        assert (await dynamo("", "backup", *command)).exit_code == 1
+    assert "new chain" not in caplog.text
+    bucket.fault = lambda method, key: None
+    assert numbers(PLACE) == [1, 2]
+    newest, parent = await backups.create_backup(db, PLACE), newest
+    assert newest.parent == parent.id
+    fail_reads(f"{newest.id}/backup.json", "InternalError")
+    assert (await backups.create_backup(db, PLACE)).parent is None, "one lost file is no outage"
 
 
 async def test_broken_downloads_are_repeated(bucket: FakeS3, db: Database) -> None:

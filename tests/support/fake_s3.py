@@ -16,6 +16,7 @@ import pytest
 CUT, FLIP = "cut the body", "flip a bit of the body"
 DROP = "close the connection"
 PAGE_KEYS = 7
+STATUSES = {"InternalError": 500, "SlowDown": 503}
 
 
 class Version(NamedTuple):
@@ -54,7 +55,7 @@ class FakeS3:
             return
         with self._lock:
             if fault not in (None, CUT, FLIP):
-                status, content = _build_error(503 if fault == "SlowDown" else 403, fault)
+                status, content = _build_error(STATUSES.get(fault, 403), fault)
             elif request.command == "PUT":
                 status, content = self._put(key, body, request.headers.get("Content-MD5"))
             elif request.command == "DELETE":

@@ -8,6 +8,7 @@ from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.transactions.storage.layout import name_items
 from dynamo.util.durations import duration_ms
 from dynamo_client.backups.repository.catalog import Catalog
+from dynamo_client.backups.repository.files import LocationOutage
 from dynamo_client.backups.repository.layout import SUMMARY, Backup, name_mark
 from dynamo_client.backups.repository.spans import (
     Summary,
@@ -98,6 +99,8 @@ class Timeline:
                     span = span._replace(intact_until_ms=read_damage_ms(catalog.location, id))
                     self.problems[id] = "a part of it has failed a verification"
                 self.spans.append(span)
+            except LocationOutage:
+                raise
             except DynamoError as error:
                 self.problems[id] = str(error)
         # Only the newest log decides what `latest` means, and each check costs a listing.
@@ -105,6 +108,8 @@ class Timeline:
             if f"{id}/{SUMMARY}" not in catalog.files[id]:
                 try:
                     check_summary_not_lost(catalog.location, id)
+                except LocationOutage:
+                    raise
                 except DynamoError as error:
                     self.problems[id] = str(error)
 
@@ -118,6 +123,8 @@ class Timeline:
                         f"{file} is missing or archived; `dynamo backup verify --backup {id}` "
                         "finds the times that are left"
                     )
+            except LocationOutage:
+                raise
             except DynamoError as error:
                 self.problems[id] = str(error)
         self.spans = [

@@ -8,10 +8,8 @@ their files and no recorded damage. A trial restore proves their content.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import NamedTuple
 
-from dynamo.errors import DynamoError
 from dynamo.model.restores import RESTORING_FLAG
 from dynamo.model.system_tables import ITEMS_PREFIX, is_auxiliary, is_shortened
 from dynamo_client.backups.continuous.periods import Span, Timeline, format_time, to_datetime
@@ -19,7 +17,7 @@ from dynamo_client.backups.regions.scope import Reason
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.layout import SUMMARY, Backup
 from dynamo_client.backups.repository.monitoring import CLOCK_SKEW_S
-from dynamo_client.backups.repository.spans import Summary, read_summary
+from dynamo_client.backups.repository.spans import Summary, find_summary
 
 
 class Latest(NamedTuple):
@@ -97,8 +95,8 @@ class Restorable:
             self.add_backup(backup, is_intact=backup.id not in catalog.problems)
         logged = [each for each in backups if f"{each.id}/{SUMMARY}" in catalog.files[each.id]]
         for backup in logged[-1:]:  # Even an unusable log tells which tables there are.
-            with suppress(DynamoError):
-                self._note_summary(backup, read_summary(catalog.location, backup.id))
+            if summary := find_summary(catalog.location, backup.id):
+                self._note_summary(backup, summary)
         pending = {*self.tables}
         for backup in reversed(logged):
             skipped = backup.snapshot.regions["skipped"] if backup.snapshot.regions else {}

@@ -13,7 +13,7 @@ from operator import itemgetter
 from dynamo.errors import CorruptData
 from dynamo.model.types import ItemKey
 from dynamo_client.backups.repository.chains import ChainReader
-from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.repository.files import LocationError, LocationOutage
 from dynamo_client.backups.repository.streams import Row
 
 DIGEST_BYTES = 16
@@ -38,8 +38,10 @@ def read_hashes(entries: Sequence[Row]) -> Sequence[int]:
 
 
 def read_index(index: ChainReader, partitions: range) -> Iterator[list[Row]]:
-    """Yield batches of entries. Blocks. Raises UnusableParent."""
+    """Yield batches of entries. Blocks. Raises UnusableParent, LocationOutage."""
     try:
         yield from index.read_batches(partitions)
+    except LocationOutage:
+        raise
     except (CorruptData, LocationError) as error:
         raise UnusableParent(str(error)) from None

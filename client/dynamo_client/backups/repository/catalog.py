@@ -12,7 +12,12 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, InvalidRequest
 from dynamo_client.backups.processes.pool import run_offline, split_partitions
 from dynamo_client.backups.repository.chains import ALL_PARTITIONS, ChainReader
-from dynamo_client.backups.repository.files import LocationError, MissingFile, StoredFile
+from dynamo_client.backups.repository.files import (
+    LocationError,
+    LocationOutage,
+    MissingFile,
+    StoredFile,
+)
 from dynamo_client.backups.repository.layout import (
     CHUNKS,
     INDEX,
@@ -181,6 +186,8 @@ class Catalog:
             backup = backup or decode_backup(id, self.location.read(f"{id}/{MANIFEST}"))
         except MissingFile:  # It is being deleted.
             return
+        except LocationOutage:
+            raise
         except (CorruptData, InvalidRequest, LocationError) as error:
             is_damage = not isinstance(error, LocationError)
             self._set_problem(id, str(error), is_damage=is_damage, is_incomplete=True)

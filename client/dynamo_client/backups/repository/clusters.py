@@ -12,7 +12,6 @@ since. A running cluster's own backups never include those of a series that foll
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from hashlib import sha256
@@ -22,15 +21,15 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.errors import InvalidRequest
 from dynamo.repair.recovery.lineage import merge_ancestors
 from dynamo.repair.recovery.rollback_detection import KnownBoots
 from dynamo.terminal import escape_controls
 from dynamo_client._cluster.statuses import parse_statuses
 from dynamo_client.backups.repository.catalog import Catalog
-from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.repository.files import LocationError, LocationOutage
 from dynamo_client.backups.repository.layout import SUMMARY, Backup, parse_number, parse_time
-from dynamo_client.backups.repository.spans import Summary, read_summary
+from dynamo_client.backups.repository.spans import Summary, find_summary
 from dynamo_client.backups.snapshots.manifest import SOURCE_CHARS
 
 FINGERPRINT_CHARS = 8
@@ -322,9 +321,9 @@ class Clusters:
     def _read_summaries(self, ids: Sequence[str]) -> Iterator[Summary]:
         """Yield the readable summaries of these backups' logs, newest first."""
         for id in reversed(ids):
-            if f"{id}/{SUMMARY}" in self._catalog.files[id]:
-                with suppress(DynamoError):
-                    yield read_summary(self._catalog.location, id)
+            is_listed = f"{id}/{SUMMARY}" in self._catalog.files[id]
+            if is_listed and (summary := find_summary(self._catalog.location, id)):
+                yield summary
 
     def _find_own_part(self, cluster: Cluster, identity: Identity) -> Cluster | None:
         """Return a cluster whose last series the running one has written, up to any copy's part."""
@@ -371,14 +370,17 @@ class Clusters:
 
     def _read_claim(self, id: str) -> Origin | None:
         if id not in self._origins and id in self._catalog.claims:
-            self._origins[id] = None
-            with suppress(LocationError, ValueError, msgspec.DecodeError):
+            try:
                 content = self._catalog.location.read(self._catalog.claims[id].file)
                 origin = msgspec.json.decode(content, type=Origin)
                 if origin.follows is not None:
                     parse_number(origin.follows[1])
-                if all(store.boots for store in origin.stores.values()):
-                    self._origins[id] = origin
+                is_complete = all(store.boots for store in origin.stores.values())
+                self._origins[id] = origin if is_complete else None
+            except LocationOutage:
+                raise
+            except (LocationError, ValueError, msgspec.DecodeError):
+                self._origins[id] = None
         return self._origins.get(id)
 
     def _describe(self, cluster: Cluster) -> str:

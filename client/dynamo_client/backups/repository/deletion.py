@@ -6,7 +6,7 @@ from dynamo.inputs.errors import warn
 from dynamo.util.quantities import format_count
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Cluster, Clusters
-from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.repository.files import LocationError, LocationOutage
 from dynamo_client.backups.repository.layout import (
     find_chunk_id,
     find_id,
@@ -26,7 +26,7 @@ class NotAllDeleted(LocationError):
 
 
 def delete_backups(catalog: Catalog, ids: Sequence[str], *, delete_versions: bool) -> None:
-    """Delete backups, given newest first. Raises NotAllDeleted after trying them all."""
+    """Delete backups, given newest first. Raises NotAllDeleted; only an outage stops it early."""
     location, deleted = catalog.location, list[str]()
     needed, errors = set[str | None](), list[LocationError]()
     for id in ids:
@@ -37,6 +37,8 @@ def delete_backups(catalog: Catalog, ids: Sequence[str], *, delete_versions: boo
                 continue
             except LocationError as error:
                 errors.append(error)
+                if isinstance(error, LocationOutage):  # Each further delete would wait as long.
+                    break
         needed.add(catalog.find_parent(id))
     if deleted and delete_versions:
         try:
@@ -84,9 +86,13 @@ def find_hidden(catalog: Catalog, cluster: Cluster) -> Hidden:
 
 def purge_hidden(location: Location, hidden: Hidden) -> None:
     """Remove the versions of deleted backups. Warn of those that Object Lock or a policy keeps."""
-    kept, cause = 0, None
+    kept = 0
+    cause: LocationError | None = None
     for files in hidden.values():
         left = sort_for_deletion([*files])
+        if isinstance(cause, LocationOutage):
+            kept += sum(files.values())
+            continue
         try:
             while left:
                 location.purge(left[0])

@@ -15,6 +15,13 @@ class LocationError(DynamoError):
     kind = "backup location"
 
 
+class LocationOutage(LocationError):
+    """The bucket is unreachable or overloaded, and the retries are used up.
+
+    It says nothing about a file, so callers must not conclude that a backup is unusable.
+    """
+
+
 class MissingFile(LocationError):
     """The file does not exist; another process may have deleted it since the listing."""
 

@@ -1,11 +1,15 @@
-"""A prefix in an S3 bucket. boto3 finds the endpoint, region and credentials."""
+"""A prefix in an S3 bucket. boto3 finds the endpoint, region and credentials.
+
+All retries are here, below every caller. An outage that outlasts them raises LocationOutage.
+"""
 
 import os
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from hashlib import md5
-from itertools import count
+from io import BytesIO
 from typing import Any
 
 import boto3
@@ -16,18 +20,20 @@ from urllib3.exceptions import HTTPError
 
 from dynamo.errors import InvalidRequest
 from dynamo_client.backups.repository.files import (
+    FILE_BYTES_MAX,
     LocationError,
+    LocationOutage,
     MissingFile,
     StoredFile,
     check_size,
 )
 
-DOWNLOAD_ATTEMPTS = 5
-"""botocore retries a request, with backoff, only until it has the response's headers."""
-UPLOAD_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 15.0)
-"""Between the attempts of an upload, whose failure costs a whole backup or export. botocore alone
-gives up within 3 s."""
+RETRY_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 15.0)
+"""Between the attempts of a request, whose failure costs a whole backup, restore or export.
+botocore alone gives up within 3 s."""
 
+_OUTAGE_STATUSES = (429, 500, 502, 503, 504)
+_OUTAGE_CODES = ("RequestTimeout", "SlowDown")
 _AFTER_DIGITS = ":"
 _ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")
 _CHECK_ACCESS = "check the bucket, AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
@@ -37,11 +43,18 @@ _REMEDIES = {
     "RequestTimeTooSkewed": "correct this machine's clock",
 }
 
+_reached_endpoints: set[str] = set()
+"""The endpoints that have answered this process, and so are not mistyped."""
+
+
+class _BrokenDownload(OSError):
+    """The body of a response broke off in every attempt."""
+
 
 class S3Location:
     """`Location` for `s3://BUCKET/PREFIX`. The bucket must exist."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, is_reached: bool = False) -> None:
         self.name, self.keeps_deleted = name, False
         self._bucket, _, prefix = name.removeprefix("s3://").partition("/")
         if not self._bucket:
@@ -50,9 +63,12 @@ class S3Location:
         self._versions: dict[str, list[str]] = {}
         with self._translate_errors("open", ""):
             self._client = create_client()
+        self._client.meta.events.register("needs-retry.s3.GetObject", _buffer_body)
+        if is_reached:
+            _reached_endpoints.add(self._client.meta.endpoint_url)
 
     def __reduce__(self) -> tuple[object, ...]:
-        return S3Location, (self.name,)
+        return S3Location, (self.name, self._client.meta.endpoint_url in _reached_endpoints)
 
     def list_files(self) -> dict[str, StoredFile]:
         files: dict[str, StoredFile] = {}
@@ -68,19 +84,16 @@ class S3Location:
         }
 
     def read(self, file: str) -> bytes:
-        attempts = count(1)
         with self._translate_errors("read", file):
-            while True:
-                response = self._client.get_object(**self._address(file))
-                body = response["Body"]
-                check_size(self.name, file, response.get("ContentLength", 0))
-                try:
-                    content: bytes = body.read()
-                    return content
-                except (BotoCoreError, HTTPError, OSError):
-                    body.close()
-                    if next(attempts) == DOWNLOAD_ATTEMPTS:
-                        raise
+            try:
+                return self._download(file)
+            except (_BrokenDownload, ClientError) as error:
+                if not _may_be_lost_object(error):
+                    raise
+            self._client.list_objects_v2(Bucket=self._bucket, Prefix=self._prefix + file)
+        # The bucket answers. If the file still fails, it must not block the other backups.
+        with self._translate_errors("read", file, is_bucket_up=True):
+            return self._download(file)
 
     def write(self, file: str, content: bytes) -> None:
         # Object Lock requires a checksum, and this is the one that every provider accepts.
@@ -120,6 +133,12 @@ class S3Location:
     def _address(self, file: str) -> dict[str, str]:
         return {"Bucket": self._bucket, "Key": self._prefix + file}
 
+    def _download(self, file: str) -> bytes:
+        response = self._client.get_object(**self._address(file))
+        check_size(self.name, file, response.get("ContentLength", 0))
+        content: bytes = response["Body"].read()
+        return content
+
     def _list_objects(self, start: str) -> Iterator[dict[str, StoredFile]]:
         for page in self._list_pages("list_objects_v2", start):
             yield {
@@ -137,13 +156,18 @@ class S3Location:
             yield from paginator.paginate(Bucket=self._bucket, Prefix=self._prefix + start)
 
     @contextmanager
-    def _translate_errors(self, verb: str, file: str) -> Iterator[None]:
+    def _translate_errors(
+        self, verb: str, file: str, *, is_bucket_up: bool = False
+    ) -> Iterator[None]:
         try:
             yield
         except (BotoCoreError, ClientError, HTTPError, OSError, ValueError) as error:
             details = error.response.get("Error", {}) if isinstance(error, ClientError) else {}
             code = details.get("Code", "")
-            raise (MissingFile if code == "NoSuchKey" else LocationError)(
+            kind: type[LocationError] = MissingFile if code == "NoSuchKey" else LocationError
+            if _is_transient(error) and not (is_bucket_up and _may_be_lost_object(error)):
+                kind = LocationOutage
+            raise kind(
                 f"cannot {verb} s3://{self._bucket}/{self._prefix}{file}: {error}; "
                 + _REMEDIES.get(code, _CHECK_ACCESS)
             ) from None
@@ -159,16 +183,66 @@ def create_client() -> Any:
     config = Config(connect_timeout=10, read_timeout=30, retries={"mode": "standard"}, **checksums)
     client = boto3.Session().client("s3", config=config)
     if not os.environ.get("AWS_MAX_ATTEMPTS"):
-        client.meta.events.register("needs-retry.s3.PutObject", _choose_upload_pause_s)
+        choose = partial(_choose_pause_s, client.meta.endpoint_url)
+        client.meta.events.register_first("needs-retry.s3", choose)
     return client
 
 
-def _choose_upload_pause_s(
-    attempts: int, response: Any, caught_exception: Exception | None, **_: Any
+def _choose_pause_s(
+    url: str,
+    *,
+    attempts: int,
+    operation: Any,
+    response: Any,
+    caught_exception: Exception | None,
+    **_: Any,
 ) -> float | None:
     """Return the pause before the next attempt, or None to leave the decision to botocore."""
     if response is None:
-        is_outage = isinstance(caught_exception, ConnectError | HTTPClientError)
+        # A command begins with a listing, which must fail quickly if the endpoint is mistyped.
+        # An export begins with an upload, and nobody waits for it.
+        may_wait = url in _reached_endpoints or operation.name == "PutObject"
+        is_outage = may_wait and _is_transient(caught_exception)
     else:
-        is_outage = response[0].status_code in (429, 500, 502, 503, 504)
-    return UPLOAD_PAUSES_S[attempts - 1] if is_outage and attempts <= len(UPLOAD_PAUSES_S) else None
+        _reached_endpoints.add(url)
+        is_outage = _reports_outage(response[0].status_code, response[1])
+    return RETRY_PAUSES_S[attempts - 1] if is_outage and attempts <= len(RETRY_PAUSES_S) else None
+
+
+def _buffer_body(*, attempts: int, response: Any, **_: Any) -> float | None:
+    """Read a download inside botocore's retry loop, which would otherwise end at the headers.
+
+    Return the pause before the next attempt, or None. Raises _BrokenDownload.
+    """
+    fields = {} if response is None else response[1]
+    if "Body" not in fields or fields.get("ContentLength", 0) > FILE_BYTES_MAX:
+        return None
+    try:
+        fields["Body"] = BytesIO(fields["Body"].read())
+    except (BotoCoreError, HTTPError, OSError) as error:
+        fields["Body"].close()
+        if attempts > len(RETRY_PAUSES_S):
+            raise _BrokenDownload(str(error)) from None
+        return RETRY_PAUSES_S[attempts - 1]
+    return None
+
+
+def _is_transient(error: Exception | None) -> bool:
+    if isinstance(error, ClientError):
+        return _reports_outage(_read_status(error), error.response)
+    return isinstance(error, ConnectError | HTTPClientError | HTTPError | _BrokenDownload)
+
+
+def _reports_outage(status: int, response: dict[str, Any]) -> bool:
+    return status in _OUTAGE_STATUSES or response.get("Error", {}).get("Code") in _OUTAGE_CODES
+
+
+def _may_be_lost_object(error: Exception) -> bool:
+    """Return whether a server that has lost one object's data could fail in this way."""
+    if isinstance(error, ClientError):
+        return _read_status(error) == 500
+    return isinstance(error, _BrokenDownload)
+
+
+def _read_status(error: ClientError) -> int:
+    return int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))

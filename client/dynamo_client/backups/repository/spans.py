@@ -21,11 +21,16 @@ from msgspec import Struct, field
 
 from dynamo.encryption.errors import NoKeyFile
 from dynamo.encryption.keyring import Keyring, read_key_id
-from dynamo.errors import CorruptData
+from dynamo.errors import CorruptData, DynamoError
 from dynamo.inputs.compression import inflate
 from dynamo.inputs.json_files import parse_json
 from dynamo_client.backups.regions.scope import Reason, Scope
-from dynamo_client.backups.repository.files import FILE_BYTES_MAX, FILE_ROWS_MAX, MissingFile
+from dynamo_client.backups.repository.files import (
+    FILE_BYTES_MAX,
+    FILE_ROWS_MAX,
+    LocationOutage,
+    MissingFile,
+)
 from dynamo_client.backups.repository.layout import CHUNKS, SUMMARY, find_chunk_id, name_mark
 from dynamo_client.backups.repository.locations import MANIFEST, Location
 from dynamo_client.backups.snapshots.manifest import check_fields, encode_fields
@@ -129,6 +134,16 @@ def read_summary(location: Location, id: str) -> Summary:
         return msgspec.convert(fields, Summary)
     except (AttributeError, CorruptData, KeyError, TypeError, ValueError, msgspec.MsgspecError):
         raise DamagedLog(f"{file} in {location.name} is damaged; use another copy") from None
+
+
+def find_summary(location: Location, id: str) -> Summary | None:
+    """Return None if the summary is damaged or unreadable. Raises LocationOutage."""
+    try:
+        return read_summary(location, id)
+    except LocationOutage:
+        raise
+    except DynamoError:
+        return None
 
 
 def read_damage_ms(location: Location, id: str) -> int:

@@ -8,7 +8,7 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData
 from dynamo.inputs.errors import warn
 from dynamo_client.backups.repository.catalog import Catalog
-from dynamo_client.backups.repository.files import LocationError, StoredFile
+from dynamo_client.backups.repository.files import LocationError, LocationOutage, StoredFile
 from dynamo_client.backups.repository.layout import (
     INDEX,
     RECORDS,
@@ -86,12 +86,15 @@ def recording_damage(catalog: Catalog, backup: Backup) -> Iterator[None]:
 def check_files(catalog: Catalog, backup: Backup, *, records_damage: bool = True) -> bool:
     """Return whether all files of a backup and its ancestors have their checksums. Blocks.
 
-    It needs no key. A failure becomes a warning and one of the catalog's problems.
+    It needs no key. Raises LocationOutage; any other failure becomes a warning and one of the
+    catalog's problems.
     """
     for each in reversed(catalog.chain(backup)):
         try:
             for file, part in each.list_parts().items():
                 read_part(catalog.location, file, part)
+        except LocationOutage:
+            raise
         except (DamagedPart, LocationError) as error:
             warn(catalog.location.name, f"backup {backup.id} is unusable: {error}")
             catalog.add_problem(each.id, str(error), is_damage=isinstance(error, DamagedPart))

@@ -36,7 +36,7 @@ from dynamo_client.backups.processes.pool import (
 from dynamo_client.backups.regions.plan import RegionFilter
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters, Identity, identify
-from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.repository.files import LocationError, LocationOutage
 from dynamo_client.backups.repository.layout import (
     FORMAT,
     INDEX,
@@ -188,6 +188,8 @@ def _choose_parent(
         check = check_chain(catalog, newest)
         with recording_damage(catalog, newest):
             catalog.verify(newest, ROOTS, keyring)
+    except LocationOutage:
+        raise
     except (CorruptData, LocationError) as error:
         warn(catalog.location.name, f"starting a new chain, because {newest.id} failed: {error}")
         return None, ChainCheck()

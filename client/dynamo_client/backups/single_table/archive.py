@@ -26,7 +26,7 @@ from dynamo.inputs.errors import warn
 from dynamo.inputs.json_files import parse_json
 from dynamo.model.types import ItemKey
 from dynamo.transactions.values import Record
-from dynamo_client.backups.repository.files import LocationError, MissingFile
+from dynamo_client.backups.repository.files import LocationError, LocationOutage, MissingFile
 from dynamo_client.backups.repository.locations import MANIFEST, open_location
 from dynamo_client.backups.repository.streams import (
     Part,
@@ -107,6 +107,8 @@ class TableArchive:
         for id, attempt in _find_attempts(_match_files(files)).items():
             try:
                 backup = self._load_manifest(id, attempt)
+            except LocationOutage:
+                raise
             except (CorruptData, InvalidRequest, LocationError) as error:
                 problems[id] = str(error)
                 continue

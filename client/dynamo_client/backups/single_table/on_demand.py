@@ -14,7 +14,7 @@ from dynamo.errors import CorruptData, InvalidRequest
 from dynamo.inputs.errors import warn
 from dynamo.transactions.storage import layout
 from dynamo_client.backups.regions.scope import Scope
-from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.repository.files import LocationError, LocationOutage
 from dynamo_client.backups.repository.layout import find_id
 from dynamo_client.backups.repository.locations import MANIFEST, open_location
 from dynamo_client.backups.repository.suggestions import suggest_location
@@ -160,6 +160,8 @@ def choose_on_demand(
         return None if id is None else OnDemandBackups(location, keyring).select(id, table)
     try:
         found = OnDemandBackups(location, keyring)
+    except LocationOutage:
+        raise
     except LocationError:  # The cluster's backups do not depend on that folder.
         return None
     if cluster is not None or not (found.intact or found.problems):

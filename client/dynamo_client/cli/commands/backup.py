@@ -246,7 +246,9 @@ def list_(
         catalog = Catalog(open_location(location))
         clusters = Clusters(catalog)
         chosen = None if cluster is None else clusters.choose(cluster)
-    ids, listed = clusters.list_candidates(chosen), [chosen] if chosen else clusters.all
+        ids, listed = clusters.list_candidates(chosen), [chosen] if chosen else clusters.all
+        figures = [(each, find_restorable(catalog, each.ids, _read_clock_ms())) for each in listed]
+        periods, damage = _list_periods(catalog, listed, table)
     columns = ("id", "kind", "cluster", "items", "changes", "bytes", "key")
     backups, rows = [], list[tuple[str, ...]]([columns])
     for each in catalog.intact(ids):
@@ -254,11 +256,9 @@ def list_(
         backups.append(_describe(each) | _describe_owner(owner))
         rows.append(tuple(str((backups[-1] | {"cluster": owner})[name]) for name in columns))
     unusable = [id for id in ids if id in catalog.problems]
-    figures = [(each, find_restorable(catalog, each.ids, _read_clock_ms())) for each in listed]
     overdue = [] if limit_s is None else _list_overdue(figures, limit_s, str(max_age))
     is_failing = overdue or not all(is_superseded(catalog, clusters, id) for id in unusable)
     notes = [*(f"{id} is unusable: {catalog.problems[id]}" for id in unusable), *overdue]
-    periods, damage = _list_periods(catalog, listed, table)
     is_failing, notes = is_failing or damage, [*notes, *damage]
     tables = [row | _describe_owner(each) for each, it in figures for row in _describe_tables(it)]
     report = {"backups": backups, "latest": tables, "periods": periods, "problems": notes}
