@@ -41,8 +41,6 @@ async def db(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Database]:
 
 @pytest.fixture
 def bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeS3]:
-    session = boto3.Session("test", "test-secret")  # Loads the service model only once.
-    monkeypatch.setattr(boto3, "Session", lambda: session)
     monkeypatch.setattr(s3, "RETRY_PAUSES_S", (0.001,) * 5)
     with fake_s3(monkeypatch) as bucket:
         yield bucket

@@ -41,6 +41,7 @@ OPTIONAL_MODULES = {
     "dynamo_bench.performance.other_stores.library.sample_tests": "peers",
     "dynamo_bench.shop.zones.cart_faults": "shop",
     "dynamo_client._cluster.tracing": "tracing",
+    "dynamo_client.backups.repository.aws_credentials": "backup",
     "dynamo_client.backups.repository.s3": "backup",
     "dynamo_client.cli.region_file": "node",
     "dynamo_client.django.cache": "Django",

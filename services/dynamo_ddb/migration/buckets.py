@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from dynamo.process.extras import format_install_line
 from dynamo_client import InvalidRequest
-from dynamo_client.backups.single_table import create_s3_client
+from dynamo_client.backups.single_table import LocationError, create_s3_client
 from dynamo_ddb.backups.options import BackupOptions
 from dynamo_ddb.errors import AccessDeniedException, ValidationException
 from dynamo_ddb.jobs.runner import JobFailed
@@ -147,7 +147,7 @@ def _list_errors() -> tuple[type[Exception], ...]:
     from botocore.exceptions import BotoCoreError, ClientError
     from urllib3.exceptions import HTTPError
 
-    return BotoCoreError, ClientError, HTTPError, OSError, ValueError
+    return BotoCoreError, ClientError, HTTPError, LocationError, OSError, ValueError
 
 
 def _parse_place(place: str) -> str:

@@ -2,11 +2,14 @@
 
 import copyreg
 import pickle
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from dynamo.encryption.keyring import Keyring
 
 LENGTH_BYTES = 8
+REPLY_MARK = b"R"
+"""Precedes the pickle that answers a `ParentCall`. No pickle starts with it."""
 
 # Only the master keys are passed on, so that each process encrypts with a subkey of its own.
 copyreg.pickle(Keyring, lambda keyring: (Keyring, ([*keyring.keys.values()], keyring.source)))
@@ -26,6 +29,12 @@ class Advanced(NamedTuple):
     items: int
 
 
+class ParentCall(NamedTuple):
+    """A worker waits for the result of this function."""
+
+    function: Callable[[], object]
+
+
 class Finished(NamedTuple):
     """A job has returned `result` or raised `error`."""
 
@@ -33,6 +42,6 @@ class Finished(NamedTuple):
     error: Exception | None = None
 
 
-def encode_message(message: object) -> bytes:
-    data = pickle.dumps(message, pickle.HIGHEST_PROTOCOL)
+def encode_message(message: object, mark: bytes = b"") -> bytes:
+    data = mark + pickle.dumps(message, pickle.HIGHEST_PROTOCOL)
     return len(data).to_bytes(LENGTH_BYTES) + data

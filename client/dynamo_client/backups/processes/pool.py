@@ -21,8 +21,10 @@ from dynamo.process.workers.cores import count_workers
 from dynamo_client._cluster.seeds import Seed
 from dynamo_client.backups.processes.channel import (
     LENGTH_BYTES,
+    REPLY_MARK,
     Advanced,
     Connection,
+    ParentCall,
     encode_message,
 )
 from dynamo_client.database import Database
@@ -161,6 +163,9 @@ async def _call(worker: asyncio.subprocess.Process, request: object, report: Rep
             raise WorkerFailed(f"{problem}; if memory is short, lower --processes") from None
         if isinstance(message, Advanced):
             report(message.items)
+        elif isinstance(message, ParentCall):
+            result = await asyncio.to_thread(message.function)
+            worker.stdin.write(encode_message(result, REPLY_MARK))
         elif message.error is not None:
             raise message.error
         else:

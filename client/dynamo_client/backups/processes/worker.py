@@ -6,20 +6,28 @@ import pickle
 import signal
 import sys
 import traceback
+from collections.abc import Callable
 from contextlib import nullcontext
-from threading import Thread
+from queue import Queue
+from threading import Lock, Thread
 
 from dynamo.process.gc_tuning import reduce_gc_work
 from dynamo_client._cluster.connections import is_administrative
 from dynamo_client.backups.processes.channel import (
     LENGTH_BYTES,
+    REPLY_MARK,
     Advanced,
     Connection,
     Finished,
+    ParentCall,
     encode_message,
 )
+from dynamo_client.backups.processes.parent import forward_calls
 from dynamo_client.codecs import RAW
 from dynamo_client.database import Database
+
+_replies = Queue[bytes](1)
+_calling, _sending = Lock(), Lock()
 
 
 async def _serve() -> None:
@@ -41,17 +49,30 @@ async def _serve() -> None:
 
 def _read_input(loop: asyncio.AbstractEventLoop, inbox: asyncio.Queue[bytes]) -> None:
     while length := sys.stdin.buffer.read(LENGTH_BYTES):
-        loop.call_soon_threadsafe(inbox.put_nowait, sys.stdin.buffer.read(int.from_bytes(length)))
+        data = sys.stdin.buffer.read(int.from_bytes(length))
+        if data.startswith(REPLY_MARK):  # It bypasses the loop, which the caller may be blocking.
+            _replies.put(data.removeprefix(REPLY_MARK))
+        else:
+            loop.call_soon_threadsafe(inbox.put_nowait, data)
     os._exit(0)
 
 
-def _send(message: Advanced | Finished) -> None:
-    sys.stdout.buffer.write(encode_message(message))
-    sys.stdout.buffer.flush()
+def _call_parent(function: Callable[[], object]) -> object:
+    """The wait ends with the reply, or with the parent."""
+    with _calling:
+        _send(ParentCall(function))
+        return pickle.loads(_replies.get())
+
+
+def _send(message: Advanced | ParentCall | Finished) -> None:
+    with _sending:
+        sys.stdout.buffer.write(encode_message(message))
+        sys.stdout.buffer.flush()
 
 
 if __name__ == "__main__":
     # systemd signals every process of a service. The parent decides whether the work goes on.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     reduce_gc_work()
+    forward_calls(_call_parent)
     asyncio.run(_serve())

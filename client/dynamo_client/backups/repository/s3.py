@@ -7,18 +7,20 @@ import os
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from hashlib import md5
 from io import BytesIO
 from typing import Any
 
-import boto3
+import botocore.session
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError
 from botocore.exceptions import ConnectionError as ConnectError
 from urllib3.exceptions import HTTPError
 
 from dynamo.errors import InvalidRequest
+from dynamo_client.backups.processes.parent import call_in_parent
+from dynamo_client.backups.repository.aws_credentials import KeySource, SharedCredentials
 from dynamo_client.backups.repository.files import (
     FILE_BYTES_MAX,
     LocationError,
@@ -43,6 +45,7 @@ _REMEDIES = {
     "RequestTimeTooSkewed": "correct this machine's clock",
 }
 
+_key_source = KeySource()
 _reached_endpoints: set[str] = set()
 """The endpoints that have answered this process, and so are not mistyped."""
 
@@ -181,11 +184,32 @@ def create_client() -> Any:
         for option in ("request_checksum_calculation", "response_checksum_validation")
     }
     config = Config(connect_timeout=10, read_timeout=30, retries={"mode": "standard"}, **checksums)
-    client = boto3.Session().client("s3", config=config)
+    session = botocore.session.get_session()
+    session.register_component("data_loader", _create_loader())
+    credentials = SharedCredentials(partial(call_in_parent, _read_keys))
+    session.register_component("credential_provider", credentials)
+    client = session.create_client("s3", config=config)
     if not os.environ.get("AWS_MAX_ATTEMPTS"):
         choose = partial(_choose_pause_s, client.meta.endpoint_url)
         client.meta.events.register_first("needs-retry.s3", choose)
     return client
+
+
+@cache
+def _create_loader() -> Any:
+    """All clients share one, because it keeps the parsed service model."""
+    return botocore.session.get_session().get_component("data_loader")
+
+
+def _read_keys() -> Any:
+    """Raise only DynamoError, because a pool calls this for its workers."""
+    try:
+        return _key_source.read_keys()
+    except (BotoCoreError, ClientError, EOFError, OSError, RuntimeError, ValueError) as error:
+        raise (LocationOutage if _is_transient(error) else LocationError)(
+            f"cannot get AWS credentials: {str(error) or 'no MFA code was entered'}; check "
+            "AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+        ) from None
 
 
 def _choose_pause_s(
