@@ -14,7 +14,7 @@ from dynamo.config import ClusterConfig
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused, StatusResponse, failed
-from dynamo.messages.membership import AdminResponse
+from dynamo.messages.membership import AdminRequest, AdminResponse
 from dynamo.messages.permissions import Access, Need, Scope
 from dynamo.messages.registry import SPECS, Message, parse
 from dynamo.messages.security import PolicyResponse
@@ -148,6 +148,9 @@ class Guard:
                 self._record_denial(session, _name_action(message), failure, is_enforced)
                 if is_enforced:
                     return self._blame_stale_ring(message, failure)
+            if isinstance(message, AdminRequest) and (refusal := self._check_creation(message)):
+                self._record(session, message.action, "refused", refusal.message)
+                return refusal
             if permission.is_audited:
                 self._record_request(session, message)
         return self._charge(session.user, targets) if targets else None
@@ -264,6 +267,12 @@ class Guard:
             return {}
         tables = [each for each in self._config.tables if each.name not in self._table_buckets]
         return find_shortcuts(principal, tables)
+
+    def _check_creation(self, command: AdminRequest) -> Failure | None:
+        name = command.fields[0] if command.fields else None
+        if command.action != "create table" or type(name) is not str:
+            return None
+        return transactional.check_new_table(name, self._policies.policy, self._names)
 
     def _authorize_queue(
         self, principal: Principal, access: Access, message: Any

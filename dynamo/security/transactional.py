@@ -5,17 +5,19 @@
     tx.NAME    the table that stores its items: a *direct* grant, which release 0.2.0 needs
 
 Invariant: a grant or a limit on NAME never covers a plain and a transactional table at once.
+Creating a plain table never takes a role's access to a transactional one away.
 """
 
 from collections.abc import Container, Iterable, Mapping
 from hashlib import blake2b
 from typing import Any, Final
 
-from dynamo.errors import Failure
+from dynamo.errors import Code, Failure
 from dynamo.messages.permissions import Access, Need
 from dynamo.model.keys import escape_key
-from dynamo.model.system_tables import ITEMS_PREFIX, is_internal, shorten_name
+from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, is_internal, shorten_name
 from dynamo.security.authorization import deny
+from dynamo.security.policy import Grant, Policy
 from dynamo.security.principals import Principal
 
 QUALIFIER: Final = "tx:"
@@ -72,6 +74,33 @@ def authorize_needs(
         if key is not None and not escape_key(key).startswith(prefixes):
             return deny(principal, access, f"{'this key' if key else 'all keys'} of table {name}")
     return None
+
+
+def check_new_table(name: str, policy: Policy, tables: Container[str]) -> Failure | None:
+    """Return a refusal if a new plain table would take over a transactional table's grants."""
+    items = name_items(name)
+    if name in tables or is_internal(name) or CATALOG not in tables or items not in tables:
+        return None
+    grants = policy.find(Grant)
+    kept = [grant for grant in grants if grant.table in (QUALIFIER + name, items)]
+    losers = {
+        grant.role
+        for grant in grants
+        if grant.table == name and not any(_covers(other, grant) for other in kept)
+    }
+    if not losers:
+        return None
+    return Failure(
+        Code.INVALID_REQUEST,
+        f"a plain table {name} would take over the grants of {len(losers)} role(s) on the "
+        f"transactional table {name}; choose another name, or first give those roles the same "
+        f"grants on {QUALIFIER}{name}",
+    )
+
+
+def _covers(grant: Grant, other: Grant) -> bool:
+    is_as_wide = grant.access >= other.access and other.prefix.startswith(grant.prefix)
+    return grant.role == other.role and is_as_wide
 
 
 def resolve_rates(rates: Mapping[str, int], plain: Container[str]) -> dict[str, int]:

@@ -160,6 +160,20 @@ async def test_a_name_means_the_plain_table_if_there_is_one(cluster: SecureClust
                 await attempt
 
 
+async def test_a_new_plain_table_cannot_take_over_grants(cluster: SecureCluster) -> None:
+    root = cluster.root
+    await root.transactions.create_table("accounts")
+    key = await cluster.add_user("shop", ("write", "accounts", ""))
+    await cluster.add_user("other", ("write", "tx:accounts", ""))
+    for access, prefix in ("read", ""), ("write", "eu/"), ("write", ""):
+        with pytest.raises(InvalidRequest, match="tx:accounts"):
+            await root.create_table("accounts")
+        await root.security.grant("shop", access, "tx:accounts", prefix=prefix)
+    await root.create_table("accounts")
+    async with cluster.connect(key) as db:
+        assert (await db.transactions.table("accounts").put("alice", 70)).new == 70
+
+
 async def test_a_plain_tables_admin_cannot_gain_the_transactional_one(
     cluster: SecureCluster,
 ) -> None:

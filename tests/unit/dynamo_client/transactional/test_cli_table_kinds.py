@@ -357,7 +357,9 @@ def test_deletion_protection_and_a_plain_table_of_the_same_name(site: Site) -> N
     assert "deletion protection" in site.run(f"table drop {name} --yes", status=2).stderr
     site.run(f"put {name} k {{}}")
     site.root.security.grant("alice", "read", f"tx:{name}")
+    site.root.security.revoke("alice", "admin", name)
     site.root.create_table(name)
+    site.root.security.grant("alice", "admin", name)
     site.run(f"get {name} k", status=3)
     assert site.json(f"get tx:{name} k")["value"] == {"id": {"S": "k"}}
     assert f"tx:{name}" in site.run("table list").stdout
