@@ -376,14 +376,18 @@ class Database:
     def mapping(
         self, name: str, codec: Codec[V, MaybeV] | None = None
     ) -> "lazy.TableMapping[V, MaybeV]":
-        """Return a strong table as plain values under str keys. A missing table is created.
+        """Return a strong table as plain values under str keys. The first write creates it.
 
         `name`: the table's name.
         `codec`: converts values to and from bytes, as for `strong`.
         """
         from dynamo_client.mapping import TableMapping
 
-        return TableMapping(name, lambda: self._open_or_create_strong(name, codec))
+        return TableMapping(
+            name,
+            lambda: self._open_or_create_strong(name, codec),
+            lambda: self._find_strong(name, codec),
+        )
 
     def is_strong(self, name: str) -> bool:
         """Return whether the table must be opened with `strong`. Raises UnknownTable.
@@ -693,11 +697,34 @@ class Database:
     async def _open_or_create_strong(self, name: str, codec: Codec | None) -> StrongTable:
         if name not in self.view().by_name:
             if name not in self._creations:  # concurrent calls share one proposal
-                creation = self.create_table(name, exist_ok=True, conflict_rule="strong")
-                self._creations[name] = task = asyncio.create_task(creation)
+                self._creations[name] = task = asyncio.create_task(self._create_strong(name))
                 task.add_done_callback(lambda _: self._creations.pop(name))
             await asyncio.shield(self._creations[name])
         return self.strong(name, codec)
+
+    async def _create_strong(self, name: str) -> None:
+        await self.tables()
+        self._require_mappable(name)
+        await self.create_table(name, exist_ok=True, conflict_rule="strong")
+
+    async def _find_strong(self, name: str, codec: Codec | None) -> StrongTable | None:
+        """Open a mapping's table, or return None if a majority of the nodes does not have it."""
+        if name not in self.view().by_name:
+            self._router_for_request()
+            await self._lookup.refresh_from_majority(self._timeout_ms)
+            self._require_mappable(name)
+        return self.strong(name, codec) if name in self.view().by_name else None
+
+    def _require_mappable(self, name: object) -> None:
+        """Raise InvalidRequest unless a mapping may take the name."""
+        if not isinstance(name, str):
+            raise InvalidRequest(f"a table name must be str, not {type(name).__name__}")
+        tables = self.view().by_name
+        if name not in tables and CATALOG in tables and name_items(name) in tables:
+            raise InvalidRequest(
+                f"{name} is a transactional table; open it with db.transactions.table, or give "
+                "the mapping another name"
+            )
 
     async def _has_table(self, name: object, fields: dict[str, Any]) -> bool:
         """Return whether the table exists. Raises SettingsDiffer."""

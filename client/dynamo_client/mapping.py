@@ -14,7 +14,7 @@ from dynamo.model.keep import KEEP
 from dynamo.model.keys import partition_of_key
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
-from dynamo_client.codecs import RAW, decode_value, encode_value
+from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import Entry
 from dynamo_client.streams.strong_entries import StrongEntries
@@ -35,7 +35,10 @@ MISSING: Any = object()
 
 
 class TableMapping(Generic[V, MaybeV]):
-    """Plain values under str keys in a strong table, which is created whenever it is missing.
+    """Plain values under str keys in a strong table. A write creates a missing table.
+
+    Calls that store no value create nothing. For them a missing table is empty, and a key that
+    cannot be stored, such as an empty or overlong one, is missing.
 
     A call on one key is atomic. Bulk calls are not, and raise the first key's error. `keys`,
     `items` and `clear` scan the table. All calls raise like those of `StrongTable`.
@@ -43,8 +46,14 @@ class TableMapping(Generic[V, MaybeV]):
     In the blocking client it is also a `MutableMapping`.
     """
 
-    def __init__(self, name: str, open_table: Callable[[], Awaitable[StrongTable]]) -> None:
+    def __init__(
+        self,
+        name: str,
+        open_table: Callable[[], Awaitable[StrongTable]],
+        find_table: Callable[[], Awaitable[StrongTable | None]] | None = None,
+    ) -> None:
         self.name, self._open_table = name, open_table
+        self._find_table: Callable[[], Awaitable[StrongTable | None]] = find_table or open_table
         self._table: StrongTable | None = None
 
     @overload
@@ -57,14 +66,18 @@ class TableMapping(Generic[V, MaybeV]):
         `key`: a string of 1 to 1,024 bytes in UTF-8.
         `default`: the result for a missing key.
         """
-        return (await self._run(lambda table: table.get(check_key(key)))).get(default)
+        item = await self._run_if_exists(lambda table: table.get(key), check_key(key))
+        return default if item is None else item.get(default)
 
     async def contains(self, key: str) -> bool:
         """Return whether a key has a value.
 
         `key`: the key to look up.
         """
-        return (await self._run(lambda table: table.with_codec(RAW).get(check_key(key)))).found
+        item = await self._run_if_exists(
+            lambda table: table.with_codec(RAW).get(key), check_key(key)
+        )
+        return item is not None and item.found
 
     async def set(self, key: str, value: V, ttl: Ttl = None) -> None:
         """Store a value.
@@ -114,7 +127,11 @@ class TableMapping(Generic[V, MaybeV]):
         `key`: the key to delete.
         `default`: the result for a missing key. Without it, KeyError is raised.
         """
-        value = await self._run(lambda table: _pop(table, check_key(key), default))
+
+        async def pop(table: StrongTable) -> tuple[Any]:  # None can be a value
+            return (await _pop(table, key, default),)
+
+        (value,) = await self._run_if_exists(pop, check_key(key)) or (default,)
         if value is MISSING:
             raise KeyError(key)
         return value
@@ -124,7 +141,7 @@ class TableMapping(Generic[V, MaybeV]):
 
         `key`: the key to delete.
         """
-        await self._run(lambda table: table.delete(check_key(key)))
+        await self._run_if_exists(lambda table: table.delete(key), check_key(key))
 
     async def expire(self, key: str, ttl: Duration) -> bool:
         """Give a key a new expiry, earlier or later, and return whether the key exists.
@@ -132,17 +149,27 @@ class TableMapping(Generic[V, MaybeV]):
         `key`: the key to change.
         `ttl`: the time from now: seconds, a duration such as `"15m"`, a timedelta or `"never"`.
         """
-        return await self._run(lambda table: _expire(table.with_codec(RAW), check_key(key), ttl))
+        _parse_new_ttl_ms(ttl)  # a wrong one is refused even for a missing key
+        found = await self._run_if_exists(
+            lambda table: _expire(table.with_codec(RAW), key, ttl), check_key(key)
+        )
+        return bool(found)
 
     async def expires_at(self, key: str) -> datetime | None:
         """Return when a key expires, or None if it never does. Raises KeyError.
 
         `key`: the key to look up.
         """
-        try:
-            return await self._run(lambda table: table.expires_at(check_key(key)))
-        except NotFound:
-            raise KeyError(key) from None
+
+        async def read(table: StrongTable) -> tuple[datetime | None] | None:
+            try:
+                return (await table.expires_at(key),)
+            except NotFound:
+                return None
+
+        if (found := await self._run_if_exists(read, check_key(key))) is None:
+            raise KeyError(key)
+        return found[0]
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """Return the keys that exist, with their values.
@@ -150,7 +177,7 @@ class TableMapping(Generic[V, MaybeV]):
         `keys`: any number of keys, which are read in batches.
         """
         wanted = _check_keys(keys)
-        return await self._run(lambda table: _get_many(table, wanted))
+        return await self._run_if_exists(lambda table: _get_many(table, wanted)) or {}
 
     async def set_many(self, values: Mapping[str, V], ttl: Ttl = None) -> None:
         """Store many values. After an error, some of them may have been stored.
@@ -169,17 +196,16 @@ class TableMapping(Generic[V, MaybeV]):
         unwanted = _check_keys(keys)
 
         async def delete(table: StrongTable) -> None:
-            for start in range(0, len(unwanted), BATCH_ITEMS):
-                _raise_first_error(await table.batch_delete(unwanted[start : start + BATCH_ITEMS]))
+            for batch in _split_keys(table, unwanted):
+                _raise_first_error(await table.batch_delete(batch))
 
-        await self._run(delete)
+        await self._run_if_exists(delete)
 
     async def clear(self) -> None:
         """Scan the table and delete every key. Keys that are written meanwhile may remain."""
         keys = []
-        async for entry in await self._run(start_scan):
-            if key := find_key(entry):
-                keys.append(key)
+        async for key in self.keys():
+            keys.append(key)
             if len(keys) == BATCH_ITEMS:
                 await self.delete_many(keys)
                 keys.clear()
@@ -187,14 +213,18 @@ class TableMapping(Generic[V, MaybeV]):
 
     async def keys(self) -> AsyncIterator[str]:
         """Scan the table for its keys, in no particular order."""
-        async for entry in await self._run(start_scan):
+        if (entries := await self._run_if_exists(start_scan)) is None:
+            return
+        async for entry in entries:
             if key := find_key(entry):
                 yield key
 
     async def items(self) -> AsyncIterator[tuple[str, V]]:
         """Scan the table for its keys and values, in no particular order."""
-        codec = (await self._open()).codec
-        async for entry in await self._run(start_scan):
+        if (scan := await self._run_if_exists(start_item_scan)) is None:
+            return
+        codec, entries = scan
+        async for entry in entries:
             if key := find_key(entry):
                 yield key, decode_value(codec, entry.value)
 
@@ -202,6 +232,27 @@ class TableMapping(Generic[V, MaybeV]):
         # Creating a table needs a task, and a blocking call may have none.
         self._table = table = await asyncio.ensure_future(self._open_table())
         return table
+
+    async def _find(self) -> StrongTable | None:
+        self._table = table = await asyncio.ensure_future(self._find_table())
+        return table
+
+    async def _run_if_exists(
+        self, call: Callable[[StrongTable], Awaitable[T]], key: str | None = None
+    ) -> T | None:
+        """Like `_run`, but return None if the table is missing or cannot hold `key`."""
+        table = self._table or await self._find()
+        if table is None or not (key is None or _is_storable(table, key)):
+            return None
+        try:
+            return await call(table)
+        except UnknownTable:
+            await asyncio.ensure_future(table._operations.router.refresh())
+            if (current := await self._find()) is None:
+                return None
+            if current._id == table._id:
+                raise
+        return await call(current)
 
     async def _run(self, call: Callable[[StrongTable], Awaitable[T]]) -> T:
         """Run a call, and repeat it if its table was dropped or replaced."""
@@ -224,6 +275,9 @@ class LazyMapping(TableMapping[V, MaybeV]):
 
     async def _open(self) -> StrongTable:
         return await self._open_table()
+
+    async def _find(self) -> StrongTable | None:
+        return await self._find_table()
 
 
 def check_key(key: object) -> str:
@@ -258,6 +312,31 @@ async def start_scan(table: StrongTable) -> StrongEntries[bytes]:
     return entries
 
 
+async def start_item_scan(table: StrongTable) -> tuple[Codec, StrongEntries[bytes]]:
+    """Like `start_scan`, with the codec that decodes the values."""
+    return table.codec, await start_scan(table)
+
+
+def _is_storable(table: StrongTable, key: str) -> bool:
+    try:
+        return 0 < len(key.encode()) <= table._operations.router.view.limits.key_bytes_max
+    except UnicodeEncodeError:
+        return False
+
+
+def _split_keys(table: StrongTable, keys: list[str]) -> Iterator[list[str]]:
+    """Yield batches of the keys that can exist."""
+    storable = [key for key in keys if _is_storable(table, key)]
+    for start in range(0, len(storable), BATCH_ITEMS):
+        yield storable[start : start + BATCH_ITEMS]
+
+
+def _parse_new_ttl_ms(ttl: Duration) -> int:
+    if not (ttl_ms := parse_ttl_ms(ttl)):
+        raise InvalidRequest('expire needs a ttl; pass "never" to remove the expiry')
+    return ttl_ms
+
+
 def _check_keys(keys: Iterable[str]) -> list[str]:
     return list(map(check_key, as_list("keys", keys)))
 
@@ -280,8 +359,7 @@ async def _pop(table: StrongTable, key: str, default: Any) -> Any:
 
 
 async def _expire(table: StrongTable[bytes], key: str, ttl: Duration) -> bool:
-    if not (ttl_ms := parse_ttl_ms(ttl)):
-        raise InvalidRequest('expire needs a ttl; pass "never" to remove the expiry')
+    ttl_ms = _parse_new_ttl_ms(ttl)
     if not (item := await table.get(key)):
         return False
     # A touch can only extend the expiry, but unlike a rewrite it never conflicts.
@@ -294,8 +372,7 @@ async def _expire(table: StrongTable[bytes], key: str, ttl: Duration) -> bool:
 
 async def _get_many(table: StrongTable, keys: list[str]) -> dict[str, Any]:
     found = {}
-    for start in range(0, len(keys), BATCH_ITEMS):
-        batch = keys[start : start + BATCH_ITEMS]
+    for batch in _split_keys(table, keys):
         for key, item in zip(batch, await table.batch_get(batch), strict=True):
             if isinstance(item, DynamoError):
                 if not isinstance(item, ValueTooLarge):

@@ -9,7 +9,7 @@ import selectors
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from dynamo.errors import DynamoError
+from dynamo.errors import Code, DynamoError, Failure
 from dynamo.model.majorities import is_majority
 from dynamo.model.workers import one_per_node
 from dynamo.process import real_time as time
@@ -27,6 +27,8 @@ from dynamo_client._cluster.view import View
 LOOKUP_TIMEOUT_MS = 500
 """How long to wait for a node. Raising it lets a hung node delay the caller longer; lowering it
 makes UnknownTable more likely just after a table is created on a slow cluster."""
+MAJORITY_PAUSE_S = 0.1
+"""The pause between attempts to reach a majority. Raising it delays a call after an outage."""
 STALL_SHARE, STALL_BURST_MS = 0.1, 250.0
 """Blocking lookups that find nothing new may take this share of the time, and this long in a burst.
 Raising them lets wrong table names stall a busy event loop more; lowering them lets such names use
@@ -75,6 +77,17 @@ class TableLookup:
             *(router.relays.reach(peer, LOOKUP_TIMEOUT_MS) for peer in members)
         )
         return await self._ask([peer for peer in reached if peer.link is not None])
+
+    async def refresh_from_majority(self, timeout_ms: float) -> None:
+        """Refresh until a majority has replied. Raises Unavailable after the timeout."""
+        calls = self._router.calls
+        deadline_ms = calls.now_ms() + timeout_ms
+        while not (await self.refresh() or await self.refresh_through_relays()):
+            if calls.now_ms() >= deadline_ms:
+                problem = "no majority of the nodes has listed its tables; check that they are up"
+                raise Failure(Code.NOT_SERVING, problem).error()
+            await asyncio.sleep(MAJORITY_PAUSE_S)
+            calls.require_usable()
 
     @property
     def is_on_loop(self) -> bool:

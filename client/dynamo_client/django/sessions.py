@@ -4,13 +4,20 @@ Sessions are stored under the hash of their key: reading the table does not reve
 """
 
 from contextlib import suppress
+from pathlib import PurePath
 from typing import Any
 
 from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 from django.core.exceptions import ImproperlyConfigured
 
-from dynamo_client.django.tables import clamp_ttl, hash_key, open_table, recreating_table
+from dynamo_client.django.tables import (
+    clamp_ttl,
+    hash_key,
+    open_mapping,
+    open_table,
+    recreating_table,
+)
 from dynamo_client.sync import Conflict, StrongTable
 
 DEFAULT_TABLE = "django_session"
@@ -20,17 +27,15 @@ SAVE_ATTEMPTS = 10
 class SessionStore(SessionBase):  # type: ignore[misc]
     """Uses the settings `DYNAMO_URL` and, optionally, `DYNAMO_SESSION_TABLE`."""
 
-    @recreating_table
     def load(self) -> dict[str, Any]:
-        item = self._table.get(hash_key(self.session_key or ""))
-        if not item.found:
+        value = open_mapping(*_locate_table()).get(hash_key(self.session_key or ""))
+        if value is None:
             self._session_key: str | None = None
             return {}
-        return dict(self.decode(item.value))
+        return dict(self.decode(value))
 
-    @recreating_table
     def exists(self, session_key: str) -> bool:
-        return self._table.get(hash_key(session_key or "")).found
+        return hash_key(session_key or "") in open_mapping(*_locate_table())
 
     def create(self) -> None:
         while True:
@@ -58,10 +63,9 @@ class SessionStore(SessionBase):  # type: ignore[misc]
         elif not must_create:
             self._replace(key, value, age_s)
 
-    @recreating_table
     def delete(self, session_key: str | None = None) -> None:
         if session_key := session_key or self.session_key:
-            self._table.delete(hash_key(session_key))
+            open_mapping(*_locate_table()).delete(hash_key(session_key))
 
     @classmethod
     def clear_expired(cls) -> None:
@@ -85,7 +89,10 @@ class SessionStore(SessionBase):  # type: ignore[misc]
 
     @property
     def _table(self) -> StrongTable:
-        if not getattr(settings, "DYNAMO_URL", None):
-            raise ImproperlyConfigured("set DYNAMO_URL, such as 'dynamo://127.0.0.1:7400'")
-        name = getattr(settings, "DYNAMO_SESSION_TABLE", DEFAULT_TABLE)
-        return open_table(settings.DYNAMO_URL, name)
+        return open_table(*_locate_table())
+
+
+def _locate_table() -> tuple[str | PurePath, str]:
+    if not getattr(settings, "DYNAMO_URL", None):
+        raise ImproperlyConfigured("set DYNAMO_URL, such as 'dynamo://127.0.0.1:7400'")
+    return settings.DYNAMO_URL, getattr(settings, "DYNAMO_SESSION_TABLE", DEFAULT_TABLE)

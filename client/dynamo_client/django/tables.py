@@ -4,11 +4,11 @@ from collections.abc import Callable
 from functools import lru_cache, wraps
 from hashlib import sha256
 from pathlib import PurePath
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 from dynamo.wire.in_process import load_shared_store
-from dynamo_client.sync import Client, InvalidRequest, StrongTable, UnknownTable
+from dynamo_client.sync import Client, InvalidRequest, StrongTable, TableMapping, UnknownTable
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -41,6 +41,12 @@ def open_table(url: str | PurePath, name: str) -> StrongTable:
             if name not in client.tables():  # otherwise another process was first
                 raise
     return table
+
+
+@lru_cache(2 * CACHED_LOCATIONS)
+def open_mapping(url: str | PurePath, name: str) -> TableMapping[Any]:
+    """Return a table for reads and deletes, which do not create it."""
+    return get_client(url).mapping(name)
 
 
 def recreating_table(method: Callable[P, T]) -> Callable[P, T]:

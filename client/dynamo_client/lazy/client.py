@@ -141,7 +141,10 @@ class Client:
         async def open_table() -> StrongTable:
             return await (await self._resolve())._open_or_create_strong(name, codec)
 
-        return LazyMapping(name, open_table)
+        async def find_table() -> StrongTable | None:
+            return await (await self._resolve())._find_strong(name, codec)
+
+        return LazyMapping(name, open_table, find_table)
 
     @property
     def transactions(self) -> "lazy.LazyTransactions":

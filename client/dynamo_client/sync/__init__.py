@@ -404,7 +404,7 @@ class Database:
     def mapping(
         self, name: str, codec: Codec[V, MaybeV] | None = None
     ) -> "lazy.TableMapping[V, MaybeV]":
-        """Return a strong table as plain values under str keys. A missing table is created.
+        """Return a strong table as plain values under str keys. The first write creates it.
 
         `name`: the table's name.
         `codec`: converts values to and from bytes, as for `strong`.

@@ -14,14 +14,14 @@ from datetime import datetime
 from typing import Any, Generic, TypeVar, overload
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.errors import UnknownTable
+from dynamo.errors import InvalidRequest
 from dynamo_client import mapping as asynchronous
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.ttl import Duration, Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.codecs import RAW, Codec, decode_value
-from dynamo_client.mapping import MISSING, check_key, copy_values, find_key, start_scan
+from dynamo_client.mapping import MISSING, check_key, copy_values, find_key, start_item_scan
 from dynamo_client.strong import Conflict, StrongTable
 from dynamo_client.sync.calls import run_update_in_steps
 from dynamo_client.sync.iterators import StrongEntries
@@ -41,7 +41,7 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
     def __init__(self, connector: Connector, name: str, codec: Codec[V, MaybeV] | None) -> None:
         def create(connection: LoopThread) -> asynchronous.TableMapping[V, MaybeV]:
             mapping = connection.database.mapping(name, codec)
-            connection.wait(mapping._open)
+            connection.wait(mapping._find)
             return mapping
 
         self.name, self._binding = name, PerConnection(connector, create)
@@ -58,14 +58,13 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         """
         connection, mapping = self._binding.resolve()
         table, item = mapping._table, None
-        assert table is not None, "the binding has opened it"
         try:
-            if table._has_local_gets:
+            if table is not None and table._has_local_gets:
                 item = table._get_locally(check_key(key), b"", None)
-            elif table._get_blocking is not None:
+            elif table is not None and table._get_blocking is not None:
                 item = connection.try_round(table._get_blocking, check_key(key), b"")
-        except UnknownTable:
-            pass  # the asyncio mapping creates it again
+        except InvalidRequest:
+            pass  # the asyncio mapping handles a dropped table and a key that cannot exist
         return connection.run(mapping.get(key, default)) if item is None else item.get(default)
 
     def setdefault(self, key: str, default: Any = None) -> Any:
@@ -120,7 +119,7 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         return isinstance(key, str) and self.contains(key)
 
     def __iter__(self) -> Iterator[str]:
-        return (key for key, _ in self._scan())
+        return (key for key, _, _ in self._scan())
 
     def __len__(self) -> int:
         return sum(1 for _ in self._scan())
@@ -131,16 +130,17 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
     def __repr__(self) -> str:
         return f"TableMapping({self.name!r})"
 
-    def _scan(self) -> Iterator[tuple[str, bytes]]:
+    def _scan(self) -> Iterator[tuple[str, bytes, Codec]]:
         connection, mapping = self._binding.resolve()
-        for entry in StrongEntries[bytes](connection, connection.run(mapping._run(start_scan))):
+        if (scan := connection.run(mapping._run_if_exists(start_item_scan))) is None:
+            return
+        codec, entries = scan
+        for entry in StrongEntries[bytes](connection, entries):
             if key := find_key(entry):
-                yield key, entry.value
+                yield key, entry.value, codec
 
     def _scan_items(self) -> Iterator[tuple[str, V]]:
-        connection, mapping = self._binding.resolve()
-        codec = connection.wait(mapping._open).codec
-        return ((key, decode_value(codec, payload)) for key, payload in self._scan())
+        return ((key, decode_value(codec, payload)) for key, payload, codec in self._scan())
 
     def _run(self, call: Callable[[StrongTable], Awaitable[T]]) -> T:
         """Run a call of the asyncio table."""
@@ -151,7 +151,7 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         """Delete a key and return its payload, or None if it was missing or another caller won."""
 
         async def remove(table: StrongTable[bytes]) -> bytes | None:
-            item, conflicts = await table.get(check_key(key)), 0
+            item, conflicts = await table.get(key), 0
             while item:
                 version = item.version if conflicts < CONDITIONAL_DELETES else None
                 try:
@@ -163,7 +163,10 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
                     return payload
             return None
 
-        return self._run(lambda table: remove(table.with_codec(RAW)))
+        connection, mapping = self._binding.resolve()
+        return connection.run(
+            mapping._run_if_exists(lambda table: remove(table.with_codec(RAW)), check_key(key))
+        )
 
     def _modify(self, key: str, fn: Callable[[Any], Any], ttl: Ttl, timeout_ms_min: float) -> None:
         """Run `StrongTable.update`, with `fn` in the calling thread."""

@@ -145,11 +145,64 @@ def test_mistakes_are_refused(db, view):
     assert not view
 
 
-def test_a_dropped_table_is_created_again(db, view):
+def test_a_dropped_table_is_empty_until_a_write_creates_it_again(db, view):
     for read in lambda: view.get("key"), lambda: view.get_many(["key"]), lambda: len(view):
         view["key"] = 1
         db.drop_table(view.name)
         assert not read()
+        assert view.name not in db.tables()
+
+
+def assert_missing(view, key):
+    assert key not in view
+    assert view.get(key, 7) == view.pop(key, 7) == 7
+    assert view.expire(key, 60) is False
+    assert view.get_many([key]) == {}
+    view.delete(key)
+    view.delete_many([key])
+    for call in view.__getitem__, view.__delitem__, view.pop, view.expires_at:
+        with pytest.raises(KeyError):
+            call(key)
+
+
+def test_only_a_write_creates_the_table(db, view):
+    assert_missing(view, "key")
+    view.clear()
+    assert view == {}
+    assert view.name not in db.tables()
+    db.mapping(view.name)["key"] = 1
+    assert view["key"] == 1
+
+
+def test_a_key_that_cannot_be_stored_is_missing(view):
+    longest = "é" * 512
+    view[longest] = 1
+    for key in "", longest + "x", "\ud800":
+        assert_missing(view, key)
+        assert view.get_many([key, longest]) == {longest: 1}
+        with pytest.raises(sync.InvalidRequest):
+            view[key] = 1
+
+
+def test_the_name_of_a_transactional_table_is_refused(tmp_path):
+    with sync.Client(Embedded(tmp_path, initial_partitions=4), **TIMEOUTS) as db:
+        view = db.mapping("accounts")
+        assert "alice" not in view
+        db.transactions.create_table("accounts")
+        for call in view.get, view.increment:
+            with pytest.raises(sync.InvalidRequest, match="transactional"):
+                call("alice")
+        assert "accounts" not in db.tables()
+
+
+def test_an_outage_does_not_look_like_a_missing_table():
+    with (
+        ThreadedCluster(nodes=2) as cluster,
+        sync.connect(cluster.seeds, timeout_ms=200, connect_timeout_ms=60_000) as db,
+    ):
+        cluster.stop("n2")
+        with pytest.raises(sync.Unavailable):
+            db.mapping("unknown").get("key")
 
 
 async def use(view):
