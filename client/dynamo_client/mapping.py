@@ -5,6 +5,7 @@ The view has no format of its own. Its keys are the items that have a UTF-8 key 
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import asynccontextmanager
 from datetime import datetime
 from typing import Any, Generic, TypeVar, overload
 
@@ -14,6 +15,7 @@ from dynamo.model.keep import KEEP
 from dynamo.model.keys import partition_of_key
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
+from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import Entry
@@ -210,6 +212,21 @@ class TableMapping(Generic[V, MaybeV]):
                 await self.delete_many(keys)
                 keys.clear()
         await self.delete_many(keys)
+
+    @asynccontextmanager
+    async def lock(
+        self, key: str, *, ttl: Duration = "30s", wait_ms: float = 60_000, holder: V | None = None
+    ) -> AsyncIterator["lazy.Lock"]:
+        """Return a lock on a key, like `StrongTable.lock`. It creates a missing table.
+
+        `key`: the key that serves as the lock. It is in the mapping while the lock is held.
+        `ttl`: how long a crashed holder keeps the lock; at least 1 s.
+        `wait_ms`: how long entering waits for the lock; 0 tries once.
+        `holder`: the key's value, which tells others who holds the lock; by default `HOST:PID`.
+        """
+        check_key(key)
+        async with (await self._open()).lock(key, ttl=ttl, wait_ms=wait_ms, holder=holder) as lock:
+            yield lock
 
     async def keys(self) -> AsyncIterator[str]:
         """Scan the table for its keys, in no particular order."""

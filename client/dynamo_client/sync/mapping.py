@@ -23,6 +23,7 @@ from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.codecs import RAW, Codec, decode_value
 from dynamo_client.mapping import MISSING, check_key, copy_values, find_key, start_item_scan
 from dynamo_client.strong import Conflict, StrongTable
+from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update_in_steps
 from dynamo_client.sync.iterators import StrongEntries
 
@@ -101,6 +102,23 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
     def values(self) -> ValuesView[V]:
         """Return a view of the values. Each iteration scans the table."""
         return _Values(self)
+
+    def lock(
+        self, key: str, *, ttl: Duration = "30s", wait_ms: float = 60_000, holder: V | None = None
+    ) -> "lazy.Lock":
+        """Return a lock on a key, like `StrongTable.lock`. It creates a missing table.
+
+        `key`: the key that serves as the lock. It is in the mapping while the lock is held.
+        `ttl`: how long a crashed holder keeps the lock; at least 1 s.
+        `wait_ms`: how long entering waits for the lock; 0 tries once.
+        `holder`: the key's value, which tells others who holds the lock; by default `HOST:PID`.
+        """
+        from dynamo_client.sync.locks import Lock
+
+        check_key(key)
+        connection, mapping = self._binding.resolve()
+        table = connection.wait(mapping._open)
+        return Lock(connection, table.lock(key, ttl=ttl, wait_ms=wait_ms, holder=holder))
 
     def __getitem__(self, key: str) -> V:
         value: V = self.get(key, MISSING)

@@ -205,7 +205,17 @@ def test_an_outage_does_not_look_like_a_missing_table():
             db.mapping("unknown").get("key")
 
 
+def test_a_lock_can_be_the_first_call(view):
+    with view.lock("job", holder="ann"):
+        assert view["job"] == "ann"
+        with pytest.raises(sync.LockHeld), view.lock("job", wait_ms=0):
+            pass
+    assert "job" not in view
+
+
 async def use(view):
+    async with view.lock("job", holder="ann"):
+        assert await view.get("job") == "ann"
     await asyncio.gather(*(view.increment("hits") for _ in range(5)))
     await view.set_many({"a": 1, "b": 2})
     await view.delete("b")
