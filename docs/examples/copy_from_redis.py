@@ -18,6 +18,8 @@ from dynamo_client.sync import KeyTooLarge, TableMapping, ValueTooLarge, connect
 READS = {b"string": ("GET",), b"hash": ("HGETALL",), b"list": ("LRANGE", 0, -1)}
 INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 NO_EXPIRY = -1
+TTL_MS_MAX = 100 * 365 * 86_400_000
+"""The store's longest TTL. Programs set longer ones to mean that a key never expires."""
 
 
 def convert(value: object) -> object:
@@ -38,7 +40,7 @@ def copy_key(source: Redis, target: TableMapping, key: bytes) -> str:
     value, ttl_ms = source.pipeline().execute_command(command, key, *arguments).pttl(key).execute()
     if ttl_ms != NO_EXPIRY and ttl_ms < 1000:  # the shortest TTL would extend its life
         return "expired"
-    ttl = "never" if ttl_ms == NO_EXPIRY else ttl_ms / 1000
+    ttl = "never" if ttl_ms == NO_EXPIRY or ttl_ms > TTL_MS_MAX else ttl_ms / 1000
     try:
         return "copied" if target.add(key.decode(), convert(value), ttl) else "existing"
     except (UnicodeDecodeError, KeyTooLarge, ValueTooLarge) as error:

@@ -47,13 +47,14 @@ async def test_keys_are_copied_with_their_ttls(redis_url):
         source.set("brief", 1, px=900)
         source.expire("hits", 3600)
         source.expire("cart", 7200)
+        source.expire("zip", 9_999_999_999)
         command = sys.executable, RECIPE, redis_url, cluster.seeds, "copied"
         first, target = await run(*command, seconds=120), db.mapping("copied")
         assert first.status == 1
         assert {line.split()[0] for line in first.err} == {"b'huge'", "b'scores'", r"b'\xff'"}
         assert target == {**plain, "cart": {b"tea": b"2"}, "recent": [b"b", b"a"]}
         assert target.increment("hits") == 42
-        assert target.expires_at("zip") is None
+        assert target.expires_at("zip") is target.expires_at("empty") is None
         for key in "hits", "cart":
             assert abs(target.expires_at(key).timestamp() - source.expiretime(key)) < 60
         again = await run(*command, "hit*", seconds=120)
