@@ -21,7 +21,14 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 from msgspec import msgpack
 
-from dynamo.errors import DynamoError, InvalidRequest, Unavailable, ValueTooLarge, reraise_interrupt
+from dynamo.errors import (
+    DynamoError,
+    InvalidRequest,
+    StorageFailed,
+    Unavailable,
+    ValueTooLarge,
+    reraise_interrupt,
+)
 from dynamo.model.keep import KEEP
 from dynamo.operations.overload import is_disk_full
 from dynamo_client._requests.ttl import Ttl
@@ -161,7 +168,7 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
             return None
         try:
             return operation(mapping, *arguments)
-        except (Unavailable, ValueTooLarge) as error:
+        except (Unavailable, StorageFailed, ValueTooLarge) as error:
             reraise_interrupt(error)
             breaker.record_failure(operation.__name__.lstrip("_"), error)
             return None

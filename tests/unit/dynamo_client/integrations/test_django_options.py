@@ -6,7 +6,9 @@ import warnings
 import pytest
 from cluster_process import until
 
+from dynamo.errors import StorageFailed
 from dynamo_client import IgnoredSetting, InvalidRequest, Unavailable
+from dynamo_client.django import outages
 from dynamo_client.django.cache import DynamoCache
 from dynamo_client.django.tables import get_client
 from dynamo_node import ThreadedCluster
@@ -52,6 +54,19 @@ async def test_only_the_first_call_of_an_outage_reaches_the_cluster(
                 cluster.start(name)
             await until(lambda: cache.get("hits") == 1, "the cache recovers")
             assert "skipped" in caplog.text
+
+
+async def test_an_unusable_directory_is_an_outage(caplog, monkeypatch, tmp_path):
+    monkeypatch.setattr(outages, "REOPEN_INTERVAL_S", 0.05)
+    (tmp_path / "file").touch()
+    location = tmp_path / "file" / "cache"
+    cache = open_cache(location, IGNORE_EXCEPTIONS=True)
+    assert (cache.get("page", "miss"), cache.set_many({"page": 1})) == ("miss", ["page"])
+    assert caplog.text.count("Ignored a failed") == 1
+    with pytest.raises(StorageFailed):
+        open_cache(location).get("page")
+    monkeypatch.setattr(outages, "IDLE_S", 0)
+    await until(lambda: "1 were skipped" in caplog.text, "the probes end")
 
 
 def test_mistakes_are_raised_and_an_oversized_value_is_no_outage(caplog):
