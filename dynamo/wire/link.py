@@ -37,6 +37,7 @@ from dynamo.wire.handshake import (
 )
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.sender import CLOSING, GREETING, LOST, OPEN, Sender
+from dynamo.wire.sigpipe import suppress_sigpipe
 from dynamo.wire.tls.identity import CertificateIdentity, identity_of
 from dynamo.wire.transit_time import TransitTimes
 
@@ -251,6 +252,7 @@ class Link(Sender):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        suppress_sigpipe(transport)
         self._transport = cast(asyncio.Transport, transport)
         self._loop = asyncio.get_running_loop()
         self.address = _address(transport.get_extra_info("peername"))

@@ -13,6 +13,7 @@ from importlib import import_module
 from typing import Any
 
 from dynamo.process.real_time import RealTimeLoop
+from dynamo.wire.sigpipe import NO_SIGNAL
 
 Events = list[tuple[selectors.SelectorKey, int]]
 
@@ -56,7 +57,7 @@ class BackgroundLoop(RealTimeLoop):
         that a signal handler raises in the caller."""
         if (wakeups := vars(self)["_csock"]) is not None:
             try:
-                wakeups.send(b"\0")
+                wakeups.send(b"\0", NO_SIGNAL)
             except OSError as error:
                 if error.errno is None:  # otherwise the socket is full or closed
                     raise

@@ -20,6 +20,7 @@ from typing import Any, Final, cast
 
 from dynamo.errors import TlsFailed
 from dynamo.wire.handshake import MAGIC, encode_refusal
+from dynamo.wire.sigpipe import suppress_sigpipe
 from dynamo.wire.tls.errors import TLS_REQUIRED, PeerWithoutTls, translate
 from dynamo.wire.tls.identity import identity_from
 from dynamo.wire.wrong_protocol import describe_mismatch, encode_http_refusal
@@ -82,6 +83,7 @@ class TlsProtocol(asyncio.Protocol):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        suppress_sigpipe(transport)
         self.raw = cast(asyncio.Transport, transport)
         self._registry.add(self)
         if not self._is_server:

@@ -6,6 +6,7 @@ import socket
 import weakref
 from contextlib import suppress
 
+from dynamo.wire.sigpipe import NO_SIGNAL
 from dynamo_node.embedded.logs import send_to_application
 from dynamo_node.embedded.shared.control import LOG, READ_BYTES, Notice, parse_notice
 from dynamo_node.embedded.shared.launch import IDENTITY
@@ -21,7 +22,7 @@ class ControlConnection:
         drop_at_fork(connected)
         connected.setblocking(False)
         with suppress(OSError):  # `receive` reports a node that has ended.
-            connected.send(IDENTITY, getattr(socket, "MSG_NOSIGNAL", 0))
+            connected.send(IDENTITY, NO_SIGNAL)
 
     async def receive(self) -> Notice | None:
         """Log the node's events until another notice arrives. Return None at the end."""
