@@ -156,10 +156,15 @@ def decode_change(payload: bytes) -> Change:
     return change
 
 
+def check_change_count(count: int) -> None:
+    """Raise InvalidRequest if a request has no changes, or too many."""
+    if not 0 < count <= CHANGES_MAX:
+        raise InvalidRequest(f"a request must have 1 to {CHANGES_MAX} changes, got {count}")
+
+
 def encode_changes(changes: Sequence[Change]) -> bytes:
     """Encode changes that are applied atomically. Raises InvalidRequest."""
-    if not 0 < len(changes) <= CHANGES_MAX:
-        raise InvalidRequest(f"a request must have 1 to {CHANGES_MAX} changes, got {len(changes)}")
+    check_change_count(len(changes))
     if len(changes) == 1:
         return encode_change(changes[0])
     data: bytes = _pack([encode_change(change) for change in changes])

@@ -123,8 +123,11 @@ class Guard:
                 responses.append(failed(message.id, failure))
         return accepted, responses
 
-    def check(self, session: AuthSession, message: Any) -> Failure | None:
-        """Return why a parsed message is refused, or count it against the rate limits."""
+    def check(self, session: AuthSession, message: Any, is_paid: bool = False) -> Failure | None:
+        """Return why a parsed message is refused, or count it against the rate limits.
+
+        `is_paid` marks a further message of an operation that has been counted.
+        """
         spec, principal = SPECS[message.kind], self._identify(session)
         permission = spec.permission
         if permission is None or not spec.from_clients:
@@ -153,7 +156,7 @@ class Guard:
                 return refusal
             if permission.is_audited:
                 self._record_request(session, message)
-        return self._charge(session.user, targets) if targets else None
+        return self._charge(session.user, targets) if targets and not is_paid else None
 
     def check_needs(
         self, session: AuthSession, action: str, needs: Sequence[Need]

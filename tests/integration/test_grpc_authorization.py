@@ -15,6 +15,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_status import rpc_status
 from secure_cluster import SecureCluster, secure_cluster
 
+from dynamo.errors import Code, Failure
 from dynamo_client import AccessKey
 from dynamo_node.api.grpc.server import add_services
 from dynamo_node.api.operation_ids import OperationIds
@@ -299,3 +300,54 @@ async def test_a_rate_limit_has_a_retry_delay_and_does_not_starve_a_watch() -> N
         assert details[1].Unpack(retry)
         assert failure.code == kv_pb2.FAILURE_CODE_RATE_LIMITED
         assert 0 < failure.retry_after_ms == retry.retry_delay.ToMilliseconds() <= 100_000
+
+
+@pytest.mark.parametrize("table", ["session", "cart"])
+async def test_a_delete_takes_one_token(table: str) -> None:
+    async with serving() as (cluster, channel):
+        key, stub = await cluster.add_user("alice", ("write", "*", "")), kv_pb2_grpc.KVStub(channel)
+        guard, tokens = cluster.node("n1").guard, 0
+
+        def charge(costs: Any, now_ms: float) -> Failure | None:
+            """A bucket that only the test refills."""
+            nonlocal tokens
+            if tokens < 1:
+                return Failure(Code.RATE_LIMITED, "no token", retry_after_ms=50)
+            tokens -= sum(count for _, count in costs)
+            return None
+
+        await cluster.root.security.limit_table(table, 1)
+        guard.charge, tokens = charge, 7
+        items = [{"key": b"%d" % number} for number in range(3)]
+        delete = kv_pb2.DeleteRequest(table=table, key=b"k")
+        await stub.Delete(delete, **bearer(key))
+        batch = kv_pb2.BatchDeleteRequest(table=table, items=items)
+        results = (await stub.BatchDelete(batch, **bearer(key))).results
+        assert [each.HasField("deleted") for each in results] == [True] * 3
+
+        operations = [{"delete": {"table": table, **item}} for item in items]
+        pipeline = pipeline_pb2_grpc.PipelineStub(channel).Execute(**bearer(key))
+        for field in "delete", "error":
+            await pipeline.write(pipeline_pb2.PipelineRequest(operations=operations))
+            assert [each.HasField(field) for each in (await pipeline.read()).results] == [True] * 3
+            assert tokens == 0
+        pipeline.cancel()
+        with pytest.raises(grpc.aio.AioRpcError) as raised:
+            await stub.Delete(delete, **bearer(key))
+        assert raised.value.code() is StatusCode.RESOURCE_EXHAUSTED
+
+
+async def test_counts_are_checked_before_the_elements() -> None:
+    """Each request has another fault, which the node would meet first if it began the work."""
+    async with serving() as (cluster, channel):
+        key, stub = await cluster.add_user("alice", ("write", "*", "")), kv_pb2_grpc.KVStub(channel)
+        many = [{}] * 1001
+        for method, request in (
+            (stub.BatchGet, kv_pb2.BatchGetRequest(table="none", items=many)),
+            (stub.BatchPut, kv_pb2.BatchPutRequest(table="none", writes=many)),
+            (stub.BatchDelete, kv_pb2.BatchDeleteRequest(table="none", items=many)),
+            (stub.Change, kv_pb2.ChangeRequest(table="none", changes=many)),
+            (stub.Change, kv_pb2.ChangeRequest(table="none", path=["a"] * 1001)),
+        ):
+            with pytest.raises(grpc.aio.AioRpcError, match=r"(?s)INVALID_ARGUMENT.* 1001"):
+                await method(request, **bearer(key))

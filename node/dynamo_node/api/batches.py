@@ -28,6 +28,7 @@ from dynamo.operations.capacity import Capacity
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up_batch
 from dynamo.records.sessions import SessionReadCheck, choose_batch_r
+from dynamo_node.api.charges import run_prepaid
 from dynamo_node.api.errors import to_error, to_failure
 from dynamo_node.api.operation_ids import WriteId
 from dynamo_node.api.service import (
@@ -111,7 +112,7 @@ class BatchService:
             return item
 
         if checks:
-            await catch_up_batch(ASYNCIO, results, checks, reread, left_ms)
+            await run_prepaid(catch_up_batch(ASYNCIO, results, checks, reread, left_ms))
         return results
 
     async def put(
@@ -153,7 +154,7 @@ class BatchService:
         async def put_alone(index: int) -> None:
             put = partial(self._api.put, table_name, writes[index], options)
             try:
-                results[index] = await self._slots.run(1, put, left_ms)
+                results[index] = await run_prepaid(self._slots.run(1, put, left_ms))
             except DynamoError as error:
                 results[index] = error
 

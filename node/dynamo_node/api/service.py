@@ -7,14 +7,13 @@ matches any ring. Sessions travel in tokens, so consecutive calls may go to diff
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import NamedTuple, TypeVar
 
 from dynamo.config import TableConfig
 from dynamo.coordination.state import DEADLINE_MS_MAX
 from dynamo.crdt.changes import increments_counter
-from dynamo.errors import Code, DynamoError, Failure, InvalidQuorum, InvalidRequest
+from dynamo.errors import Code, DynamoError, Failure, InvalidQuorum, InvalidRequest, RateLimited
 from dynamo.messages.batch import BatchPut
 from dynamo.messages.kv import (
     GET,
@@ -47,6 +46,7 @@ from dynamo.records.sessions import SessionReadCheck, SessionState
 from dynamo.ring import partition_of, token_of
 from dynamo.security.guard import Guard
 from dynamo_node.api.callers import CURRENT_CALLER
+from dynamo_node.api.charges import charged_once
 from dynamo_node.api.errors import RequestFailed, to_error, to_failure
 from dynamo_node.api.node_api import NodeApi, Request, SharedNode
 from dynamo_node.api.operation_ids import OperationIds, WriteId
@@ -240,6 +240,7 @@ class ApiService:
             raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason, unknown=is_write)) from None
         return self.unwrap(response, response_type)
 
+    @charged_once
     async def send_write(
         self,
         message: Put | StrongPut | StrongIncrement,
@@ -280,6 +281,7 @@ class ApiService:
         assert isinstance(response, response_type), f"unexpected {type(response).__name__}"
         return response
 
+    @charged_once
     async def get(
         self, table: TableConfig, key: bytes, sort_key: bytes, options: ReadOptions, timeout_ms: int
     ) -> StoredItem:
@@ -308,6 +310,7 @@ class ApiService:
         item = await read(check.r, timeout_ms)
         return await catch_up(ASYNCIO, item, check, lambda r: read(r, left_ms()), left_ms)
 
+    @charged_once
     async def put(
         self, table_name: str, write: ItemWrite, options: WriteOptions, timeout_ms: int
     ) -> WriteReceipt:
@@ -317,8 +320,11 @@ class ApiService:
         item = (table.id, write.key, write.sort_key)
         left_ms = start_countdown(timeout_ms)
         if needs_stamp(table, write.payload, write.context) and not self._is_internal:
-            with suppress(DynamoError):
+            try:
                 await self.get(table, *item[1:], ReadOptions(), timeout_ms // 4)
+            except DynamoError as error:
+                if isinstance(error, RateLimited):  # a token that arrives now would skip the read
+                    raise self.ids.identify(write.operation_id, item).wrap_error(error) from None
             timeout_ms = left_ms()
         reads_first = needs_read(table, write.payload, write.context)
         identify = self.ids.identify_keyed if reads_first else self.ids.identify

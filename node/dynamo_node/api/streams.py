@@ -35,6 +35,7 @@ from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.operations.wide_scans import read_next
 from dynamo.ring.hashing import partition_of, token_of
+from dynamo_node.api.charges import charged_once
 from dynamo_node.api.service import (
     ApiService,
     ReadOptions,
@@ -168,6 +169,7 @@ class TableStream:
         is_wide = bool(self.table.regions)
         return await pacer.read_page(span, limit, deadline_ms, read, is_wide=is_wide)
 
+    @charged_once
     async def _request_page(self, span: KeyRange, r: int, limit: int) -> QueryResponse:
         timeout_ms = self._left_ms()
         if not self.table.is_strong:

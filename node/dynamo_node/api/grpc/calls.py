@@ -4,7 +4,7 @@ They authenticate the caller, count the call against the limit, choose its timeo
 as statuses. The servicer must have an `api` attribute, its ApiService.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sized
 from functools import wraps
 from typing import Any, TypeAlias
 
@@ -12,7 +12,8 @@ from google.protobuf.message import Message
 from grpc.aio import ServicerContext
 
 from dynamo.coordination.state import DEADLINE_MS_MAX
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.model.placements import REGIONS_MAX
 from dynamo.rpc.encoding import CallAborted
 from dynamo.security.principals import Credentials
 from dynamo_node.api.callers import CURRENT_CALLER, CURRENT_SESSION, build_caller, read_credentials
@@ -79,6 +80,12 @@ def bidirectional(handler: Callable[[Any, Any, Context], Awaitable[None]]) -> Me
 def get_optional(request: Message, field: str) -> Any:
     """Return an `optional` field, or None if it is not set."""
     return getattr(request, field) if request.HasField(field) else None
+
+
+def check_region_count(regions: Sized) -> None:
+    """Raise InvalidRequest for more regions than a cluster can have, before they are parsed."""
+    if len(regions) > REGIONS_MAX:
+        raise InvalidRequest(f"the request names {len(regions)} regions; use at most {REGIONS_MAX}")
 
 
 def authenticate_early(api: ApiService, call: Any) -> None:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from dynamo.crdt.documents import list_crdts
 from dynamo.crdt.entries import (
+    DEPTH_MAX,
     INTEGER_MAX,
     Change,
     Content,
@@ -11,6 +12,7 @@ from dynamo.crdt.entries import (
     Kind,
     Path,
     Removal,
+    check_change_count,
     encode_changes,
 )
 from dynamo.errors import InvalidRequest
@@ -33,6 +35,7 @@ def pack_changes(request: kv_pb2.ChangeRequest) -> bytes:
     has_single_change = bool(request.path) or request.WhichOneof("change") is not None
     if has_single_change and request.changes:
         raise InvalidRequest("set either `path` with one change or `changes`, not both")
+    check_change_count(len(request.changes) or 1)
     changes = [_parse_change(each) for each in request.changes or [request]]
     if any(isinstance(change, Removal) for change in changes) and not request.context:
         raise InvalidRequest("`remove` and `clear` need a `context`; read the item first")
@@ -40,6 +43,8 @@ def pack_changes(request: kv_pb2.ChangeRequest) -> bytes:
 
 
 def _parse_change(message: kv_pb2.ChangeRequest | kv_pb2.PartChange) -> Change:
+    if len(message.path) > DEPTH_MAX:
+        raise InvalidRequest(f"a path has {len(message.path)} names, at most {DEPTH_MAX}")
     name, path = message.WhichOneof("change"), tuple(message.path)
     if name is None:
         raise InvalidRequest("the request has no change; set one, such as `count` or `add`")

@@ -8,7 +8,7 @@ from dynamo.config import TableConfig
 from dynamo.errors import DynamoError
 from dynamo.model.keys import parse_item_key
 from dynamo.records.sessions import SessionState
-from dynamo_node.api.batches import BatchService
+from dynamo_node.api.batches import BatchService, check_item_count
 from dynamo_node.api.grpc.calls import get_optional, streaming, unary
 from dynamo_node.api.grpc.documents import pack_changes, render_fields
 from dynamo_node.api.grpc.errors import render_failure
@@ -90,6 +90,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         self, request: kv_pb2.BatchGetRequest, timeout_ms: int
     ) -> kv_pb2.BatchGetResponse:
         """Read many items, each with its own result."""
+        check_item_count(len(request.items))
         table = self.api.find_table(request.table)
         options = parse_read_options(self.api, request)
         keys = [(item.key, item.sort_key) for item in request.items]
@@ -107,6 +108,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         self, request: kv_pb2.BatchPutRequest, timeout_ms: int
     ) -> kv_pb2.BatchPutResponse:
         """Write many items, each with its own result."""
+        check_item_count(len(request.writes))
         options = WriteOptions(
             get_optional(request, "w"), request.strict, _parse_session(self.api, request)
         )
@@ -125,6 +127,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         self, request: kv_pb2.BatchDeleteRequest, timeout_ms: int
     ) -> kv_pb2.BatchDeleteResponse:
         """Delete many items, each with its own result."""
+        check_item_count(len(request.items))
         options = WriteOptions(
             get_optional(request, "w"), request.strict, _parse_session(self.api, request)
         )

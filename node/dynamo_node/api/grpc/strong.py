@@ -3,6 +3,7 @@
 from dynamo.errors import DynamoError
 from dynamo.messages.strong import INTEGER_LIMIT, Increment, StrongResponse
 from dynamo.strong.register import Verdict
+from dynamo_node.api.batches import check_item_count
 from dynamo_node.api.grpc.calls import get_optional, unary
 from dynamo_node.api.grpc.errors import render_failure
 from dynamo_node.api.grpc.kv import OUTCOMES
@@ -38,6 +39,7 @@ class StrongServicer(strong_pb2_grpc.StrongKVServicer):
         self, request: strong_pb2.StrongBatchGetRequest, timeout_ms: int
     ) -> strong_pb2.StrongBatchGetResponse:
         """Read many items, each with its own result."""
+        check_item_count(len(request.items))
         names = [ItemName(item.table, item.key, item.sort_key) for item in request.items]
         response = strong_pb2.StrongBatchGetResponse()
         for result in await self._strong.get_batch(names, timeout_ms):
@@ -52,6 +54,7 @@ class StrongServicer(strong_pb2_grpc.StrongKVServicer):
         self, request: strong_pb2.StrongBatchPutRequest, timeout_ms: int
     ) -> strong_pb2.StrongBatchPutResponse:
         """Write many items, each with its own result."""
+        check_item_count(len(request.writes))
         writes = [_parse_write(write) for write in request.writes]
         results = await self._strong.put_batch(writes, timeout_ms)
         response = strong_pb2.StrongBatchPutResponse()

@@ -5,7 +5,7 @@ from dynamo.errors import Code, Failure
 from dynamo.model.ignored_settings import describe_ignored
 from dynamo.util.addresses import format_address
 from dynamo_node.api.errors import to_error
-from dynamo_node.api.grpc.calls import unary
+from dynamo_node.api.grpc.calls import check_region_count, unary
 from dynamo_node.api.grpc.transactions.servicer import TransactionsServicer
 from dynamo_node.api.service import ApiService
 from dynamo_protos import tables_pb2, tables_pb2_grpc
@@ -87,6 +87,7 @@ class TablesServicer(tables_pb2_grpc.TablesServicer):
 
 
 def _parse_command(request: tables_pb2.TableOrder) -> tuple[str, dict[str, object]]:
+    check_region_count(request.fields.regions)
     settings: dict[str, object] = {
         field.name: (value or None) if field.name in _NULLABLE_FIELDS else value
         for field, value in request.fields.ListFields()

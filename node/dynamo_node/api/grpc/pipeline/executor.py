@@ -2,12 +2,13 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from inspect import unwrap
 
+from dynamo.config import TableConfig
 from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.operations.capacity import Capacity
+from dynamo_node.api.charges import run_prepaid
 from dynamo_node.api.grpc.calls import get_optional
 from dynamo_node.api.grpc.kv import KvServicer, parse_read_options, render_item
 from dynamo_node.api.grpc.pipeline.ordering import Step
@@ -71,15 +72,36 @@ class StepExecutor:
                 if any(needs_read(table, None, each.context) for each in step.requests):
                     return range(len(step.requests))
                 if any(needs_stamp(table, None, each.context) for each in step.requests):
-                    keys = [item[1:] for item in step.items]
-                    with suppress(DynamoError):
-                        await self._batches.get(table, keys, ReadOptions(), left_ms() // 4)
+                    return await self._delete_after_read(table, step, results, left_ms)
             failures = await run(step, results, left_ms())
         except DynamoError:  # The batch was rejected before any of it was sent.
             return range(len(step.requests))
         for position, error in failures:
             results.set_error(step.indexes[position], step.requests[position], error)
         return ()
+
+    async def _delete_after_read(
+        self, table: TableConfig, step: Step, results: Results, left_ms: Callable[[], int]
+    ) -> Sequence[int]:
+        """Delete the items that could be read, and return the positions of the others.
+
+        The read is what counts against a rate limit.
+        """
+        keys = [item[1:] for item in step.items]
+        found = await self._batches.get(table, keys, ReadOptions(), left_ms() // 4)
+        read, rest = Step(step.kind, step.level), []
+        for position, item in enumerate(found):
+            if isinstance(item, DynamoError):
+                rest.append(position)
+            else:
+                read.indexes.append(step.indexes[position])
+                read.items.append(step.items[position])
+                read.requests.append(step.requests[position])
+        del found  # it holds the values
+        if read.requests:
+            for position, error in await run_prepaid(self._write(read, results, left_ms())):
+                results.set_error(read.indexes[position], read.requests[position], error)
+        return rest
 
     async def _read(self, step: Step, results: Results, timeout_ms: int) -> Failures:
         first = step.requests[0]

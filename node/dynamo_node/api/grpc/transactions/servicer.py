@@ -18,7 +18,7 @@ from dynamo.transactions.storage.bounds import BOUNDS
 from dynamo.transactions.storage.envelope import pack
 from dynamo.transactions.storage.layout import compute_digest, name_items
 from dynamo_node.api.callers import CURRENT_SESSION
-from dynamo_node.api.grpc.calls import get_optional, unary
+from dynamo_node.api.grpc.calls import check_region_count, get_optional, unary
 from dynamo_node.api.grpc.transactions.definitions import parse_spec, render_log, render_table
 from dynamo_node.api.grpc.transactions.page_tokens import encode_token, parse_token
 from dynamo_node.api.grpc.transactions.values import ValueConverter
@@ -132,12 +132,14 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
 
     @unary(is_write=True, default_ms=DEADLINE_MS_MAX)
     async def CreateTable(self, request: pb.TxCreateTableRequest, timeout_ms: int) -> pb.TxTable:
+        check_region_count(request.regions)
         regions = tuple((each.name, each.replicas) for each in request.regions)
         create = requests.Create(request.table, await parse_spec(request.spec), regions)
         return await self._describe(create, timeout_ms)
 
     @unary(is_write=True, default_ms=DEADLINE_MS_MAX)
     async def AlterTable(self, request: pb.TxAlterTableRequest, timeout_ms: int) -> pb.TxTable:
+        check_region_count(request.regions)
         if regions := tuple((each.name, each.replicas) for each in request.regions):
             if request.HasField("spec") or request.HasField("if_etag"):
                 raise InvalidRequest("regions excludes spec and if_etag; send them in another call")
