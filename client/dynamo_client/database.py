@@ -538,9 +538,7 @@ class Database:
         Raises Unavailable.
         """
         router = self._router_for_request()
-        if not epoch:
-            return await admin.change_members(router, action, fields, timeout_ms)
-        return await admin.send_command(router, action, fields, epoch, timeout_ms)
+        return await admin.change_members(router, action, fields, timeout_ms, epoch or 0)
 
     async def init_region(self, name: str, *, timeout_ms: float = 5000) -> str:
         """Make the nodes of a cluster without regions its first region. No data moves.

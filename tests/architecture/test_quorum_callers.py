@@ -23,6 +23,7 @@ NOT_DECISIONS = {
     ("dynamo.coordination.state", "rings.target"): "describes the ring to clients",
     ("dynamo.records.sessions", "// 2 + 1"): "halves a token",
     ("dynamo_client._requests.admin", ".is_settling"): "describes a table",
+    ("dynamo_client._requests.admin", "rings.target"): "recognizes a membership change",
     ("dynamo_client.database", "rings.target"): "describes the ring",
     ("dynamo_node.api.grpc.tables", ".is_settling"): "describes a table",
 }

@@ -122,7 +122,10 @@ async def test_rebuilds_that_wait_for_each_other(tmp_path: Path, nodes: int) -> 
             await Doctor(cluster.seeds).until_quiet("quorums", "")
 
 
-async def test_each_step_after_the_loss_of_two_hosts_names_the_next(tmp_path: Path) -> None:
+async def test_each_step_after_the_loss_of_two_hosts_names_the_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dynamo_client._requests.admin.MEMBER_ATTEMPT_MS", 60_000)  # one attempt
     failing = WRITES | STRONG | {("session", "reads")}
     async with LocalCluster(path=tmp_path, config=CONFIG) as cluster, connect(cluster.seeds) as db:
         await require_agreement(cluster, set())

@@ -11,10 +11,18 @@ from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable, UnknownTable
 from dynamo.limits import ConfigError
-from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminResponse
+from dynamo.messages.membership import (
+    ADD_REGION,
+    ADMIN_REQUEST,
+    ADMIN_RESPONSE,
+    INIT_REGION,
+    REGION_COMMANDS,
+    AdminResponse,
+)
 from dynamo.model.effective_tables import get_settings
 from dynamo.model.placements import count_in
 from dynamo.model.table_config import TableConfig, parse_regions
+from dynamo.model.table_effects import has_taken_effect
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
 from dynamo.transactions.errors import TableExists
@@ -24,7 +32,7 @@ from dynamo_client._cluster.router import Router
 from dynamo_client._requests.single import DirectCall
 
 RETRY_PAUSE_S = 0.05
-"""The pause before retrying a command that lost its epoch to another or found the node busy."""
+"""The pause before retrying a command that is undecided, lost its epoch or found the node busy."""
 MEMBER_ATTEMPT_MS = 1000.0
 """A membership command is not repeated with less time left, which could leave its outcome open."""
 
@@ -53,26 +61,87 @@ async def send_command(
 
 
 async def change_members(
-    router: Router, action: str, fields: tuple[object, ...], timeout_ms: float
+    router: Router,
+    action: str,
+    fields: tuple[object, ...],
+    timeout_ms: float,
+    planned_epoch: int = 0,
 ) -> AdminResponse:
-    """Submit a membership command for the latest ring. Raises Unavailable, InvalidRequest.
+    """Submit a membership command. Raises Unavailable, InvalidRequest.
 
-    It is repeated while the node is busy, or if an epoch that changed only tables came first: the
+    It is repeated while it is undecided. Without `planned_epoch` it is for the latest ring, and is
+    also repeated while the node is busy, or if an epoch that changed only tables came first: the
     nodes decide such epochs automatically.
     """
     deadline_ms, members = router.calls.now_ms() + timeout_ms, _list_members(router)
     while True:
-        epoch, left_ms = router.view.ring.epoch, deadline_ms - router.calls.now_ms()
-        response = await send_command(router, action, fields, epoch, max(left_ms, 1.0))
+        epoch = planned_epoch or router.view.ring.epoch
+        response = await _decide(router, action, fields, epoch, deadline_ms)
         is_overtaken = response.verdict in ("lost", "refused") and response.epoch != epoch
         if (
-            action in ("cancel", "force")
+            planned_epoch
+            or action in ("cancel", "force")
             or not (is_overtaken or response.verdict == "busy")
             or _list_members(router) != members
             or deadline_ms - router.calls.now_ms() < MEMBER_ATTEMPT_MS
         ):
             return response
         await asyncio.sleep(RETRY_PAUSE_S)
+
+
+async def _decide(
+    router: Router, action: str, fields: tuple[object, ...], epoch: int, deadline_ms: float
+) -> AdminResponse:
+    """Propose a command as the successor of `epoch` until that is decided or time runs out.
+
+    All attempts name the same epoch, so at most one is applied. The verdict stays `open` if the
+    ring does not show whether an earlier attempt won.
+    """
+
+    def left_ms() -> float:
+        return max(deadline_ms - router.calls.now_ms(), 1.0)
+
+    before = router.view.rings
+    first = await send_command(router, action, fields, epoch, left_ms())
+    if first.verdict != "open":
+        return first
+    while router.view.ring.epoch <= epoch and left_ms() >= MEMBER_ATTEMPT_MS:
+        await asyncio.sleep(RETRY_PAUSE_S)
+        with suppress(Unavailable):
+            response = await send_command(router, action, fields, epoch, left_ms())
+            if response.verdict == "won":
+                return response
+    after, latest = router.view.rings, router.view.ring.epoch
+    if latest <= epoch or before.ring.epoch != epoch:
+        return first
+    if _shows_change(after, action, fields) and not _shows_change(before, action, fields):
+        text = f"epoch {epoch + 1} is decided: {action} {fields[0]}"
+        return first._replace(verdict="won", epoch=latest, text=text)
+    if latest == epoch + 1 and action != "cancel" and _outline(after) == _outline(before):
+        text = f"another change won epoch {latest}"
+        return first._replace(verdict="lost", epoch=latest, text=text)
+    return first._replace(epoch=latest)
+
+
+def _shows_change(rings: Rings, action: str, fields: tuple[object, ...]) -> bool:
+    """Return whether the ring, or its target, is as a command would leave it. False if unknown."""
+    ring = rings.target or rings.ring
+    weights = {member.node: member.weight for member in ring.members}
+    if action in ("join", "leave"):
+        return (fields[0] in weights) == (action == "join")
+    if action == "replace":
+        return fields[0] not in weights and fields[1] in weights
+    if action == "weight":
+        return fields in weights.items()
+    if action in REGION_COMMANDS:
+        is_present = any(region.name == fields[0] for region in ring.regions)
+        return is_present == (action in (INIT_REGION, ADD_REGION))
+    return False
+
+
+def _outline(rings: Rings) -> list[object]:
+    """Return what a membership command changes, and a table command does not."""
+    return [(ring.members, [region.name for region in ring.regions]) for ring in rings.both]
 
 
 def _list_members(router: Router) -> set[tuple[Member, ...]]:
@@ -83,7 +152,7 @@ def _list_members(router: Router) -> set[tuple[Member, ...]]:
 async def change_table(
     router: Router, action: str, name: str, options: dict[str, Any], timeout_ms: float
 ) -> None:
-    """Create, alter or drop a table, retrying if a concurrent command wins the epoch.
+    """Create, alter or drop a table, retrying until it is decided or the timeout ends.
 
     Raises InvalidRequest if it is rejected, Unavailable if there is no majority or a membership
     change outlasts the timeout.
@@ -96,7 +165,7 @@ async def change_table(
         known = router.view.by_name.get(name)
         options = options or ({} if known is None else {"id": known.id})
         fields = (name, *options.values())
-    deadline_ms, maybe_applied = router.calls.now_ms() + timeout_ms, False
+    deadline_ms, maybe_applied, undecided = router.calls.now_ms() + timeout_ms, False, ""
     while True:
         left_ms = max(deadline_ms - router.calls.now_ms(), 1.0)
         try:
@@ -105,14 +174,18 @@ async def change_table(
             verdict, text, maybe_applied = "lost", str(error), True
         else:
             verdict, text = response.verdict, response.text
-        if verdict == "won" or (maybe_applied and _is_done(router, action, name, options)):
+        if verdict == "open":
+            maybe_applied, undecided = True, text
+        table, is_refused = router.view.by_name.get(name), verdict == "refused"
+        if verdict == "won" or (
+            maybe_applied and has_taken_effect(action, options, table, is_refused=is_refused)
+        ):
             return
-        if verdict == "refused":
+        if is_refused:
             raise _build_refusal(name, text)
         # An attempt without time for its answer would make a known outcome unknown.
-        if verdict == "open" or deadline_ms - router.calls.now_ms() <= 2 * RETRY_PAUSE_S * 1000:
-            maybe_applied |= verdict == "open"
-            raise Failure(Code.NOT_SERVING, text, unknown=maybe_applied).error()
+        if deadline_ms - router.calls.now_ms() <= 2 * RETRY_PAUSE_S * 1000:
+            raise Failure(Code.NOT_SERVING, undecided or text, unknown=maybe_applied).error()
         await asyncio.sleep(RETRY_PAUSE_S)
 
 
@@ -146,20 +219,6 @@ def list_gaining_nodes(table: TableConfig, options: dict[str, Any], rings: Rings
         return set()  # the nodes explain it
     regions = [r for r in rings.ring.regions if wanted.get(r.name, 0) > held.get(r.name, 0)]
     return {node for region in regions for node in region.members}
-
-
-def _is_done(router: Router, action: str, name: str, options: dict[str, Any]) -> bool:
-    """Return whether the view shows the effect of a command whose response was lost."""
-    table = describe_tables(router).get(name)
-    if action == "drop":
-        return table is None or bool(table["id"] != options.get("id", table["id"]))
-    if table is None:
-        return False
-    if options.get("regions"):
-        with suppress(ConfigError):
-            options = {**options, "regions": dict(parse_regions("regions", options["regions"]))}
-    same = all(table.get(field) == value for field, value in options.items())
-    return same or (action == "alter" and bool(table["settling"]))
 
 
 def describe_tables(router: Router) -> dict[str, dict[str, Any]]:

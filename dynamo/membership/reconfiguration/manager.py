@@ -73,7 +73,7 @@ a few bytes per uncopied partition."""
 REPORTING_WORKERS = 32
 """In a cluster with more workers, the interval grows so that each receives no more reports."""
 PROPOSAL_MS = 3000.0
-"""Timeout of a client's proposal."""
+"""Timeout of a client's proposal. The client repeats its command until its own timeout."""
 FINISH_MS = 2000.0
 """Timeout of a proposal for the final epoch, which is then retried."""
 SYNC_BARRIER = "settled tables"

@@ -34,6 +34,7 @@ from dynamo.messages.strong import StrongGet, StrongIncrement, StrongPut
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch, TouchResponse
 from dynamo.model.keys import item_key
 from dynamo.model.system_tables import CATALOG, describe_direct_write, holds_rows
+from dynamo.model.table_effects import has_taken_effect
 from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.bulk_pacer import BulkPacer
 from dynamo.operations.scheduler import ASYNCIO
@@ -428,6 +429,29 @@ class ApiService:
                 retry_after_ms=RETRY_AFTER_MS,
             )
             raise RequestFailed(failure, operation_id="")
+
+    async def change_table(
+        self, action: str, name: str, options: dict[str, object], timeout_ms: int
+    ) -> None:
+        """Create, alter or drop a table, retrying until it is decided or the timeout ends."""
+        if action == "drop" and not options["id"] and (known := self.node.table_by_name(name)):
+            options = {"id": known.id}  # so that a retry cannot drop a re-created table
+        arguments = (name, options["id"] if action == "drop" else options)
+        left_ms, undecided = start_countdown(timeout_ms), None
+        while True:
+            try:
+                return await self.administer(f"{action} table", arguments, left_ms())
+            except RequestFailed as error:
+                failure = error.failure
+            if failure.unknown:
+                undecided = undecided or failure
+            table, is_refused = self.node.table_by_name(name), failure.code is Code.INVALID_REQUEST
+            if undecided and has_taken_effect(action, options, table, is_refused=is_refused):
+                return None
+            may_retry = failure.code is Code.NOT_SERVING and not self.is_stopping
+            if not may_retry or left_ms() <= 2 * RETRY_AFTER_MS:
+                raise RequestFailed(failure if is_refused else undecided or failure, "")
+            await asyncio.sleep(RETRY_AFTER_MS / 1000)
 
 
 def needs_read(table: TableConfig, payload: bytes | None, context: bytes) -> bool:

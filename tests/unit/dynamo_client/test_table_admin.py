@@ -40,6 +40,7 @@ def set_admin_rules(cluster: FakeCluster, first: Rule, then: Rule) -> None:
         hang_up,
         reply(ADMIN_RESPONSE, "lost", 1, "another"),
         reply(ADMIN_RESPONSE, "busy", 1, "busy"),
+        reply(ADMIN_RESPONSE, "open", 1, "not decided in time"),
     ],
 )
 async def test_command_is_retried_until_applied(
@@ -76,10 +77,11 @@ async def test_drop_retries_send_the_same_table_id(db: Database, cluster: FakeCl
     assert all(message[2:] == ("drop table", 0, ("cart", id)) for message in asked)
 
 
+@pytest.mark.slow
 async def test_undecided_command_has_an_unknown_outcome(db: Database, cluster: FakeCluster) -> None:
-    set_admin_rules(cluster, reply(ADMIN_RESPONSE, "open", 1, "not decided in time"), WON)
+    set_admin_rules(cluster, reply(ADMIN_RESPONSE, "open", 1, "not decided in time"), silent)
     with pytest.raises(Unavailable, match="not decided in time") as raised:
-        await db.drop_table("cart")
+        await db.drop_table("cart", timeout_ms=150)
     assert raised.value.outcome == "unknown"
 
 

@@ -11,7 +11,7 @@ from dynamo_node.api.service import ApiService
 from dynamo_protos import tables_pb2, tables_pb2_grpc
 
 COMMAND_TIMEOUT_MS = 5000
-"""The default deadline of a schema change; longer than a node tries to reach consensus."""
+"""The default deadline of a schema change; longer than one proposal lasts."""
 _NULLABLE_FIELDS = ("value_bytes_max", "siblings_max", "ttl", "codec")
 """Settings that a request clears by sending 0 or an empty string."""
 
@@ -26,7 +26,7 @@ class TablesServicer(tables_pb2_grpc.TablesServicer):
     async def Create(self, request: tables_pb2.TableOrder, timeout_ms: int) -> tables_pb2.Table:
         """Create a table and return its settings."""
         name, settings = _parse_command(request)
-        await self.api.administer("create table", (name, settings), timeout_ms)
+        await self.api.change_table("create", name, settings, timeout_ms)
         return _render_change(self.api.find_table(name), settings)
 
     @unary(default_ms=COMMAND_TIMEOUT_MS)
@@ -38,7 +38,7 @@ class TablesServicer(tables_pb2_grpc.TablesServicer):
             del settings["regions"]
             if not settings:
                 return _render_table(self.api.find_table(name))
-        await self.api.administer("alter table", (name, settings), timeout_ms)
+        await self.api.change_table("alter", name, settings, timeout_ms)
         return _render_change(self.api.find_table(name), settings)
 
     @unary(default_ms=COMMAND_TIMEOUT_MS)
@@ -46,7 +46,7 @@ class TablesServicer(tables_pb2_grpc.TablesServicer):
         self, request: tables_pb2.DropTableRequest, timeout_ms: int
     ) -> tables_pb2.DropTableResponse:
         """Remove a table and its data."""
-        await self.api.administer("drop table", (request.name, request.id), timeout_ms)
+        await self.api.change_table("drop", request.name, {"id": request.id}, timeout_ms)
         return tables_pb2.DropTableResponse()
 
     @unary()

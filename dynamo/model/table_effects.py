@@ -1,0 +1,41 @@
+"""Recognizes the effect of a table command whose verdict was lost or came too late.
+
+The cluster refuses the repeat of a command that it has decided. The sender must not report that
+refusal as a conflict.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+from dynamo.limits import ConfigError
+from dynamo.model.effective_tables import get_settings
+from dynamo.model.table_config import TableConfig, parse_regions
+
+
+def has_taken_effect(
+    action: str, options: Mapping[str, Any], table: TableConfig | None, *, is_refused: bool
+) -> bool:
+    """Return whether `table`, which now has the command's name, is as the command would leave it.
+
+    `action` is `create`, `alter` or `drop`; the options of a drop may have the table's `id`.
+    `is_refused` says whether the latest repeat was refused.
+    """
+    if action == "drop":
+        return table is None or options.get("id", 0) not in (0, table.id)
+    if table is None:
+        return False
+    if action == "alter" and table.is_settling:  # it shows a mix of old and new settings
+        return is_refused
+    actual = {**get_settings(table), "quorum": "global" if table.is_global else "local"}
+    wanted = dict(options)
+    if action == "create":
+        wanted.setdefault("conflict_rule", TableConfig.conflict_rule)
+    if regions := wanted.pop("regions", None):
+        try:
+            if dict(parse_regions("regions", regions)) != dict(table.regions):
+                return False
+        except ConfigError:
+            return False
+        wanted.pop("n", None)  # derived from the regions
+    ignored = ("r", "w", "sloppy") if table.is_global else ()
+    return all(actual.get(name) == value for name, value in wanted.items() if name not in ignored)

@@ -1,0 +1,42 @@
+"""The API repeats a table change, and recognizes the effect of an undecided attempt."""
+
+from typing import Any
+
+import pytest
+
+from dynamo.config import TableConfig
+from dynamo.messages.membership import ADMIN_RESPONSE, AdminResponse
+from dynamo_node.api.errors import RequestFailed
+from dynamo_node.api.operation_ids import OperationIds
+from dynamo_node.api.service import ApiService
+
+
+class ScriptedNode:
+    """Answers with the given verdicts. The table exists from the last one on."""
+
+    def __init__(self, *verdicts: str) -> None:
+        self.verdicts = [*verdicts]
+
+    async def call(self, message: Any, deadline_ms: int) -> AdminResponse:
+        return AdminResponse(ADMIN_RESPONSE, 0, verdict := self.verdicts.pop(0), 1, verdict)
+
+    def table_by_name(self, name: str) -> TableConfig | None:
+        return None if self.verdicts else TableConfig(name=name, id=1, ttl="1h")
+
+
+async def create(node: Any, ttl: str) -> None:
+    api = ApiService(node, OperationIds(1, 1000, lambda: 0), 10)
+    await api.change_table("create", "orders", {"ttl": ttl}, 20_000)
+
+
+@pytest.mark.parametrize("verdicts", ["busy lost won", "open won", "open refused"])
+async def test_a_change_is_repeated_until_it_is_decided(verdicts: str) -> None:
+    node = ScriptedNode(*verdicts.split())
+    await create(node, "1h")
+    assert not node.verdicts
+
+
+@pytest.mark.parametrize(("verdicts", "ttl"), [("lost refused", "1h"), ("open refused", "2h")])
+async def test_another_callers_table_is_a_conflict(verdicts: str, ttl: str) -> None:
+    with pytest.raises(RequestFailed, match="refused"):
+        await create(ScriptedNode(*verdicts.split()), ttl)
