@@ -132,7 +132,7 @@ def _shows_change(rings: Rings, action: str, fields: tuple[object, ...]) -> bool
     if action == "replace":
         return fields[0] not in weights and fields[1] in weights
     if action == "weight":
-        return fields in weights.items()
+        return any(fields == each for each in weights.items())
     if action in REGION_COMMANDS:
         is_present = any(region.name == fields[0] for region in ring.regions)
         return is_present == (action in (INIT_REGION, ADD_REGION))
