@@ -102,7 +102,7 @@ test-all:
 test-rest:
 	@$(MAKE) --no-print-directory -j 1 static virtual real on-newest
 
-# mypy uses one core, so other work runs beside it.
+# These have no deadlines, so they run side by side.
 static: $(INSTALLED)
 	@$(MAKE) --no-print-directory -j $(WORKERS) types docs $(if $(HAS_NEWEST),$(NEWEST)/.prepared)
 
@@ -194,7 +194,7 @@ tidy: $(INSTALLED)
 	$(BIN)/ruff check .
 
 types: $(INSTALLED)
-	@$(TIMED) $(BIN)/mypy
+	@$(TIMED) $(BIN)/mypy --num-workers $(WORKERS)
 
 # 5,000 seeds take hours; docs/internals/testing.md has the options. Fewer: SEEDS=150; one: SEED=42;
 # new ones for a limited time: FIRST=100000 MINUTES=60.
