@@ -136,14 +136,23 @@ def find_codec(connector: Connector, table: PerConnection[Any], requested: Codec
 
 
 def bind_table(
-    connector: Connector, name: str, open_table: Callable[[Database], T]
+    connector: Connector,
+    name: str,
+    open_table: Callable[[Database], T],
+    *,
+    create_missing: bool = False,
 ) -> PerConnection[T]:
-    """Bind a table to each connection, asking the nodes if its name is not known yet."""
+    """Bind a table to each connection, asking the nodes if its name is not known yet.
+
+    With `create_missing`, a missing table is created as a mapping's first write would create it.
+    """
 
     def create(connection: LoopThread) -> T:
         connection.check()
         database = connection.database
         if name not in database.view().by_name:
+            if create_missing:
+                connection.wait(lambda: database._open_or_create_strong(name, None))
             connection.wait(lambda: database.require_table(name))
         try:
             return open_table(database)

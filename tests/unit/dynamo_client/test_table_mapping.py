@@ -174,6 +174,11 @@ def test_only_a_write_creates_the_table(db, view):
     assert view["key"] == 1
 
 
+def test_a_new_mapping_can_be_opened_as_a_strong_table(db, view):
+    with db.strong(view.name).lock("job", holder="ann"):
+        assert view["job"] == "ann"
+
+
 def test_a_key_that_cannot_be_stored_is_missing(view):
     longest = "é" * 512
     view[longest] = 1
