@@ -453,7 +453,11 @@ class NodeCore:
             return readable
         # After a forced change, a sole owner has no source from which it could rebuild.
         shared = [at for at in transfers.lacking() if after.preference_list(at, after.widest)[1:]]
-        return (readable | transfers.gained).difference(shared)
+        # A change also ends without a copy if the table that needed it is dropped. Rebuilding a
+        # complete partition could then deadlock with a co-owner that has lost its disk.
+        tables = {table.id for table in self.topology.schema.tables}
+        needed = [at for at in shared if transfers.is_needed(at, after, tables)]
+        return readable.difference(needed) | transfers.gained.difference(shared)
 
     def _keeps_place(self, ring: Ring, after: Ring) -> bool:
         """Return whether this node's region, or a ring without regions, has the same owners."""

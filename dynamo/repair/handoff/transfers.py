@@ -13,7 +13,7 @@ Copying pauses before it takes the headroom for clients' writes, unless the chan
 The replacement of a dead member even uses part of the reserve, because tombstone GC waits for it.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -24,7 +24,7 @@ from dynamo.messages.registry import Message
 from dynamo.model.placements import Placement
 from dynamo.model.schema import CopyStart, Resize
 from dynamo.model.system_tables import SHARED_REGISTERS
-from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL, RecordStore
 from dynamo.repair.recovery.rebuild import SCANS_MAX, Rebuild, decode_partitions, encode_partitions
 from dynamo.ring.joint import leaving, must_copy
@@ -64,7 +64,7 @@ class Transfers(Rebuild):
         """`copied` is the progress from before a restart. `holds` returns whether a node has
         persisted the joint epoch. `start` defaults to the epoch of `old`."""
         self._first_epoch = start.epoch if start else old.epoch
-        self._new, self._store = new, store
+        self._new, self._store, self._tables = new, store, tables
         self.only_tables = tuple(resize.table for resize in resizes)
         """The strong tables to copy; empty for the whole partition."""
         self._moves = sorted(
@@ -142,6 +142,19 @@ class Transfers(Rebuild):
         """Return the partitions that are not durably copied yet, each with the reason."""
         syncing = dict.fromkeys(sorted(self._syncing), "is being made durable")
         return {partition: self._reason(partition) for partition in self._copied} | syncing
+
+    def is_needed(self, partition: PartitionId, ring: Ring, tables: Container[TableId]) -> bool:
+        """Return whether `ring` makes this node a new owner of a partition in one of `tables`."""
+        return any(
+            must_copy(
+                self._me,
+                self._ring.preference_list(partition, n),
+                ring.preference_list(partition, n),
+            )
+            for table in self._tables
+            if table.id in tables
+            for n in table.quorum_groups
+        )
 
     def status(self, now_ms: float) -> dict[str, Any]:
         paused = {"paused": True} if self._copied and self._lacks_headroom() else {}

@@ -7,9 +7,10 @@ from types import SimpleNamespace
 
 import membership_cluster
 import pytest
-from membership_cluster import KEYS, N1, N3, N5, MembershipCluster, address_of
+from membership_cluster import KEYS, N1, N2, N3, N5, MembershipCluster, address_of
 
 from dynamo.config import builtin
+from dynamo.messages.kv import ReplicaPage
 from dynamo_client.cli import member_change
 
 pytestmark = pytest.mark.slow
@@ -64,6 +65,28 @@ def test_a_sole_owner_serves_after_a_forced_end(monkeypatch):
     cluster = remove_dead_node(monkeypatch, "replace", 1, 1, 1, True)
     assert cluster.admin(N1, "force").verdict == "won"
     assert {cluster.read(N1, key) for key in KEYS} == {(), (b"v",)}
+
+
+class ClusterThatCannotCopy(MembershipCluster):
+    def receive(self, envelope):
+        return type(envelope.message) is not ReplicaPage and super().receive(envelope)
+
+
+@pytest.mark.parametrize("end", [("drop table", "narrow"), ("force",)], ids=["drop", "force"])
+def test_an_absent_node_rebuilds_only_what_a_remaining_table_lacks(end):
+    cluster = ClusterThatCannotCopy(3, 8)
+    assert cluster.admin(N1, "create table", "narrow", {"n": 2, "r": 1, "w": 2}).verdict == "won"
+    assert cluster.admin(N1, "weight", N2, 2.0).verdict == "won"
+    cluster.pass_ms(1000, 250)
+    assert any(reason.startswith(N2) for reason in get_change(cluster)["waiting"])
+    cluster.stop(N2)
+    assert cluster.admin(N1, *end).verdict == "won"
+    cluster.pass_ms(5000, 250)
+    assert get_change(cluster) is None
+    cluster.start(N2)
+    cluster.pass_ms(2000, 250)
+    assert cluster.epochs()[N2] == cluster.epochs()[N1]
+    assert bool(cluster.cores[N2].kernel.missing()) == (end == ("force",))
 
 
 def test_a_blocked_change_finishes_when_the_node_returns(monkeypatch):
