@@ -13,19 +13,21 @@ from dynamo.model.table_config import TableConfig, parse_regions
 
 
 def has_taken_effect(
-    action: str, options: Mapping[str, Any], table: TableConfig | None, *, is_refused: bool
+    action: str, options: Mapping[str, Any], table: TableConfig | None, *, refusal: str
 ) -> bool:
     """Return whether `table`, which now has the command's name, is as the command would leave it.
 
     `action` is `create`, `alter` or `drop`; the options of a drop may have the table's `id`.
-    `is_refused` says whether the latest repeat was refused.
+    `refusal` is the reason for which the latest repeat was refused, or empty.
     """
     if action == "drop":
-        return table is None or options.get("id", 0) not in (0, table.id)
+        if table is None:  # Without an id, the sender may not have heard of the table yet.
+            return bool(options.get("id") or refusal)
+        return options.get("id", 0) not in (0, table.id)
     if table is None:
         return False
     if action == "alter" and table.is_settling:  # it shows a mix of old and new settings
-        return is_refused
+        return "already has these settings" in refusal
     actual = {**get_settings(table), "quorum": "global" if table.is_global else "local"}
     wanted = dict(options)
     if action == "create":

@@ -162,6 +162,8 @@ async def change_table(
     options = format_options(options)
     fields: tuple[object, ...] = (name, options)
     if action == "drop":  # send the id, so that a retry cannot drop a re-created table
+        if not options and name not in router.view.by_name:
+            await asyncio.wait([router.refresh()], timeout=timeout_ms / 4000)
         known = router.view.by_name.get(name)
         options = options or ({} if known is None else {"id": known.id})
         fields = (name, *options.values())
@@ -176,12 +178,12 @@ async def change_table(
             verdict, text = response.verdict, response.text
         if verdict == "open":
             maybe_applied, undecided = True, text
-        table, is_refused = router.view.by_name.get(name), verdict == "refused"
+        table, refusal = router.view.by_name.get(name), text if verdict == "refused" else ""
         if verdict == "won" or (
-            maybe_applied and has_taken_effect(action, options, table, is_refused=is_refused)
+            maybe_applied and has_taken_effect(action, options, table, refusal=refusal)
         ):
             return
-        if is_refused:
+        if verdict == "refused":
             raise _build_refusal(name, text)
         # An attempt without time for its answer would make a known outcome unknown.
         if deadline_ms - router.calls.now_ms() <= 2 * RETRY_PAUSE_S * 1000:

@@ -446,7 +446,8 @@ class ApiService:
             if failure.unknown:
                 undecided = undecided or failure
             table, is_refused = self.node.table_by_name(name), failure.code is Code.INVALID_REQUEST
-            if undecided and has_taken_effect(action, options, table, is_refused=is_refused):
+            refusal = failure.message if is_refused else ""
+            if undecided and has_taken_effect(action, options, table, refusal=refusal):
                 return None
             may_retry = failure.code is Code.NOT_SERVING and not self.is_stopping
             if not may_retry or left_ms() <= 2 * RETRY_AFTER_MS:

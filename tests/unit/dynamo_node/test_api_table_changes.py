@@ -1,11 +1,14 @@
 """The API repeats a table change, and recognizes the effect of an undecided attempt."""
 
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from dynamo.config import TableConfig
 from dynamo.messages.membership import ADMIN_RESPONSE, AdminResponse
+from dynamo.model.table_effects import has_taken_effect
 from dynamo_node.api.errors import RequestFailed
 from dynamo_node.api.operation_ids import OperationIds
 from dynamo_node.api.service import ApiService
@@ -40,3 +43,17 @@ async def test_a_change_is_repeated_until_it_is_decided(verdicts: str) -> None:
 async def test_another_callers_table_is_a_conflict(verdicts: str, ttl: str) -> None:
     with pytest.raises(RequestFailed, match="refused"):
         await create(ScriptedNode(*verdicts.split()), ttl)
+
+
+def test_only_a_refusal_of_the_same_settings_confirms_a_settling_alter() -> None:
+    table = SimpleNamespace(is_settling=True)
+    confirms = partial(has_taken_effect, "alter", {"n": 5}, table)
+    assert confirms(refusal="orders already has these settings")
+    assert not confirms(refusal="orders is still moving")
+    assert not confirms(refusal="")
+
+
+def test_a_table_that_the_sender_never_knew_does_not_count_as_dropped() -> None:
+    assert not has_taken_effect("drop", {"id": 0}, None, refusal="")
+    assert has_taken_effect("drop", {"id": 0}, None, refusal="there is no table orders")
+    assert has_taken_effect("drop", {"id": 7}, None, refusal="")

@@ -16,7 +16,7 @@ class LocationError(DynamoError):
 
 
 class LocationOutage(LocationError):
-    """The bucket is unreachable or overloaded, and the retries are used up.
+    """The bucket stays unreachable or overloaded, or its credentials cannot be renewed.
 
     It says nothing about a file, so callers must not conclude that a backup is unusable.
     """
