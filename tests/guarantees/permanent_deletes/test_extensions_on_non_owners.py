@@ -1,5 +1,7 @@
 """The reaper finds a later expiry that only a former owner or a hint has (decision 028)."""
 
+from itertools import pairwise
+
 import pytest
 from membership_cluster import N1, MembershipCluster
 
@@ -166,6 +168,28 @@ def test_a_value_is_stripped_until_a_non_owner_responds(rule, absence, monkeypat
     cluster.partition_network()
     cluster.pass_ms(4000, 250)
     assert not any(each.expiries for each in cluster.list_records())
+
+
+def test_a_holder_that_refuses_is_asked_again_only_after_a_pause(monkeypatch):
+    cluster = Cluster("siblings")
+    cluster.send_put(cluster.list_owners()[0], ttl_ms=1000)
+    reapers, asked_ms, receive = cluster.list_owners(), [], cluster.receive
+    hints = cluster.cores[cluster.fallback].kernel.components.hints
+    monkeypatch.setattr(hints, "everything", lambda _: (None, "corrupt"))
+
+    def note_read(envelope):
+        if isinstance(envelope.message, CopyGets) and envelope[:2] == (
+            reapers[0],
+            cluster.fallback,
+        ):
+            asked_ms.append(cluster.now_ms)
+        return receive(envelope)
+
+    cluster.pass_ms(3000, 50)  # Until the value is stripped, two jobs may ask.
+    monkeypatch.setattr(cluster, "receive", note_read)
+    cluster.pass_ms(3000, 50)
+    assert len(asked_ms) > 1
+    assert min(later - earlier for earlier, later in pairwise(asked_ms)) >= 500
 
 
 def test_a_change_that_moves_between_owners_during_the_check_is_found(monkeypatch):
