@@ -30,7 +30,9 @@ from dynamo_client import RAW, Database, DynamoError, connect
 
 STRONG, LWW = "strong", "lww"
 TABLES = {STRONG: {"id": 1, "conflict_rule": STRONG}, LWW: {"id": 2, "conflict_rule": LWW}}
-BATCH_KEYS, BATCHES_IN_FLIGHT, BATCH_TIMEOUT_MS = 250, 4, 60_000
+BATCH_KEYS, BATCHES_IN_FLIGHT, BATCH_TIMEOUT_MS = 60, 4, 60_000
+"""A slow or stopped node turns a batch into single writes. The client sheds none of these while
+fewer than `concurrency_limit.LIMIT_MIN` are in flight."""
 COMPARISONS = 8
 COMPARISON_GAP_S = 1.0
 FIRST_POLL_S = 2.0
