@@ -430,7 +430,7 @@ class Database:
         if not isinstance(operation_id, str):
             raise InvalidRequest(f"operation_id must be str, not {type(operation_id).__name__}")
         table, key, sort_key, operation = decode_operation(operation_id)
-        if table not in view.tables and view.restored:
+        if table not in view.tables and (view.restored or view.rewinds.time_ms):
             return "unknown"
         if table not in view.tables:
             raise InvalidRequest(
@@ -661,9 +661,9 @@ class Database:
         return admin.describe_tables(router)
 
     async def wait_for_restore(self) -> None:
-        """Return when the next restore of the cluster has replaced its tables.
+        """Return when the cluster next goes back to an earlier state, by a restore or a loss.
 
-        The data has then gone back to a backup, so discard whatever you remember of it.
+        Discard whatever you remember of its data then.
         """
         await self._router_for_request().restored.wait()
 

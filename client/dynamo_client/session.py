@@ -23,7 +23,6 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.operations.scheduler import AsyncioScheduler
 from dynamo.operations.session_reads import catch_up, catch_up_batch, wait_for_writes
-from dynamo.process import real_time as time
 from dynamo.records.sessions import (
     Key,
     SessionReadCheck,
@@ -60,7 +59,10 @@ class Session:
     def __init__(self, operations: BatchOperations, make_table: TableFactory, token: bytes) -> None:
         router = operations.router
         self._state = SessionState(
-            partial(_read_clock_s, router), token, router.regions.has_arrived
+            partial(_read_clock_s, router),
+            token,
+            router.regions.has_arrived,
+            lambda: router.view.rewinds.time_ms,
         )
         self._make_table = make_table
         self.operations = SessionOperations(operations, self._state, lambda: router.regions.moves)
@@ -295,7 +297,5 @@ class SessionOperations:
 
 
 def _read_clock_s(router: Router) -> float:
-    """Watermarks are compared with the session's times, so with regions those are the cluster's."""
-    if not router.regions.current:
-        return time.time()
+    """Watermarks and rewinds are compared with the session's times, so those are the cluster's."""
     return router.clock.wall_ms(router.calls.now_ms()) / 1000

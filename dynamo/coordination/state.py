@@ -21,7 +21,8 @@ from dynamo.metrics import Metrics
 from dynamo.model.cursors import OldMajorities
 from dynamo.model.keys import item_key, parse_item_key, partition_of_key, table_of_key
 from dynamo.model.placements import restrict
-from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.rewinds import NO_REWINDS, Rewinds
+from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.watermarks import HeldHints, Watermarks
 from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import RecordStore
@@ -96,6 +97,7 @@ class CoordinatorState:
         "recent",
         "region",
         "resized",
+        "rewinds",
         "ring",
         "rings",
         "shared_ids",
@@ -160,6 +162,7 @@ class CoordinatorState:
         """An epoch, and its ring as clients get it."""
         self.resized: dict[int, OldMajorities] = {}
         """The earlier majorities of strong tables whose N has changed, by id."""
+        self.rewinds: Rewinds = NO_REWINDS
         self.epoch = rings.epoch
         """The epoch that clients see. `ring` keeps the base epoch across revisions."""
         self.window = RetryWindow(config.limits.operations_max, config.limits.retry_window_ms)
@@ -271,6 +274,12 @@ class CoordinatorState:
     def timeout_ms(self, deadline_ms: int) -> int:
         """Return a request's effective timeout; 0 selects the configured default."""
         return min(deadline_ms, DEADLINE_MS_MAX) or self.timing.request_timeout_ms
+
+    @property
+    def stream_actor(self) -> Actor:
+        """This node's name in watch cursors. A rewind changes it, and so voids their positions."""
+        actor, time_ms = self.identity.actor, self.rewinds.time_ms
+        return Actor(f"{actor}@{time_ms:x}") if time_ms else actor
 
     def is_current(self, epoch: int) -> bool:
         """Return whether a client's epoch has this node's ring, now usable. 0 stands for any."""

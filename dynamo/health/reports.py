@@ -224,6 +224,8 @@ class NodeStatus(Struct, frozen=True):
     waits_for_vote: bool = False
     """Whether it has lost its disk, and no epoch has given it a vote again."""
     restores: tuple[OpenRestore, ...] = ()
+    torn_ms: int = 0
+    """When the replicas last returned to different instants; 0 if never."""
     restoring: bool = False
     """Whether it expects more records from a restore of the cluster."""
     restored_from: str | None = None

@@ -1,4 +1,4 @@
-"""The check for unfinished restores."""
+"""The checks for unfinished restores, and for what a recent one may have left."""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -6,6 +6,9 @@ from datetime import UTC, datetime
 from dynamo.health.findings import ClusterReport, Finding
 from dynamo.health.losses import list_user_tables
 from dynamo.health.reports import OpenRestore
+
+TORN_NOTICE_MS = 86_400_000
+"""How long a torn rewind is reported."""
 
 
 def check_restores(cluster: ClusterReport) -> Iterator[Finding]:
@@ -19,12 +22,31 @@ def check_restores(cluster: ClusterReport) -> Iterator[Finding]:
             if not restore.tables or {table.name, table.items.name}.intersection(restore.tables)
         ]
         yield describe_restore(restore)._replace(tables=closed)
+    yield from _check_torn_transactions(cluster)
+
+
+def _check_torn_transactions(cluster: ClusterReport) -> Iterator[Finding]:
+    """No node can tell whether a transaction was torn, so name the tables that may have one."""
+    torn_ms = cluster.newest_status().torn_ms
+    now_ms = max((host.wall_ms for _, host in cluster.hosts()), default=0)
+    names = [table.name for table in list_user_tables(cluster) if table.dependencies]
+    if names and torn_ms and now_ms < torn_ms + TORN_NOTICE_MS:
+        yield Finding(
+            "note",
+            f"The replicas returned to earlier states on {_format_time(torn_ms)}, so transactions "
+            f"of that moment may be partly applied in {', '.join(names)}",
+            "The nodes rebuild the indexes and restart the change logs. If transactions must be "
+            "whole, compare with a backup: `dynamo restore LOCATION --table NAME --as COPY`.",
+        )
+
+
+def _format_time(wall_ms: int) -> str:
+    return f"{datetime.fromtimestamp(wall_ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
 
 
 def describe_restore(restore: OpenRestore) -> Finding:
     """Say what a restore closes, and how it can end."""
-    began = datetime.fromtimestamp(restore.began_ms / 1000, UTC)
-    since = f" (begun {began:%Y-%m-%d %H:%M} UTC)" if restore.began_ms else ""
+    since = f" (begun {_format_time(restore.began_ms)})" if restore.began_ms else ""
     subject = f"Table {restore.tables[0]}" if restore.tables else "The cluster"
     option = f" --table {restore.tables[0]}" if restore.tables else ""
     return Finding(

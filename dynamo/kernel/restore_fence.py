@@ -28,6 +28,7 @@ from dynamo.messages.permissions import Scope
 from dynamo.messages.registry import SPECS, parse
 from dynamo.messages.snapshot import BeginSnapshot, RestoreAccess
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG, Restore, Restores
+from dynamo.model.rewinds import REWOUND_KEY, TORN_KEY, Rewinds
 from dynamo.model.types import Instant, TableId
 from dynamo.security.authorization import find_targets
 
@@ -41,13 +42,14 @@ class RestoreFence(Component):
     def __init__(
         self,
         restores: Restores,
+        rewinds: Rewinds,
         tables: Mapping[TableId, TableConfig],
         epoch: Callable[[], int],
         is_loading: Callable[[], bool],
         previous: "RestoreFence | None",
     ) -> None:
         """`is_loading` returns whether a client of an earlier release is restoring this node."""
-        self._restores, self._tables = restores, tables
+        self._restores, self._rewinds, self._tables = restores, rewinds, tables
         self._epoch, self._is_loading = epoch, is_loading
         self._tokens: dict[Source, str] = previous._tokens if previous else {}
 
@@ -77,15 +79,18 @@ class RestoreFence(Component):
 
     def status(self, now_ms: float) -> dict[str, Any]:
         open = self._restores.open or ((_CLUSTER,) if self._is_loading() else ())
-        return {"restores": [restore.describe() for restore in open]}
+        torn = {"torn_ms": self._rewinds.time_ms} if self._rewinds.is_torn else {}
+        return {"restores": [restore.describe() for restore in open], **torn}
 
     def flag_tables(self, response: ClusterResponse) -> ClusterResponse:
-        """Tell a client which tables a restore has created, and which it has yet to finish."""
-        restores = self._restores
-        if not (restores.open or restores.end_id):
+        """Tell a client of the latest rewind, and which tables a restore has created or closed."""
+        restores, rewinds = self._restores, self._rewinds
+        if not (restores.open or restores.end_id or rewinds.time_ms):
             return response
         tables = tuple(dict(table) for table in response.tables)  # responses share the originals
         for table in tables:
+            if rewinds.time_ms:
+                table[REWOUND_KEY], table[TORN_KEY] = rewinds.time_ms, rewinds.is_torn
             if restores.has_created(table["id"]):
                 table[RESTORED_FLAG] = True
             if restores.find(table["name"]) is not None:

@@ -11,7 +11,9 @@ INIT_REGION, ADD_REGION = "init region", "add region"
 REMOVE_REGION, EVICT_REGION = "remove region", "evict region"
 REGION_COMMANDS = (INIT_REGION, ADD_REGION, REMOVE_REGION, EVICT_REGION)
 TABLE_RESTORE_COMMANDS = ("begin table restore", "end table restore")
+MARK_RESTORED = "mark restored"
 RESTORE_COMMANDS = (
+    MARK_RESTORED,
     "begin restore",
     "load restore",
     "end restore",

@@ -33,6 +33,7 @@ from dynamo.model.effective_tables import (
 from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.placements import Placement, count_majority
 from dynamo.model.restores import NO_RESTORES, Restores
+from dynamo.model.rewinds import NO_REWINDS, Rewinds
 from dynamo.model.system_tables import ITEMS_PREFIX, map_visible_names, shorten_name
 from dynamo.model.table_config import TABLES_MAX, TableConfig, format_regions, parse_regions
 from dynamo.model.types import TableId
@@ -74,6 +75,9 @@ class CopyStart(NamedTuple):
     """Tables with this id or a higher one are newer, so all their writes had joint quorums."""
 
 
+_NO_COPY_START = CopyStart(0, 0)
+
+
 class Schema(NamedTuple):
     """The table definitions and the ids of dropped tables."""
 
@@ -102,6 +106,7 @@ class Schema(NamedTuple):
     copy_start: CopyStart | None = None
     """Set if the epoch `version` continues the copying of an earlier one. It is stored here because
     released clients ignore further fields of a schema, but not of a topology. Needs protocol 14."""
+    rewinds: Rewinds = NO_REWINDS
 
     @property
     def resizes(self) -> tuple[Resize, ...]:
@@ -224,6 +229,7 @@ class Schema(NamedTuple):
             dropped=_with_id(self.dropped, dropped_id),
             resized=tuple(each for each in self.resized if each[0] != dropped_id),
             shadowed=tuple(each for each in self.shadowed if each != dropped_id),
+            rewinds=self.rewinds.without(dropped_id),
         )
 
     def with_shadowed(self, dropped: str) -> "Schema":
@@ -305,8 +311,10 @@ class Schema(NamedTuple):
     def _list_trailing_fields(self) -> tuple[object, ...]:
         """Return the fields after the tables, up to the last one that is in use."""
         value = self.next_id, self.dropped
+        more = self.resized, self.restores, self.slots, self.vacated, self.shadowed
+        if self.rewinds != NO_REWINDS:  # released clients cannot parse None as the start
+            return *value, *more, self.copy_start or _NO_COPY_START, self.rewinds
         if self.shadowed or self.copy_start:
-            more = self.resized, self.restores, self.slots, self.vacated, self.shadowed
             return (*value, *more, self.copy_start) if self.copy_start else (*value, *more)
         if self.slots:
             return *value, self.resized, self.restores, self.slots, self.vacated
@@ -320,6 +328,7 @@ class Schema(NamedTuple):
         try:
             version, tables, before, *rest = split_array(data)
             next_id, dropped, *more = map(msgpack.unpackb, rest)
+            start = CopyStart(*map(int, more[5])) if len(more) > 5 else _NO_COPY_START
             return Schema(
                 int(msgpack.unpackb(version)),
                 tuple(map(unpack_table, split_array(tables))),
@@ -335,7 +344,8 @@ class Schema(NamedTuple):
                 tuple((str(name), int(slot)) for each in more[2:3] for name, slot in each),
                 tuple((int(id), str(name)) for each in more[3:4] for id, name in each),
                 tuple(int(id) for each in more[4:5] for id in each),
-                CopyStart(*map(int, more[5])) if len(more) > 5 else None,
+                None if start == _NO_COPY_START else start,
+                Rewinds.from_value(more[6]) if len(more) > 6 else NO_REWINDS,
             )
         except (TypeError, ValueError, msgpack.UnpackException) as error:
             raise InvalidRequest(f"malformed schema: {error}") from error

@@ -79,9 +79,13 @@ class SessionState:
         clock: Callable[[], float],
         token: bytes = b"",
         has_arrived: HasArrived = lambda *_: False,
+        rewound_ms: Callable[[], int] = int,
     ) -> None:
-        """`clock` returns Unix seconds; `token` resumes a session. Raises InvalidRequest."""
-        self._clock, self._has_arrived = clock, has_arrived
+        """`clock` returns Unix seconds; `token` resumes a session. Raises InvalidRequest.
+
+        `rewound_ms` returns the time of the latest rewind. What was seen before it may be lost.
+        """
+        self._clock, self._has_arrived, self._rewound_ms = clock, has_arrived, rewound_ms
         self.visits = RegionVisits()
         self._evicted_s = 0.0
         """The last use of any item that was evicted."""
@@ -143,7 +147,7 @@ class SessionState:
         """Merge a context into the item's history, or replace the history if `replace`."""
         if not context:
             return
-        before = self._seen.get(key, NEVER)
+        before = self.seen(key) or NEVER
         try:
             history = parse_context(context).history
         except InvalidContext:  # oversized, so treat the item as evicted
@@ -186,7 +190,7 @@ class SessionState:
             self._evict(oldest, self._seen[oldest].at_s)
 
     def _evict_old(self) -> None:
-        oldest_s = self._clock() - SESSION_AGE_S
+        oldest_s = max(self._clock() - SESSION_AGE_S, self._rewound_ms() / 1000)
         while self._seen:
             key = next(iter(self._seen))
             if self._seen[key].at_s > oldest_s:

@@ -63,6 +63,7 @@ from dynamo.messages.versions import (
     ReplicaVersionsResponse,
 )
 from dynamo.model.keys import partition_of_key, register_key, table_of_key
+from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, DISK_FULL, MEMORY_FULL, RecordStore
 from dynamo.protocol import PROTOCOL_10
@@ -94,6 +95,7 @@ class AcceptorView(Protocol):
     rings: Rings
     epoch: int
     tables: dict[TableId, TableConfig]
+    rewinds: Rewinds
 
     @property
     def protocol(self) -> int:

@@ -19,6 +19,7 @@ from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.register_reads import BALLOTS, REGISTER_VOTES, RegisterGets, RegisterVotes
 from dynamo.metrics import Metrics
 from dynamo.model.keys import partition_of_key, register_key, table_of_key
+from dynamo.model.rewinds import NO_REWINDS
 from dynamo.model.types import Instant, ItemKey, PartitionId
 from dynamo.ports import BEHIND, RecordStore
 from dynamo.strong.acceptor import NO_BALLOT
@@ -109,5 +110,8 @@ class DirectReads(Component):
                 expiries.append(expires_ms)
             if size > BYTES_AT_ONCE_TARGET:
                 break
+        if (rewinds := self._state.rewinds) is not NO_REWINDS:
+            floor = rewinds.find_floor(table_of_key(message.keys[0]))
+            changes = [count and max(count, floor) for count in changes]
         values = tuple(changes), tuple(payloads), tuple(expiries)
         return new_tuple(RegisterVotes, (REGISTER_VOTES, message.id, tuple(ballots), *values))

@@ -44,6 +44,7 @@ from dynamo.messages.strong import (
 )
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.load import Wait
+from dynamo.model.rewinds import NO_REWINDS
 from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import BEHIND, CORRUPT, DISK_FULL, UNKNOWN_TABLE
@@ -66,6 +67,7 @@ from dynamo.strong.register import (
     hide_value,
     mark_deleted,
     merge_absent,
+    raise_version,
 )
 from dynamo.strong.reinstatement import reinstate
 from dynamo.strong.requests import (
@@ -475,6 +477,8 @@ class Proposer:
         try:
             value = item.round.value or reduce(merge_absent, item.round.floors.values(), b"")
             register = decode_register(value, item.round.decided)
+            if (rewinds := self._state.rewinds) is not NO_REWINDS:
+                register = raise_version(register, rewinds.find_floor(table_of_key(item.key)))
             expired = apply_expiry(register, self._expiry_clock_ms)
         except CorruptData as error:
             return self._drop(item, Failure(Code.CORRUPT_DATA, str(error)), now_ms)

@@ -5,7 +5,8 @@ register remembers the operation.
 
 Versions count applied changes and are never reused. Readers see version 0 for an absent item, even
 after a delete, so expecting version 0 means expecting no value. An absent register starts from its
-table's floor (`gc.floors`), so an item's next version after a delete may skip numbers.
+table's floor (`gc.floors`), so an item's next version after a delete may skip numbers. After a
+rewind, every lower version counts as the rewind's floor (`dynamo.model.rewinds`).
 
 For change streams, each register names its *base*, the last register known to be decided, and
 carries the payloads in between (see `chain`). There are some only after a batched round or a round
@@ -217,6 +218,11 @@ def apply_expiry(register: Register, wall_ms: Callable[[], int]) -> Register:
     changes, current, floor, outcomes, base, steps, _, receipts = register
     steps = () if steps is None else (*steps, current)
     return Register(changes + 1, None, floor, outcomes, base, steps, 0, receipts)
+
+
+def raise_version(register: Register, floor: int) -> Register:
+    """Return the register as requests see it after a rewind with this floor."""
+    return register._replace(changes=floor) if register.changes < floor else register
 
 
 def hide_value(register: Register) -> Register:

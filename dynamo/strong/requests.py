@@ -29,6 +29,7 @@ from dynamo.metrics import Histogram, Metrics
 from dynamo.model.cursors import OldMajorities
 from dynamo.model.keys import table_of_key
 from dynamo.model.load import READ, WRITE, Wait
+from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_14
@@ -71,6 +72,7 @@ class CoordinatorView(Protocol):
     timing: Timing
     tables: dict[TableId, TableConfig]
     resized: dict[int, OldMajorities]
+    rewinds: Rewinds
     metrics: Metrics
     store: RecordStore
     peers: Any

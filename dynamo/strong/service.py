@@ -54,7 +54,7 @@ from dynamo.strong.proposers import (
     Timers,
     quorum_failure,
 )
-from dynamo.strong.register import apply_expiry, decode_register, hide_value
+from dynamo.strong.register import apply_expiry, decode_register, hide_value, raise_version
 from dynamo.strong.requests import (
     INTERNAL_SOURCE,
     CoordinatorView,
@@ -414,7 +414,8 @@ class StrongCoordinator(Component):
             if not self._proposer.must_keep(register):
                 return self._propose(pending.request, now_ms)  # decide the expiry first
             register = hide_value(register)
-        outcome = read(pending.request, register)
+        floor = self._state.rewinds.find_floor(table_of_key(pending.request.key))
+        outcome = read(pending.request, raise_version(register, floor))
         return self._requests.complete(pending.request, outcome, now_ms)
 
     def _on_promise_batch(self, node: NodeId, message: PromiseBatch, now: Instant) -> list[Effect]:

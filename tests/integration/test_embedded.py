@@ -107,6 +107,20 @@ def test_every_kind_of_table_survives_reopening_moving_and_a_backup(tmp_path: Pa
         check_every_kind(db)
 
 
+def test_a_copied_directory_issues_no_version_twice_once_it_is_marked(tmp_path: Path) -> None:
+    with sync.connect(Embedded(tmp_path / "store")) as db:
+        write_every_kind(db)
+    shutil.copytree(tmp_path / "store", tmp_path / "copy")
+    with sync.connect(Embedded(tmp_path / "store")) as db:
+        lost = db.strong("stock").put("tea", 6)
+    with sync.connect(Embedded(tmp_path / "copy"), timeout_ms=20_000) as db:
+        sync_backups.mark_restored(db)
+        assert db.transactions.describe_table("users").generation > 1
+        db.transactions.sweep("users")
+        check_every_kind(db)
+        assert db.strong("stock").put("tea", 5) > lost
+
+
 @pytest.mark.parametrize("run_loop", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 def test_connections_of_one_process_share_the_store(
     run_loop: Callable[..., None], tmp_path: Path

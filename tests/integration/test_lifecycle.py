@@ -14,6 +14,7 @@ SHORT = ["fill-disks", "grow", "predict-loss", "replace-disk", "backup", "lose-c
 ROTATION = ["rotate-certificates", "rotate-access-key"]
 REMEDIES = ["grow", "change-limits", "join-absent-node", "lose-quorum", "backup", "lose-cluster"]
 ARCHIVE = ["clone", "damage-base", "restart-archiver"]
+VOLUMES = ["grow", "restore-volumes", "restore-volumes"]
 
 
 def run_lifecycle(directory: Path, *options: str) -> list[str]:
@@ -31,7 +32,10 @@ def run_lifecycle(directory: Path, *options: str) -> list[str]:
     "events",
     [
         SHORT,
-        *(pytest.param(each, marks=pytest.mark.long) for each in (ROTATION, ARCHIVE, REMEDIES)),
+        *(
+            pytest.param(each, marks=pytest.mark.long)
+            for each in (ROTATION, ARCHIVE, REMEDIES, VOLUMES)
+        ),
     ],
 )
 def test_a_secured_cluster(tmp_path: Path, events: list[str]) -> None:

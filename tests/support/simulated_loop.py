@@ -160,6 +160,8 @@ class _Bridge:
         connection = cluster.network.connect((client.name, node), (self, process))
         process.links.accept_client(connection)
         hello = Hello("node", node, cluster.config.fingerprint(), durability="fsync")
+        core = process.core
+        hello = hello._replace(epoch=core.epoch, votes=core.reconfiguration.is_voter)
         callbacks = Callbacks(
             lambda _: hello._replace(version_max=simulation.get_protocol(node)),
             lambda *_: None,

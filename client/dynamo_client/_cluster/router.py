@@ -78,10 +78,10 @@ class Router:
         self._suspected_ms = 0.0
         self._announced_epoch = 0
         self._is_doubtful = False
-        """Whether a node with a new disk was linked since the view was installed."""
+        """Whether a node with a new or older disk was linked since the view was installed."""
         self._new_disks = 0
         self.restored = asyncio.Event()
-        """Set, then replaced by a new event, when a restore has replaced the tables."""
+        """Set, then replaced by a new event, when the cluster has returned to an earlier state."""
         self._history = TableHistory()
         self._incarnations: dict[NodeId, str] = {}
         """The disks that the linked nodes had when the view was installed."""
@@ -272,7 +272,8 @@ class Router:
         self.links.peers[node].on_slow = self.slow_nodes.note_latency
         if hello.epoch >= self.view.ring.epoch:
             self._incarnations.setdefault(node, hello.incarnation)
-        if hello.incarnation and self._incarnations.get(node) != hello.incarnation:
+        is_behind = 0 < hello.epoch < self.view.ring.epoch  # its volume may have been restored
+        if is_behind or (hello.incarnation and self._incarnations.get(node) != hello.incarnation):
             self._is_doubtful, self._new_disks = True, self._new_disks + 1
             self.refresh()
 
@@ -396,29 +397,31 @@ class Router:
             self.calls.retry_parked()
         if view.ring.epoch >= self.view.ring.epoch:
             self._install_view(view)
-        elif (founded := await self._fetch_new_cluster()) is not None:
+        elif (earlier := await self._fetch_earlier_view()) is not None:
             self._announced_epoch = 0
-            self._install_view(founded, is_new_cluster=True)
+            self._install_view(earlier, is_new_cluster=True)
         elif peer.node not in self.view.rings.members and peer.node in self.links.peers:
             self.links.drop([peer.node])  # a seed that has left the cluster
         else:
             self.slow_nodes.watch(peer)
         return True
 
-    async def _fetch_new_cluster(self) -> View | None:
-        """Return the view of a cluster that was founded again, and so counts epochs from 1.
+    async def _fetch_earlier_view(self) -> View | None:
+        """Return the view of a cluster that was founded again, or whose volumes were restored.
 
-        Every linked node must be behind and on a disk that this client has not seen. One must have
-        a vote, which rules out nodes that merely lost their disks and have yet to catch up.
+        Every linked node must be behind. They must be most of the members that this client dials,
+        or all be on disks that it has not seen. One must have a vote, which rules out nodes that
+        merely lost their disks and have yet to catch up.
         """
         hellos = {
             peer: peer.link.their_hello
             for peer in self.links.peers.values()
             if peer.link is not None and peer.link.their_hello is not None
         }
-        if not any(hello.votes for hello in hellos.values()) or any(
-            self._incarnations.get(peer.node) == hello.incarnation for peer, hello in hellos.items()
-        ):
+        members = [self.links.peers.get(node) for node in self.view.rings.members]
+        is_most = 2 * sum(each in hellos for each in members) > len([*filter(None, members)])
+        are_new = all(self._incarnations.get(at.node) != hellos[at].incarnation for at in hellos)
+        if not ((is_most or are_new) and any(hello.votes for hello in hellos.values())):
             return None
         views: list[View] = []
         for peer in hellos:
@@ -430,12 +433,14 @@ class Router:
         return views[epochs.index(max(epochs))]
 
     def _install_view(self, view: View, *, is_new_cluster: bool = False) -> None:
-        if not view.restored <= self.view.restored:
+        before = self.view
+        is_rewound = view.rewinds.time_ms not in (0, before.rewinds.time_ms)
+        if is_rewound or not view.restored <= before.restored:
             self.restored.set()
             self.restored = asyncio.Event()
-        before = self.view
+        is_new_cluster |= is_rewound and view.rewinds.is_torn
         self.view = self.regions.follow(self._history.link(view, is_new_cluster=is_new_cluster))
-        if (before.ring.epoch, before.region) != (view.ring.epoch, self.view.region):
+        if is_rewound or (before.ring.epoch, before.region) != (view.ring.epoch, self.view.region):
             self.generation += 1
         self._is_doubtful = False
         for peer in self.links.peers.values():

@@ -1,7 +1,7 @@
 """Lets open tables outlive the loss and restore of their cluster (decision 194).
 
 Invariant: an id that this client has seen stands for tables of one name and conflict rule only. It
-leads to another id only after a restore, or after the cluster was founded again. A table that was
+leads to another id only after the cluster was restored, rewound or founded again. A table that was
 merely dropped and created again is another table.
 """
 

@@ -9,6 +9,7 @@ from dynamo.limits import ConfigError, Limits
 from dynamo.messages.kv import ClusterResponse
 from dynamo.model.effective_tables import NO_SLOT, RegionalTable, see_from, table_from
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG
+from dynamo.model.rewinds import NO_REWINDS, REWOUND_KEY, TORN_KEY, Rewinds
 from dynamo.model.system_tables import SOLE_NAME_FLAG, map_visible_names
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, TableId
@@ -44,6 +45,8 @@ class View(NamedTuple):
     """The region from which the tables are seen; empty if the cluster has no regions."""
     solely_named: frozenset[TableId] = frozenset()
     """The item tables of the transactional tables that `drop_table` may drop by their name."""
+    rewinds: Rewinds = NO_REWINDS
+    """The cluster's latest return to an earlier state."""
 
     def see_from(self, region: str, lost: Collection[str] = ()) -> "View":
         """Return the view with the owners that serve a region's requests.
@@ -128,6 +131,7 @@ def _prepend_tables(base: View, view: View) -> View:
         restored=base.restored | view.restored,
         restoring=base.restoring | view.restoring,
         solely_named=base.solely_named | view.solely_named,
+        rewinds=max(base.rewinds, view.rewinds),
     )
 
 
@@ -137,6 +141,8 @@ def _build_view(message: ClusterResponse) -> View:
         rings = Rings(ring, Ring.from_value(message.target) if message.target else None)
         tables = [table_from(value) for value in message.tables]
         limits = Limits(*message.limits[:_LIMIT_FIELDS])
+        flags = message.tables[0] if tables else {}
+        rewinds = Rewinds(int(flags.get(REWOUND_KEY, 0)), bool(flags.get(TORN_KEY)))
         addresses = {
             NodeId(node): (str(host), int(port)) for node, (host, port) in message.addresses.items()
         }
@@ -153,4 +159,5 @@ def _build_view(message: ClusterResponse) -> View:
         frozenset(value["id"] for value in message.tables if value.get(RESTORED_FLAG)),
         frozenset(value["id"] for value in message.tables if value.get(RESTORING_FLAG)),
         solely_named=frozenset(each["id"] for each in message.tables if each.get(SOLE_NAME_FLAG)),
+        rewinds=rewinds,
     )

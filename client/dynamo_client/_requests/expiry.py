@@ -45,7 +45,8 @@ async def read_register_expiry(
             if quorum.is_met(answers):
                 newest = max(answers.values(), key=lambda answer: answer.ballot)
                 register = decode_register(newest.value or b"")
-                return (register.expires_ms or NEVER) if register.version == version else None
+                is_same = 0 < register.version <= version  # a rewind raises the reported one
+                return (register.expires_ms or NEVER) if is_same else None
         return None
     finally:
         for task in requests:

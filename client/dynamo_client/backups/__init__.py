@@ -10,6 +10,7 @@ from datetime import datetime
 from pathlib import Path
 
 from dynamo.errors import InvalidRequest
+from dynamo.messages.membership import MARK_RESTORED
 from dynamo_client.backups import users
 from dynamo_client.backups.continuous import stopping
 from dynamo_client.backups.continuous.periods import Period
@@ -19,7 +20,7 @@ from dynamo_client.backups.repository.layout import Backup
 from dynamo_client.backups.repository.locations import open_location
 from dynamo_client.backups.repository.retention import Retention, prune_after_backup
 from dynamo_client.backups.repository.writer import FULL_EVERY, take_backup
-from dynamo_client.backups.restoring import restorer, table_restorer
+from dynamo_client.backups.restoring import restore_control, restorer, table_restorer
 from dynamo_client.backups.restoring.restorer import Restored
 from dynamo_client.backups.restoring.table_restorer import RestoredTable, TableOptions
 from dynamo_client.backups.single_table.on_demand import choose_on_demand
@@ -203,6 +204,18 @@ async def restore_users(
     backup = await choose_backup(db, str(directory), backup, cluster, is_whole=False)
     source = await asyncio.to_thread(open_source, str(directory), backup, keyring)
     return await users.restore_users(db, source.users, str(directory))
+
+
+async def mark_restored(db: Database) -> None:
+    """Tell the cluster that its volumes or data directories were restored from copies.
+
+    Strong versions jump forward, cursors and caches become void, change logs start again, and
+    indexes are rebuilt. The items stay as they are.
+
+    `db`: an open connection to the cluster, or an embedded store.
+    """
+    await restore_control.decide(db, MARK_RESTORED, (), is_done=lambda _: False)
+    await restore_control.fetch_topology(db)
 
 
 async def restore_table(

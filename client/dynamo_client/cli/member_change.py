@@ -128,6 +128,7 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     losses += [f"{node} loses its vote; data that only it stored is lost" for node in lost]
     losses += describe_table_losses(db.view().ring, db.view().tables.values(), lost)
     lines = ["members may use different rings until all have the forced epoch", *losses]
+    lines.append("locks and change streams end, strong versions jump, and indexes are rebuilt")
     stores = await _fetch_quarantined(db, nodes, lost)
     report = {"change": change, "losses": losses, "quarantined": stores}
     lines += _format_quarantined(stores)

@@ -11,6 +11,7 @@ from dynamo.config import TableConfig
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
+from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import TableId
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
@@ -77,6 +78,10 @@ class ClusterStore(RetryingStore):
     @property
     def protocol(self) -> int:
         return self._protocol
+
+    @property
+    def rewinds(self) -> Rewinds:
+        return self._router.view.rewinds
 
     def now_ms(self) -> float:
         return self._router.calls.now_ms()

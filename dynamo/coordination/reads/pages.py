@@ -118,9 +118,12 @@ def has_unresolved(votes: Sequence[tuple[ItemKey, bytes]]) -> bool:
 
 
 def strong_items(
-    votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec
+    votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec, floor: int
 ) -> tuple[tuple[PageItem, ...], Expiries]:
-    """Return the live items of a tally with their values, and the unresolved ones without."""
+    """Return the live items of a tally with their values, and the unresolved ones without.
+
+    `floor` is the lowest version (dynamo.model.rewinds).
+    """
     items: list[PageItem] = []
     expiries: Expiries = {}
     for key, vote in votes:
@@ -130,7 +133,7 @@ def strong_items(
             continue
         version, payload, expires_ms = decided
         if payload is not None:
-            items.append(strong_item(key, version, payload))
+            items.append(strong_item(key, max(version, floor), payload))
             if expires_ms:
                 expiries[key] = expires_ms
     return tuple(items), expiries

@@ -238,7 +238,7 @@ class WatchCoordinator(Component):
         state, restores = self._state, self._restores
         if cursor.numbers and restores.has_created(table) and cursor.epoch < restores.epoch:
             return _BEFORE_RESTORE
-        if cursor.epoch > state.ring.epoch and state.identity.actor in cursor.numbers:
+        if cursor.epoch > state.ring.epoch and state.stream_actor in cursor.numbers:
             return _build_behind(cursor)
         return None
 

@@ -16,7 +16,8 @@ from dynamo.membership.reconfiguration.member_commands import (
 )
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.region_commands import plan_region_command
-from dynamo.membership.reconfiguration.restore_commands import plan_restore_command, skip_ids
+from dynamo.membership.reconfiguration.restore_commands import plan_restore_command
+from dynamo.membership.reconfiguration.rewinding import Rewinder, skip_ids
 from dynamo.membership.reconfiguration.system_regions import advance_moves, list_spare_regions
 from dynamo.membership.reconfiguration.system_replication import (
     find_holders_after,
@@ -61,6 +62,11 @@ class CommandContext(NamedTuple):
     draw_id_gap: Callable[[], int]
     in_step: AbstractSet[NodeId] = frozenset()
     """The members that have announced exactly this epoch."""
+    wall_ms: int = 0
+
+    @property
+    def rewinder(self) -> Rewinder:
+        return Rewinder(self.protocol, self.wall_ms, self.draw_id_gap)
 
 
 class Postponed(NamedTuple):
@@ -88,7 +94,7 @@ def plan_command(command: AdminRequest, context: CommandContext) -> Topology | P
         if postponed := _check_majority(context):
             return postponed
     else:
-        planned = plan_restore_command(command, topology, limits, protocol, context.draw_id_gap())
+        planned = plan_restore_command(command, topology, limits, context.rewinder)
     return as_continuation(context.topology, planned) if protocol >= PROTOCOL_14 else planned
 
 
@@ -130,7 +136,7 @@ def _plan_membership(command: AdminRequest, context: CommandContext) -> Topology
             f"a ring of {planned.ring.partitions} partitions and {len(planned.members)} workers "
             "is too large for `frame_bytes_max`; use fewer workers"
         )
-    return planned
+    return context.rewinder.rewind_cluster(planned) if command.action == "force" else planned
 
 
 def _plan_regions(command: AdminRequest, context: CommandContext) -> Topology:
@@ -141,7 +147,9 @@ def _plan_regions(command: AdminRequest, context: CommandContext) -> Topology:
     if topology.schema.version == 1 and command.action == INIT_REGION:
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
     if command.action == EVICT_REGION:
-        return plan_eviction(command, topology, me, context.up, context.in_step, context.limits)
+        return plan_eviction(
+            command, topology, me, context.up, context.in_step, context.limits, context.rewinder
+        )
     if topology.is_resizing:
         topology = _interrupt_resize(topology)
     return plan_region_command(command, topology, context.addresses, frozenset({me, *context.up}))

@@ -145,6 +145,8 @@ class EpochPaxos:
         self.round_trips = RoundTrips()
         self.list_substitutes: Callable[[], Collection[NodeId]] = tuple
         """Returns the reverted members that count in a unanimous round for this node's vote."""
+        self.rewind: Callable[[Topology], Topology] = lambda planned: planned
+        """Amends the epoch of such a round, because most of the cluster has gone back in time."""
         self._proposal: _Proposal | None = None
         self._proposer: Proposer | None = None
         self._counter = state.acceptor.promised.counter
@@ -271,7 +273,8 @@ class EpochPaxos:
         epoch = self.topology.epoch + 1
         groups = self.topology.group_voters()
         reverted = () if self._is_voter else self.list_substitutes()
-        self._proposer = Proposer(epoch, ballot, proposal.value, voters, groups, reverted)
+        rewind = self._rewind_encoded if proposal.ticket == NO_TICKET else bytes
+        self._proposer = Proposer(epoch, ballot, proposal.value, voters, groups, reverted, rewind)
         timeout_ms = ATTEMPT_MS * (1 + self._rank()) * 2 ** min(proposal.attempt, DOUBLINGS)
         timeout_ms += ATTEMPT_ROUND_TRIPS * self.round_trips.longest_ms
         self._proposal = proposal._replace(
@@ -283,6 +286,9 @@ class EpochPaxos:
         return [
             PersistState(self._state, tuple(SendPaxos(voter.node, request) for voter in voters))
         ]
+
+    def _rewind_encoded(self, value: bytes) -> bytes:
+        return self.rewind(Topology.decoded(value)).encoded()
 
     def _on_request(
         self, source: NodeId, message: Prepare | Accept, now_ms: float

@@ -18,7 +18,7 @@ from dynamo.config import TableConfig, format_regions
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.region_commands import find_region
-from dynamo.membership.reconfiguration.restore_commands import skip_ids
+from dynamo.membership.reconfiguration.rewinding import Rewinder, skip_ids
 from dynamo.membership.reconfiguration.system_regions import abandon_impossible_moves, reset_targets
 from dynamo.membership.topology import FORCED_STEP, Topology, evict_members, with_schema
 from dynamo.messages.membership import AdminRequest
@@ -45,6 +45,7 @@ def plan_eviction(
     up: AbstractSet[NodeId],
     in_step: AbstractSet[NodeId],
     limits: Limits,
+    rewinder: Rewinder,
 ) -> Topology:
     """Return the epoch to propose or, if it skips numbers, to adopt without consensus.
 
@@ -86,7 +87,8 @@ def plan_eviction(
     if is_forced:  # the region may have decided further epochs, and created tables in them
         base, schema = base + FORCED_STEP, skip_ids(schema, FORCED_STEP)
     remaining = evict_members(topology, ring, evicted, base)
-    return with_schema(remaining, schema, f"forced: {change}" if is_forced else change)
+    planned = with_schema(remaining, schema, f"forced: {change}" if is_forced else change)
+    return rewinder.rewind_cluster(planned) if at_risk else planned
 
 
 def _parse(command: AdminRequest) -> tuple[str, bool, bool]:

@@ -143,6 +143,9 @@ class ReconfigurationManager(Component):
         self.reverted: Collection[NodeId] = ()
         """The members that are rebuilding on images. NodeCore updates it in place."""
         self._epochs.list_substitutes = self._list_substitutes
+        self._epochs.rewind = lambda planned: self._build_context().rewinder.rewind_cluster(planned)
+        self._wall_ms = 0
+        """The time of the latest command or Paxos message."""
         self._hints_ended_ms: float | None = None
         self._in_sync = False
         self.adopted: PersistState | None = None
@@ -292,6 +295,7 @@ class ReconfigurationManager(Component):
     def _on_paxos_message(
         self, source: NodeId, message: EpochMessage, now: Instant
     ) -> list[Effect]:
+        self._wall_ms = now.wall_ms
         try:
             decoded = decode_message(message.step, message.fields)
             if self.awaited_witnesses and not isinstance(decoded, Decided | Holds):
@@ -497,7 +501,7 @@ class ReconfigurationManager(Component):
         self, source: Source, message: AdminRequest, now: Instant
     ) -> list[Effect]:
         """Propose or force a change. The response is sent when the outcome is known."""
-        now_ms = now.monotonic_ms
+        now_ms, self._wall_ms = now.monotonic_ms, now.wall_ms
         try:
             if message.action == FINALIZE_UPGRADE:
                 if (
@@ -542,6 +546,7 @@ class ReconfigurationManager(Component):
             self.upgrades.versions.active,
             self.draw_id_gap,
             {node for node in self._up if self._announced_epochs.get(node) == self.topology.epoch},
+            self._wall_ms,
         )
 
     def _reply(self, result: ProposalResult) -> list[Effect]:

@@ -12,7 +12,7 @@ With regions, a majority is a majority of the regions, each by a majority of its
 region breaks ties. Losing a large region then blocks no more than losing a small one.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
 from dynamo.model.majorities import is_majority
@@ -130,6 +130,7 @@ class Proposer:
         "_groups",
         "_promises",
         "_reverted",
+        "_rewind",
         "_substitutes",
         "_voters",
         "ballot",
@@ -145,9 +146,11 @@ class Proposer:
         voters: Iterable[Voter],
         groups: Sequence[Collection[Voter]] = (),
         reverted: Collection[NodeId] = (),
+        rewind: Callable[[bytes], bytes] = bytes,
     ) -> None:
-        """`groups` divides the voters by region. `reverted` members may stand in."""
-        self._reverted = reverted
+        """`groups` divides the voters by region. `reverted` members may stand in; if the majority
+        depends on them, `rewind(value)` is proposed instead of `value`."""
+        self._reverted, self._rewind = reverted, rewind
         self._substitutes: set[Voter] = set()
         self.epoch, self.ballot, self.value = epoch, ballot, value
         self._voters = tuple(voters)
@@ -169,6 +172,8 @@ class Proposer:
         highest, value = max(self._promises.values())
         if highest != NO_BALLOT:
             self.value = value
+        elif not is_majority(self._groups, self._promises.keys() - self._substitutes):
+            self.value = self._rewind(self.value)
         return Accept(self.epoch, self.ballot, self.value)
 
     def proves_undecided(self) -> bool:

@@ -16,12 +16,12 @@ from typing import Any
 from dynamo.config import TableConfig, check_table_regions
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import ConfigError, Limits
+from dynamo.membership.reconfiguration.rewinding import Rewinder, skip_ids
 from dynamo.membership.topology import Topology, with_schema
-from dynamo.messages.membership import AdminRequest
-from dynamo.model.keys import TABLE_ID_MAX
+from dynamo.messages.membership import MARK_RESTORED, AdminRequest
 from dynamo.model.restores import Restore, Restores
 from dynamo.model.schema import Schema
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_14
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_14, PROTOCOL_15
 from dynamo.ring.ring import Ring
 
 TABLE_RESTORES_MAX = 16
@@ -33,14 +33,14 @@ NewTables = list[tuple[str, dict[str, Any]]]
 
 
 def plan_restore_command(
-    command: AdminRequest, topology: Topology, limits: Limits, protocol: int, id_gap: int
+    command: AdminRequest, topology: Topology, limits: Limits, rewinder: Rewinder
 ) -> Topology:
-    """Return the next topology. Raises InvalidRequest, or Unavailable if it may succeed later.
-
-    `id_gap` is the number of table ids to skip if the tables are replaced.
-    """
-    if protocol < PROTOCOL_11:
-        raise InvalidRequest(f"`{command.action}` needs protocol 11; run `dynamo upgrade finalize`")
+    """Return the next topology. Raises InvalidRequest, or Unavailable if it may succeed later."""
+    protocol = rewinder.protocol
+    if protocol < (needed := PROTOCOL_15 if command.action == MARK_RESTORED else PROTOCOL_11):
+        raise InvalidRequest(
+            f"`{command.action}` needs protocol {needed}; run `dynamo upgrade finalize`"
+        )
     is_of_table = command.action in ("begin table restore", "end table restore")
     if topology.is_changing_ring and not (is_of_table and protocol >= PROTOCOL_14):
         reason = f"a membership change is under way ({topology.change}); retry when it has finished"
@@ -48,22 +48,29 @@ def plan_restore_command(
     if command.epoch not in (0, topology.epoch):
         reason = f"the ring has epoch {topology.epoch}, not {command.epoch}; retry"
         raise Failure(Code.WRONG_RING, reason).error()
-    schema = _apply(command, topology, limits, id_gap)
+    schema = _apply(command, topology, limits, rewinder.draw_id_gap())
     planned = with_schema(topology, schema, command.action)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
+    return _rewind(command.action, topology.schema, planned, rewinder)
+
+
+def _rewind(action: str, before: Schema, planned: Topology, rewinder: Rewinder) -> Topology:
+    if action in ("load restore", MARK_RESTORED):
+        return rewinder.rewind_cluster(planned, is_torn=action == MARK_RESTORED)
+    ended = {*before.restores.open}.difference(planned.schema.restores.open)
+    created = {each.created for each in ended if each.tables}
+    for table in planned.schema.tables:
+        if table.is_strong and (table.name,) in created:  # a transactional one has two names
+            return rewinder.rewind_table(planned, table.id)
     return planned
-
-
-def skip_ids(schema: Schema, gap: int) -> Schema:
-    """Leave the next `gap` table ids unused, unless that would leave too few."""
-    next_id = schema.next_id + gap
-    return schema._replace(next_id=next_id) if next_id < TABLE_ID_MAX - gap else schema
 
 
 def _apply(command: AdminRequest, topology: Topology, limits: Limits, id_gap: int) -> Schema:
     schema, restores = topology.schema, topology.schema.restores
     running = restores.of_cluster
     match command.action, command.fields:
+        case "mark restored", [] if running is None:
+            return schema
         case "begin restore", [str(token), str(snapshot), int(began_ms)] if running is None:
             return _open(schema, Restore(token, snapshot, began_ms))
         case "load restore", [str(token), str(snapshot), int(ms), int(gap), [*tables]] if (

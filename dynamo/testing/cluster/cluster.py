@@ -271,6 +271,10 @@ class Cluster:
         if topology.epoch > self.topology.epoch:
             self.topology = topology
 
+    def forget_epochs(self) -> None:
+        """Let the nodes decide their epochs again, because every disk has gone back in time."""
+        self.topology, self._decided = self.first, {}
+
     def locate(self, client: str) -> None:
         """Put a client machine in the next region, if there are regions and it is in none."""
         located, regions = self.network.regions, self.config.regions

@@ -19,7 +19,7 @@ from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import Address, pack, unpack
 from dynamo.transactions.storage.index_rows import IndexFields
-from dynamo.transactions.storage.port import Segment, Slot, Store
+from dynamo.transactions.storage.port import Segment, Slot, Store, Stored
 from dynamo.util.tuples import new_tuple
 
 T = TypeVar("T")
@@ -33,6 +33,12 @@ RENEWAL_MS = LEASE_MS / 2
 IDLE_MS = 30_000.0
 """How long after a table's last use its renewals go on. Raising it adds catalog reads."""
 PAGE_ITEMS = 256
+MEND_POLL_MS = 100.0
+_TORN = Failure(
+    Code.NOT_SERVING,
+    "the cluster has returned to an earlier state, and the nodes have yet to reset this table's "
+    "indexes and change log; retry, or see `dynamo doctor`",
+)
 
 
 class TableRef(NamedTuple):
@@ -192,18 +198,37 @@ class Catalog:
             if await self._store.is_cluster_restoring():
                 raise Failure(Code.NOT_SERVING, "the cluster is being restored; retry").error()
             return None
-        stored = await self._store.read(Slot(catalog, layout.build_shared_key(name)), deadline_ms)
+        stored = await self._read_mended(Slot(catalog, layout.build_shared_key(name)), deadline_ms)
         return _decode(stored.payload)
+
+    def is_torn(self, entry: Stored) -> bool:
+        """Return whether an entry was last written before a torn rewind (`upkeep.rewind`)."""
+        rewinds = self._store.rewinds
+        return rewinds.is_torn and entry.version == rewinds.floor
+
+    async def _read_mended(self, slot: Slot, deadline_ms: float) -> Stored:
+        while self.is_torn(stored := await self._store.read(slot, deadline_ms)):
+            if self._store.now_ms() + 2 * MEND_POLL_MS >= deadline_ms:
+                raise _TORN.error()
+            await asyncio.sleep(MEND_POLL_MS / 1000)
+        return stored
+
+    async def read_entries(self, deadline_ms: float) -> list[tuple[Slot, Stored]]:
+        """Return all entries as they are stored."""
+        catalog, cursor, found = await self._store.find_table(layout.CATALOG), None, []
+        while catalog is not None:
+            page = await self._store.read_page(catalog, Segment(), cursor, PAGE_ITEMS, deadline_ms)
+            found += page.entries
+            if (cursor := page.cursor) is None:
+                break
+        return found
 
     async def read_all(self, deadline_ms: float) -> dict[str, Definition]:
         """Return all entries, sorted by name."""
-        catalog, cursor, found = await self._store.find_table(layout.CATALOG), None, {}
-        while catalog is not None:
-            page = await self._store.read_page(catalog, Segment(), cursor, PAGE_ITEMS, deadline_ms)
-            for slot, stored in page.entries:
-                found[slot.key[:-1].decode()] = unpack(stored.payload or b"", Definition)
-            if (cursor := page.cursor) is None:
-                break
+        found = {
+            slot.key[:-1].decode(): unpack(stored.payload or b"", Definition)
+            for slot, stored in await self.read_entries(deadline_ms)
+        }
         for name in self._open.keys() - found.keys() - {COMMITS.name}:
             self.forget(name)
         return dict(sorted(found.items()))
@@ -213,7 +238,7 @@ class Catalog:
     ) -> Definition | None:
         """Atomically replace an entry with `edit(entry)`, and return that."""
         slot = Slot(await self.find_shared(layout.CATALOG), layout.build_shared_key(name))
-        stored = await self._store.read(slot, deadline_ms)
+        stored = await self._read_mended(slot, deadline_ms)
         try:
             while True:
                 before = _decode(stored.payload)

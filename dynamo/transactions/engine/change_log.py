@@ -260,11 +260,14 @@ class LogReader:
     async def read(
         self, log: LogInfo, shard: int, after: int | None, limit: int, deadline_ms: float
     ) -> LogPage:
-        is_disabled = await self._is_disabled(log, deadline_ms)  # before the head, which may grow
+        is_disabled, oldest = await self._look_up(log, deadline_ms)  # first: the head may grow
         tables, head = await self._find_head(log, shard, deadline_ms)
         if after is not None and (not is_integer(after) or not 0 <= after < head.end):
+            if is_integer(after) and 0 < after < self._store.rewinds.floor:
+                raise _build_too_old(after)  # a position in a history that was lost
             raise InvalidRequest(f"after must be from 0 to {head.end - 1}, not {after!r}")
-        key, start = build_shard_key(log.table, log.id, shard), encode_sequence((after or 0) + 1)
+        key = build_shard_key(log.table, log.id, shard)
+        start = encode_sequence(max((after or 0) + 1, oldest))
         selection = SortRange(key, start, encode_sequence(head.first))
         found = await self._read_rows(tables.rows, selection, limit, deadline_ms)
         if tables.rows == layout.LOG and self._store.has_regions and (after or 0) + 1 < head.first:
@@ -275,10 +278,7 @@ class LogReader:
             found += [each for each in enumerate(head.batch, head.first) if each[0] > (after or 0)]
         first = found[0][0] if found else head.end
         if after is not None and first != after + 1:
-            raise CursorTooOld(
-                f"the records after {after} have expired, or a restore has renumbered them; "
-                "read again without `after`"
-            )
+            raise _build_too_old(after)
         records = await offload.compute(
             lambda: [
                 _build_record(sequence, change)
@@ -311,12 +311,20 @@ class LogReader:
             for slot, stored in page.entries
         ]
 
-    async def _is_disabled(self, log: LogInfo, deadline_ms: float) -> bool:
+    async def _look_up(self, log: LogInfo, deadline_ms: float) -> tuple[bool, int]:
+        """Return whether a log is disabled, and the lowest sequence number that counts."""
         definition = await self._catalog.read(log.table, deadline_ms)
         for each in definition.list_retained_logs(self._store.wall_ms()) if definition else ():
             if definition and each.id == log.id:
-                return definition.describe_log(log.table, each).state == "disabled"
+                return definition.describe_log(log.table, each).state == "disabled", each.first or 1
         raise UnknownTable(f"the log {log.id} of {log.table} has expired; see list_logs")
+
+
+def _build_too_old(after: int) -> CursorTooOld:
+    return CursorTooOld(
+        f"the records after {after} have expired, or a restore has renumbered them; "
+        "read again without `after`"
+    )
 
 
 def _remove_entries(ids: set[bytes], envelope: Envelope) -> Envelope:

@@ -73,6 +73,8 @@ class LogDefinition(Struct, frozen=True):
     closed_generation: int = 0
     closed_ms: int = 0
     readers: bytes = b""
+    first: int | UnsetType = UNSET
+    """After a torn rewind, the sequence number below which records are void."""
 
 
 class Definition(Struct, frozen=True):

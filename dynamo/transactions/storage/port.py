@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 
 from dynamo.config import TableConfig
 from dynamo.errors import DynamoError
+from dynamo.model.rewinds import NO_REWINDS, Rewinds
 from dynamo.model.transactional_regions import Regions
 
 
@@ -125,6 +126,11 @@ class Store(Protocol):
         """Whether the cluster is one node with one worker."""
         return False
 
+    @property
+    def rewinds(self) -> Rewinds:
+        """The cluster's latest return to an earlier state."""
+        return NO_REWINDS
+
     def now_ms(self) -> float:
         """Return a monotonic time."""
 
@@ -144,7 +150,7 @@ class Store(Protocol):
         return self.wall_ms()
 
     def is_superseded(self) -> bool:
-        """Return whether a restore has replaced the catalog. The store then refuses all work."""
+        """Return whether the catalog was restored or rewound. The store then refuses all work."""
         return False
 
     def renew(self) -> "Store":

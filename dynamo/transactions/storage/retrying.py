@@ -84,6 +84,7 @@ class RetryingStore(Store):
     sort_key_bytes: int
     """The longest sort key."""
     _catalog_id: int | None = None
+    _rewound_ms = 0
 
     @property
     @abstractmethod
@@ -139,8 +140,10 @@ class RetryingStore(Store):
 
     def is_superseded(self) -> bool:
         current = self._find_id(CATALOG)
-        self._catalog_id = self._catalog_id or current
-        return self._catalog_id != current
+        rewound_ms = self.rewinds.time_ms
+        if self._catalog_id is None:
+            self._catalog_id, self._rewound_ms = current, rewound_ms
+        return self._catalog_id != current or self._rewound_ms != rewound_ms
 
     async def has_node_upkeep(self) -> bool:
         return await self.refresh_protocol() >= PROTOCOL_11

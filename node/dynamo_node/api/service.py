@@ -193,9 +193,9 @@ class ApiService:
 
     def open_session(self, token: bytes) -> SessionState:
         """Resume a caller's session. Raises InvalidRequest."""
-        if self.status is None:
+        if (status := self.status) is None:
             return SessionState(self._read_time_s, token)
-        return SessionState(self._read_time_s, token, self.status.has_arrived)
+        return SessionState(self._read_time_s, token, status.has_arrived, status.get_rewound_ms)
 
     def _read_time_s(self) -> float:
         return self.ids.wall_ms() / 1000

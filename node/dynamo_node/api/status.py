@@ -50,6 +50,9 @@ class StatusSource(Protocol):
     def has_local_quorum(self) -> bool:
         """Return whether the node reaches a majority of its region; True without regions."""
 
+    def get_rewound_ms(self) -> int:
+        """Return when the cluster last returned to an earlier state; 0 if never."""
+
     def has_arrived(self, here: int, origin: int, wall_ms: int) -> bool:
         """Return whether the region in slot `here` has the writes of `origin` before a time."""
 

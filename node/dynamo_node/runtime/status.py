@@ -53,6 +53,9 @@ class LocalStatus:
     def has_local_quorum(self) -> bool:
         return has_local_quorum(self._node.kernel.state)
 
+    def get_rewound_ms(self) -> int:
+        return self._node.kernel.state.rewinds.time_ms
+
     def has_arrived(self, here: int, origin: int, wall_ms: int) -> bool:
         state = self._node.kernel.state
         is_mine = state.region is not None and state.region.slot == here

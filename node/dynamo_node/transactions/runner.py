@@ -52,6 +52,7 @@ async def run_engine(node: Node) -> AsyncIterator[NodeEngine]:
         lambda: node.kernel.state.ring,
         node.is_time_checked,
         node.core.clock.limit_deletion_ms,
+        lambda: node.kernel.state.rewinds,
     )
     task = asyncio.create_task(_maintain(node, engine), name="transactional upkeep")
     task.add_done_callback(node.fail_on_error)

@@ -13,6 +13,7 @@ from dynamo.messages.membership import CONFIRM_EPOCH, ConfirmEpoch, EpochConfirm
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import STRONG_COUNT, STRONG_GET, StrongCount, StrongGet, StrongResponse
 from dynamo.model.ranges import KeyRange
+from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import TableId
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.records.operation_token import decode_operation
@@ -44,6 +45,7 @@ class NodeStore(RetryingStore):
         get_ring: Callable[[], Ring],
         is_time_checked: Callable[[], bool],
         limit_deletion_ms: Callable[[int], int],
+        get_rewinds: Callable[[], Rewinds] = Rewinds,
     ) -> None:
         """`api` must be on a node interface that skips the guard."""
         self._api, self._strong, self._batches = api, StrongService(api), BatchService(api)
@@ -54,6 +56,7 @@ class NodeStore(RetryingStore):
         self.sort_key_bytes = config.limits.sort_key_bytes_max
         self._is_supported, self._find_ring = False, get_ring
         self._is_time_checked, self._limit_deletion_ms = is_time_checked, limit_deletion_ms
+        self._get_rewinds = get_rewinds
 
     def now_ms(self) -> float:
         return ASYNCIO.now_ms()
@@ -75,6 +78,10 @@ class NodeStore(RetryingStore):
     def protocol(self) -> int:
         return self._get_protocol()
 
+    @property
+    def rewinds(self) -> Rewinds:
+        return self._get_rewinds()
+
     def renew(self) -> "NodeStore":
         return NodeStore(
             self._api,
@@ -82,6 +89,7 @@ class NodeStore(RetryingStore):
             self._find_ring,
             self._is_time_checked,
             self._limit_deletion_ms,
+            self._get_rewinds,
         )
 
     async def require_support(self) -> None:
@@ -215,9 +223,10 @@ class NodeEngine:
         get_ring: Callable[[], Ring],
         is_time_checked: Callable[[], bool],
         limit_deletion_ms: Callable[[int], int],
+        get_rewinds: Callable[[], Rewinds],
     ) -> None:
         self._engine = Engine(
-            NodeStore(api, get_protocol, get_ring, is_time_checked, limit_deletion_ms)
+            NodeStore(api, get_protocol, get_ring, is_time_checked, limit_deletion_ms, get_rewinds)
         )
         self.upkeep: NodeUpkeep | None = None
         """Set while the node maintains transactional tables."""

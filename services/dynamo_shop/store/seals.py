@@ -1,7 +1,7 @@
 """Items that show whether a restore has rewritten their table.
 
-A sealed item stores the version that its own write creates. Every `dynamo restore` gives the saved
-value another version: 1 in a new table, and otherwise a higher one.
+A sealed item stores the version that its own write creates. Every restore or rewind gives the saved
+value another version.
 """
 
 from typing import Any, NamedTuple

@@ -815,7 +815,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.membership.reconfiguration.restore_commands:TEXT_MAX": "length of a field",
     "dynamo.kernel.occupancy:STEPS_MAX": "work per request",
     "dynamo_client.backups.restoring.restorer:PASSES_MAX": "retries",
-    "dynamo_client.backups.restoring.renumbering:CHANGES_PER_MS_MAX": "an assumed rate",
+    "dynamo.model.rewinds:CHANGES_PER_MS_MAX": "an assumed rate",
     "dynamo.model.cursors:NUMBER_MAX": "numeric range",
     "dynamo.config:NODES_MAX": "members of the built-in configuration",
     "dynamo.config:PARTITIONS_MAX": "Q, fixed at creation",

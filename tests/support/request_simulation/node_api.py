@@ -103,6 +103,7 @@ class Services:
             lambda: core.kernel.state.ring,
             lambda: core.clock.is_checked_at(world.now),
             core.clock.limit_deletion_ms,
+            lambda: core.kernel.state.rewinds,
         )
         service = TransactionService(self.engine.get)
         core.transactions.accept = accept

@@ -9,7 +9,7 @@ from dynamo.kernel.node_core import build_initial_topology
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.epochs import EpochState
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
-from dynamo.membership.reconfiguration.restore_commands import skip_ids
+from dynamo.membership.reconfiguration.rewinding import skip_ids
 from dynamo.membership.topology import Topology, force_epoch, with_schema, with_voter
 from dynamo.testing.cluster.cluster import build_first_ring
 from dynamo_node.recovery.metadata import (

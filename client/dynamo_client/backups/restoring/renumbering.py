@@ -13,6 +13,7 @@ from datetime import datetime
 from msgspec.structs import replace
 
 from dynamo.model.keys import item_key, parse_item_key
+from dynamo.model.rewinds import CHANGES_PER_MS_MAX
 from dynamo.model.system_tables import find_shared_name
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.strong.acceptor import FIRST_BALLOT, Acceptor
@@ -25,9 +26,6 @@ from dynamo.transactions.storage.envelope import pack, unpack
 from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.errors import CannotDecode
 
-CHANGES_PER_MS_MAX = 100
-"""More than one item or shard can take. Raising it: numbers reach 2^53, beyond which JavaScript
-rounds them, sooner than after 2,800 years."""
 GAP_WITHOUT_CLOCK = 10**9
 """The gap for a snapshot that seems to come from the future."""
 SEQUENCE_BYTES = 8
@@ -71,7 +69,9 @@ class Renumbering:
         payload = register.payload
         with suppress(CannotDecode, UnicodeDecodeError):  # a user's own table of that name
             if payload is not None and table == self._catalog:
-                self._note_shards(key[:-1].decode(), unpack(payload, Definition))
+                definition = unpack(payload, Definition)
+                self._note_shards(key[:-1].decode(), definition)
+                payload = self._move_logs(definition) or payload
             elif table in self._heads and key.count(b"/") == 2:  # not a lease
                 self._shards_with_head.add((table, key))
                 payload = None if payload is None else self._move_head(unpack(payload, Head))
@@ -100,6 +100,14 @@ class Renumbering:
             if heads := self._ids.get(layout.locate_log(table, log.id).heads):
                 keys = (build_shard_key(table, log.id, at) for at in range(log.shards))
                 self._shards.update((heads, key) for key in keys)
+
+    def _move_logs(self, definition: Definition) -> bytes | None:
+        """Return the entry, if a rewind has given one of its logs a first record."""
+        logs = tuple(
+            replace(log, first=log.first + self._gap) if log.first else log
+            for log in definition.logs
+        )
+        return None if logs == definition.logs else pack(replace(definition, logs=logs))
 
     def _move_head(self, head: Head) -> bytes:
         return pack(replace(head, first=head.first + self._gap))

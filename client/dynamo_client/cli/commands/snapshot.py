@@ -1,4 +1,4 @@
-"""`dynamo snapshot` and `dynamo restore`."""
+"""`dynamo snapshot`, `dynamo restore` and `dynamo mark-restored`."""
 
 from typing import Annotated, Any
 
@@ -223,6 +223,23 @@ def restore_(
             **options,
         )
         return _report_table(directory, done, may_keep_later_items=bool(at) and overwrite)
+
+    run(context, action)
+
+
+@app.command(name="mark-restored")
+def mark_restored(context: typer.Context) -> None:
+    """Tell the cluster that its volumes or data directories were restored from copies.
+
+    Strong versions jump forward, cursors and caches become void, change logs start again, and
+    indexes are rebuilt. The items stay as they are.
+    """
+
+    async def action(db: Database) -> CommandResult:
+        await backups.mark_restored(db)
+        epoch = db.ring().epoch
+        line = f"epoch {epoch} ends the restore; the nodes rebuild any indexes"
+        return CommandResult(DONE, {"epoch": epoch}, [line])
 
     run(context, action)
 

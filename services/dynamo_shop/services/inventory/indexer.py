@@ -83,6 +83,9 @@ class ShortageIndexer:
         has_changes, has_more = False, not self._host.peers.missing("catalog")
         while has_more:
             changes, deadline = await self._fetch_changes(), Deadline(TIMEOUT_MS)
+            if changes.restarted and self._cursor:  # as after a restore, which may tear the index
+                await self._index_records()
+                deadline = Deadline(TIMEOUT_MS)
             is_removed = {each.product_id: each.removed for each in changes.products}
             await self._index.set_removed(is_removed, deadline)
             await self._create_records([id for id in is_removed if not is_removed[id]], deadline)

@@ -315,6 +315,19 @@ def test_an_unfinished_restore_is_reported_once(tables: tuple[str, ...], option:
     assert (check, finding.severity, option in finding.remedy) == ("restores", "critical", True)
 
 
+@pytest.mark.parametrize(("age_s", "count"), [(60, 1), (90_000, 0)])
+def test_transactions_that_may_be_torn_are_noted_for_a_day(age_s: int, count: int) -> None:
+    names = "tx.orders", "tx-catalog"
+    tables = [TableConfig(name, at, conflict_rule="strong") for at, name in enumerate(names, 2)]
+    cluster = build_cluster(tables=tables)
+    for name in cluster.nodes:
+        cluster = alter(cluster, name, torn_ms=(NOW_S - age_s) * 1000)
+    found = [each for check, each in diagnose(cluster).findings if check == "restores"]
+    assert [(each.severity, "in orders" in each.problem) for each in found] == count * [
+        ("note", True)
+    ]
+
+
 @pytest.mark.parametrize(
     ("lags_s", "has_archiver", "advice"),
     [

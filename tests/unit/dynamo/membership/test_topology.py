@@ -9,6 +9,7 @@ from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.plan import Join, plan_change
+from dynamo.membership.reconfiguration.rewinding import Rewinder
 from dynamo.membership.topology import (
     FORCED_STEP,
     Topology,
@@ -23,6 +24,7 @@ from dynamo.membership.topology import (
     with_voter,
 )
 from dynamo.model.schema import founding_schema
+from dynamo.protocol import PROTOCOL_14, PROTOCOL_15
 from dynamo.model.types import NodeId, TableId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
@@ -255,3 +257,13 @@ def test_given_up_lasts_until_the_next_disk_loss() -> None:
     assert cancel_change(begin_change(reinstated, target, "join n4"), {}).given_up == (n2, n3)
     joint = begin_change(reinstated, target, "join n4")
     assert cancel_change(joint, {n2: "b", n3: "c"}).given_up == (n2,), "n3 has a third disk"
+
+
+def test_rewinds_rise_even_if_the_clock_does_not_and_need_protocol_15() -> None:
+    planned, rewinder = with_voter(FIRST, Voter(N1, "new")), Rewinder(PROTOCOL_15, 10**12, int)
+    first = rewinder.rewind_cluster(planned)
+    second = rewinder._replace(wall_ms=5).rewind_table(first, 7)
+    assert is_valid_successor(FIRST, first)
+    assert Topology.decoded(second.encoded()) == second
+    assert second.schema.rewinds.find_floor(7) > second.schema.rewinds.find_floor(8) == 10**14
+    assert rewinder._replace(protocol=PROTOCOL_14).rewind_cluster(planned) == planned

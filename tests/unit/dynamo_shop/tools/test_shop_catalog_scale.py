@@ -15,7 +15,7 @@ from shop_store import Fault, no_faults
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.services.inventory import indexer, levels
 from dynamo_shop.services.inventory.servicer import SET_BATCH_MAX
-from dynamo_shop.services.inventory.shortages import ShortageIndex
+from dynamo_shop.services.inventory.shortages import ShortageIndex, _build_key
 from dynamo_shop.services.pricing import updates
 from dynamo_shop.tools.importer import limits, progress
 from dynamo_shop.tools.importer.files import read_product_file
@@ -190,6 +190,23 @@ async def test_the_index_follows_every_kind_of_change(
     for step in range(6):
         await asyncio.gather(*(change(f"p{number}", f"r{step}") for number in range(20)))
         await wait_until(is_listed)
+
+
+async def test_the_short_list_is_rebuilt_when_a_restore_ends_the_feed(office: BackOffice) -> None:
+    await office.call("inventory.BatchSetStock", units={"mug": 1})
+    await build_index(office)
+    index = office.store.strong("shop_stock_index")
+    await index.delete(_build_key("short", "mug"))
+    assert await list_ids(office) == []
+    await office.call("catalog.PutProduct", product=product("mug"))
+    log = office.store.table("shop_product").log
+    log.oldest = len(log.keys)
+    office.start_work("inventory")
+
+    async def is_listed() -> bool:
+        return await list_ids(office) == ["mug"]
+
+    await wait_until(is_listed)
 
 
 async def test_a_late_removal_does_not_hide_a_new_shortage(office: BackOffice) -> None:

@@ -14,6 +14,7 @@ from dynamo_bench.chaos.lifecycle.events import (
     rotation,
     tables,
     upgrade,
+    volumes,
 )
 
 TOPICS = (
@@ -27,6 +28,7 @@ TOPICS = (
     upgrade,
     backups,
     restore,
+    volumes,
     point_in_time,
     archive,
 )

@@ -1,0 +1,71 @@
+"""Makes indexes and change logs agree with the items after a torn rewind (decision 195).
+
+An item, its index rows and its log may each have returned to another instant. So every index is
+built again, and every log starts again at the rewind's floor.
+
+Invariant: no engine uses a table whose catalog entry has not been written since (`Catalog`), and
+that write is the last step here. Every step can be repeated, by several nodes at once.
+"""
+
+from msgspec.structs import replace
+
+from dynamo.transactions.engine.background import TIMEOUT_MS, run_all
+from dynamo.transactions.engine.change_log import FORWARDED, Head, build_shard_key, decode_head
+from dynamo.transactions.engine.wiring import Engine
+from dynamo.transactions.storage import layout
+from dynamo.transactions.storage.definition import Definition, LogDefinition
+from dynamo.transactions.storage.envelope import pack, unpack
+from dynamo.transactions.storage.port import Slot, Stored
+
+SKIPPED = 1000
+"""Generations and index ids that are skipped, because items may name ones that were lost."""
+
+
+async def list_torn(engine: Engine) -> list[tuple[Slot, Stored]]:
+    """Return the catalog entries that await `mend`."""
+    if not engine.store.rewinds.is_torn:
+        return []
+    entries = await engine.catalog.read_entries(engine.store.now_ms() + 6 * TIMEOUT_MS)
+    return [(slot, stored) for slot, stored in entries if engine.catalog.is_torn(stored)]
+
+
+async def mend(engine: Engine, slot: Slot, entry: Stored) -> None:
+    """Restart a table's logs, and have a backfill build its indexes under new ids."""
+    store, name = engine.store, slot.key[:-1].decode()
+    definition, floor = unpack(entry.payload or b"", Definition), entry.version
+    await run_all(
+        _restart_shard(engine, name, log, shard, floor)
+        for log in definition.logs
+        for shard in range(log.shards)
+    )
+    logs = tuple(replace(log, first=floor) for log in definition.logs)
+    mended = replace(_renumber(definition), logs=logs)
+    await store.swap(slot, pack(mended), entry.version, store.now_ms() + TIMEOUT_MS)
+
+
+def _renumber(definition: Definition) -> Definition:
+    if definition.state != "active":
+        return definition
+    generation, last_id = definition.generation + SKIPPED, definition.last_index_id + SKIPPED
+    indexes = tuple(
+        replace(index, id=id, generation=generation)
+        for id, index in enumerate(definition.indexes, last_id + 1)
+    )
+    last_id += len(indexes)
+    return replace(definition, generation=generation, indexes=indexes, last_index_id=last_id)
+
+
+async def _restart_shard(
+    engine: Engine, table: str, log: LogDefinition, shard: int, floor: int
+) -> None:
+    store, key = engine.store, build_shard_key(table, log.id, shard)
+    deadline_ms = store.now_ms() + TIMEOUT_MS
+    for tables in layout.locate_log(table, log.id), layout.name_own_log(table):
+        if (heads := await store.find_table(tables.heads)) is None:
+            return
+        slot = Slot(heads, key)
+        stored = await store.read(slot, deadline_ms)
+        while stored.payload != FORWARDED:
+            if decode_head(stored).first >= floor:
+                return
+            _, stored = await store.swap(slot, pack(Head(floor)), stored.version, deadline_ms)

@@ -1,0 +1,268 @@
+"""Every way back to an earlier state gives the same guarantees to clients that keep running.
+
+Each way is a context manager. It saves a state, and returns to it when the block ends.
+"""
+
+import asyncio
+from collections import Counter
+from contextlib import asynccontextmanager, suppress
+from itertools import count
+
+import pytest
+from recovery_simulation import archiving
+from simulated_regions import THREE_REGIONS, RegionSimulation
+from simulated_table import run_on_table
+from table_kinds import TABLE, Sibling
+from test_reverted_disks import revert, take_images
+from transaction_simulation.upkeep import run_upkeep
+
+from dynamo.config import TableConfig
+from dynamo.model.types import TableId
+from dynamo_client import (
+    Conflict,
+    CursorTooOld,
+    DynamoError,
+    Index,
+    ReadCache,
+    Unavailable,
+    backups,
+)
+from dynamo_client.cli.member_change import force
+
+pytestmark = pytest.mark.slow
+
+_numbers = count()
+
+
+async def insist(request):
+    """Repeat a request while the cluster is unavailable, up to the simulation's time limit."""
+    while True:
+        with suppress(Unavailable):
+            return await request()
+        await asyncio.sleep(0.2)
+
+
+async def add_orders(db, how_many=6):
+    orders = db.transactions.table("orders")
+    for _ in range(how_many):
+        number = next(_numbers)
+        await orders.put(f"order {number}", {"shelf": f"s{number % 4}"}, timeout_ms=5000)
+
+
+async def restart_on(table, images):
+    revert(table, images)
+    table.cluster.forget_epochs()
+    for machine in table.machines.values():
+        machine.start()
+    await table.simulation.passing(5000)
+
+
+async def found_again(table):
+    for machine in table.machines.values():
+        machine._bootstrapped = False
+    await restart_on(table, dict.fromkeys(table.machines))
+    for machine in table.machines.values():
+        machine.process.core.reconfiguration.draw_id_gap = lambda: 100_000
+
+
+async def accept_loss(table):
+    db = table.client.db
+    nodes = (await db.status())["nodes"]
+    lost = [name for name, node in nodes.items() if node.get("partitions_missing")]
+    assert (await force(db, lost, yes=True)).status == 0
+
+
+@asynccontextmanager
+async def backup(table, directory):
+    await backups.snapshot(table.client.db, directory / "snapshot")
+    yield
+    await found_again(table)
+    await backups.restore(table.client.db, directory / "snapshot")
+
+
+@asynccontextmanager
+async def point_in_time(table, directory):
+    async with archiving(table.client.db, directory):
+        pass
+    yield
+    await found_again(table)
+    await backups.restore(table.client.db, directory, at="latest")
+
+
+@asynccontextmanager
+async def volumes_in_turn(table, directory):
+    images = {}
+    for node in table.machines:
+        await add_orders(table.client.db)
+        await table.simulation.passing(2500)
+        images |= take_images(table, node)
+    yield
+    await restart_on(table, images)
+    await accept_loss(table)
+
+
+@asynccontextmanager
+async def volumes_at_once(table, directory):
+    """No node can notice this, as with copied directories or after `dynamo-node recover`."""
+    images = take_images(table, *table.machines)
+    yield
+    await restart_on(table, images)
+    await backups.mark_restored(table.client.db)
+
+
+@asynccontextmanager
+async def survivors(table, directory):
+    """Three disks have missed the last writes, and the others are lost."""
+    images = take_images(table, "n1", "n2", "n3")
+    yield
+    await restart_on(table, dict.fromkeys(table.machines) | images)
+    assert (await force(table.client.db, ["n4", "n5"], yes=True)).status == 0
+
+
+async def take_token(ledger):
+    async with ledger.lock("payouts") as lock:
+        return lock.token
+
+
+async def use_ledger(ledger):
+    """Return the last token, and the versions of an old item and of a new one."""
+    tokens = [await take_token(ledger) for _ in range(3)]
+    return tokens[-1], await ledger.put("balance", 500), await ledger.put("opened later", 1)
+
+
+async def check_ledger(ledger, token, *versions):
+    item = await insist(lambda: ledger.get("balance"))
+    assert item.value == 100
+    assert item.version > versions[0]
+    assert [each.version async for each in ledger.query("balance")] == [item.version]
+    assert await take_token(ledger) > token
+    assert await ledger.put("balance", 7, if_version=item.version) == item.version + 1
+    assert await ledger.put("opened later", 2) > versions[1]
+    with pytest.raises(Conflict):
+        await ledger.put("balance", 510, if_version=versions[0])
+
+
+async def read_logs(db, log, positions):
+    """Return the keys after these positions, and advance those."""
+    keys = []
+    for shard in range(log.shards):
+        page = await db.transactions.read_log(log, shard, after=positions.get(shard))
+        keys += [record.key for record in page.records]
+        positions[shard] = page.position
+    return keys
+
+
+async def check_derived_data(table, log, lost_positions):
+    db, positions = table.client.db, {}
+    orders = db.transactions.table("orders")
+    while (await insist(lambda: db.transactions.describe_table("orders"))).building:
+        await table.simulation.passing(500)
+    indexed = [each.key for at in range(4) async for each in orders.query_index("shelf", f"s{at}")]
+    assert sorted(indexed) == sorted([each.key async for each in orders.scan()])
+    await read_logs(db, log, positions)
+    await add_orders(db, 24)
+    await db.transactions.flush()
+    assert len(await read_logs(db, log, positions)) == 24
+    for shard, position in lost_positions.items():
+        with pytest.raises(CursorTooOld):
+            await db.transactions.read_log(log, shard, after=position)
+
+
+@pytest.mark.parametrize(
+    "way", [backup, point_in_time, volumes_in_turn, volumes_at_once, survivors]
+)
+def test_the_cluster_goes_back(way, tmp_path):
+    async def run(table):
+        db = table.client.db
+        await db.create_table("ledger", conflict_rule="strong", timeout_ms=5000)
+        indexes = [Index("shelf", "shelf")]
+        log = (await db.transactions.create_table("orders", indexes=indexes, change_log=True)).log
+        ledger, cached = db.strong("ledger"), db.table(TABLE, cache=ReadCache(max_age="1h"))
+        session, positions = db.session().table(TABLE), {}
+        await ledger.put("balance", 100)
+        await take_token(ledger)
+        await table.client.put("cart", "saved")
+        await add_orders(db)
+        await table.simulation.passing(2000)
+
+        async with way(table, tmp_path):
+            issued = await use_ledger(ledger)
+            await session.put("cart", "lost", (await session.get("cart")).context)
+            assert (await cached.get("cart")).value == "lost"
+            await add_orders(db, 24)
+            await db.transactions.flush()
+            await read_logs(db, log, positions)
+            for name in "invoices", "reports", "avatars":
+                await db.create_table(name, timeout_ms=5000)
+            invoices, changes = db.table("invoices"), db.table(TABLE).watch()
+            await changes.begin()
+            is_told = asyncio.create_task(db.wait_for_restore())
+
+        await table.start()
+        await check_ledger(ledger, *issued)
+        assert is_told.done()
+        assert [(await each.get("cart")).value for each in (cached, session)] == ["saved"] * 2
+        await db.create_table("other", timeout_ms=5000)
+        with pytest.raises(DynamoError, match=r"without the table invoices|dropped"):
+            await invoices.put("meant for invoices", 1)
+        await check_derived_data(table, log, positions)
+        with pytest.raises(CursorTooOld):
+            await db.table(TABLE).watch(changes.cursor).take_keys()
+
+    async def scenario(table):
+        async with run_upkeep(table.simulation, Counter()):
+            await run(table)
+
+    run_on_table(Sibling, scenario, nodes=5)
+
+
+def test_plain_tables_serve_a_running_client_without_a_command():
+    async def scenario(table):
+        db, images = table.client.db, {}
+        for node in table.machines:
+            await table.client.put(node, node)
+            await table.simulation.passing(2500)
+            images |= take_images(table, node)
+        for number in range(8):
+            await db.create_table(f"later{number}")
+        is_told = asyncio.create_task(db.wait_for_restore())
+        await restart_on(table, images)
+        assert await table.client.get("n1") == ["n1"]
+        assert is_told.done()
+
+    run_on_table(Sibling, scenario, nodes=5)
+
+
+def test_one_table_goes_back(tmp_path):
+    async def scenario(table):
+        db = table.client.db
+        for name in "ledger", "other":
+            await db.create_table(name, conflict_rule="strong")
+        await db.strong("ledger").put("balance", 100)
+        await backups.snapshot(db, tmp_path / "snapshot")
+        issued = await use_ledger(db.strong("ledger"))
+        await db.drop_table("ledger")
+        await backups.restore_table(db, tmp_path / "snapshot", "ledger")
+        await check_ledger(db.strong("ledger"), *issued)
+        assert await db.strong("other").put("unaffected", 1) == 1
+
+    run_on_table(Sibling, scenario, nodes=5)
+
+
+def test_a_region_with_the_last_writes_is_evicted():
+    async def scenario(simulation, eu):
+        us = await simulation.connect_in("us", timeout_ms=5000)
+        await eu.strong("ledger").put("balance", 100, timeout_ms=5000)
+        await simulation.passing(1000)
+        heal = simulation.regions.isolate("us")
+        await simulation.passing(2 * shape.timing.idle_timeout_ms)
+        issued = await use_ledger(eu.strong("ledger"))
+        simulation.regions.destroy("eu")
+        heal()
+        await us.evict_region("eu", force=True, accept_loss=True)
+        await check_ledger(us.strong("ledger"), *issued)
+
+    regions = ("eu", 2), ("us", 1)
+    ledger = TableConfig("ledger", TableId(1), conflict_rule="strong", regions=regions)
+    shape = THREE_REGIONS._replace(nodes=6, regions=("eu", "us"), partitions=16, tables=(ledger,))
+    RegionSimulation(shape=shape).run(scenario)
