@@ -16,6 +16,7 @@ class Reason(StrEnum):
     OWNER_SILENT = "the owner did not answer"
     NEGATIVE_TTL = "a time to live of -"
     NO_INCREMENTS = "increments need protocol 14"
+    NO_EDITS = "pop and expire need protocol 15"
 
 
 def parse_reason(message: str) -> Reason | None:

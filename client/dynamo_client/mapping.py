@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, UnknownTable, ValueTooLarge
+from dynamo.messages.strong import Expire
 from dynamo.model.keep import KEEP
 from dynamo.model.keys import partition_of_key
 from dynamo_client._requests.arguments import as_list
@@ -362,7 +363,9 @@ async def _pop(table: StrongTable, key: str, default: Any) -> Any:
     operations = table._operations
     deadline_ms = operations.deadline_ms(table._timeout_ms)
     item = await table.get(key)
-    while item:
+    if item and (removed := await table._pop(key, item, deadline_ms)) is not None:
+        return removed.get(default)
+    while item:  # before protocol 15
         if (left_ms := operations.left_ms(deadline_ms)) <= 0:
             problem = "the key kept changing before it could be deleted; raise timeout_ms"
             raise Failure(Code.DEADLINE_EXCEEDED, problem).error()
@@ -377,9 +380,11 @@ async def _pop(table: StrongTable, key: str, default: Any) -> Any:
 
 async def _expire(table: StrongTable[bytes], key: str, ttl: Duration) -> bool:
     ttl_ms = _parse_new_ttl_ms(ttl)
+    if (found := await table._expire(key, ttl, Expire())) is not None:
+        return found
     if not (item := await table.get(key)):
         return False
-    # A touch can only extend the expiry, but unlike a rewrite it never conflicts.
+    # Before protocol 15: a touch only extends the expiry, but unlike a rewrite it never conflicts.
     router = table._operations.router
     is_extension = 0 < item._expiry_ms <= router.clock.wall_ms(router.calls.now_ms()) + ttl_ms
     if is_extension and await table.touch(key, ttl=ttl):

@@ -16,7 +16,17 @@ from typing import Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, Overloaded
 from dynamo.messages.query import QueryResponse
-from dynamo.messages.strong import AS_FIELD, STRONG_PUT, STRONG_TOUCH, Increment, StrongResponse
+from dynamo.messages.strong import (
+    AS_FIELD,
+    STRONG_EXPIRE,
+    STRONG_INCREMENT,
+    STRONG_POP,
+    STRONG_PUT,
+    STRONG_TOUCH,
+    Expire,
+    Increment,
+    StrongResponse,
+)
 from dynamo.messages.ttl import KEEP_MS, NOT_REPORTED, is_refused_by_old_node, validate_ttl
 from dynamo.model.keep import Keep
 from dynamo.model.keys import item_key, parse_item_key
@@ -56,7 +66,6 @@ from dynamo_client._requests.increments import (
     build_refusal,
     choose_encoding,
     parse_increment,
-    send_increment,
 )
 from dynamo_client._requests.operations import (
     ItemLocation,
@@ -65,6 +74,7 @@ from dynamo_client._requests.operations import (
     TableHandle,
     write_error,
 )
+from dynamo_client._requests.receipted import send_receipted
 from dynamo_client._requests.ttl import (
     KEEP,
     Duration,
@@ -499,7 +509,8 @@ class StrongTable(Generic[V, MaybeV]):
                 raise failure.error()
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         if increment.encoding != BY_CODEC:
-            response = await send_increment(self._operations, place, increment, ttl_ms, deadline_ms)
+            request = STRONG_INCREMENT, (*increment, ttl_ms)
+            response = await send_receipted(self._operations, place, *request, deadline_ms)
         if response is None:
             verdict, number = await self._increment_by_update(place, increment, ttl, deadline_ms)
         else:
@@ -1037,12 +1048,39 @@ class StrongTable(Generic[V, MaybeV]):
             return None
         field = Increment(amount, creates=False, encoding=AS_FIELD, offset=offset, marker=marker)
         place, deadline_ms = self._prepare(key, b"", None)
-        response = await send_increment(self._operations, place, field, 0, deadline_ms)
+        request = STRONG_INCREMENT, (*field, 0)
+        response = await send_receipted(self._operations, place, *request, deadline_ms)
         if response is not None and response.verdict == Verdict.MISSING:
             raise build_refusal(response.verdict, 0, field, self.codec)
         if response is None or response.verdict != APPLIED:
             return None
         return response.version, response.payload
+
+    async def _pop(
+        self, key: Key, read: StrongItem[V, MaybeV], deadline_ms: float
+    ) -> StrongItem[V, MaybeV] | None:
+        """Delete an item that was just `read`, and return it as it was at its deletion.
+
+        Return None if the nodes cannot do that, and have changed nothing.
+        """
+        operations, fields = self._operations, (read.version,)
+        place = operations.place(self._id, key, b"")
+        response = await send_receipted(operations, place, STRONG_POP, fields, deadline_ms)
+        if response is None or response.verdict == CONFLICT:  # a lookup has fenced the id
+            return None
+        return read if response.version == read.version else self._parse_item(response)
+
+    async def _expire(self, key: Key, ttl: Ttl, expire: Expire) -> bool | None:
+        """Give an item a new expiry, and return whether it exists.
+
+        Return None if the nodes cannot do that or the header does not match; nothing has changed.
+        """
+        place, deadline_ms = self._prepare(key, b"", None)
+        fields = *expire, parse_ttl_ms(ttl)
+        response = await send_receipted(self._operations, place, STRONG_EXPIRE, fields, deadline_ms)
+        if response is None or response.verdict not in (APPLIED, Verdict.MISSING):
+            return None
+        return response.verdict == APPLIED
 
     async def _resolve_latest_write(self) -> int:
         """Return the version that this object's latest write made, or 0 if it never will."""

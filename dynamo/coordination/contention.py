@@ -16,8 +16,10 @@ from dynamo.messages.query import QUERY, QUERY_KEYS
 from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.strong import (
     STRONG_COUNT,
+    STRONG_EXPIRE,
     STRONG_GET,
     STRONG_INCREMENT,
+    STRONG_POP,
     STRONG_PUT,
     STRONG_PUTS,
     STRONG_TOUCH,
@@ -32,7 +34,17 @@ SMALL_READ_ITEMS: Final = 32
 """Clients send up to this many concurrent gets in one message."""
 
 _SINGLES: Final = frozenset(
-    (GET, REPLICA_GET, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_TOUCH, STRONG_INCREMENT)
+    (
+        GET,
+        REPLICA_GET,
+        TOUCH,
+        STRONG_GET,
+        STRONG_COUNT,
+        STRONG_TOUCH,
+        STRONG_INCREMENT,
+        STRONG_POP,
+        STRONG_EXPIRE,
+    )
 )
 _PUTS: Final = frozenset((PUT, STRONG_PUT))
 

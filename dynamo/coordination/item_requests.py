@@ -14,8 +14,10 @@ from dynamo.messages.strong import (
     ACCEPT_REQUEST,
     ACCEPTOR_STATE_REQUEST,
     STRONG_COUNT,
+    STRONG_EXPIRE,
     STRONG_GET,
     STRONG_INCREMENT,
+    STRONG_POP,
     STRONG_PUT,
     STRONG_PUTS,
     STRONG_TOUCH,
@@ -46,7 +48,7 @@ REQUESTS: Final = 7
 
 LAYOUTS: Final[dict[int, int]] = {
     **dict.fromkeys((GET, PUT, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_PUT, STRONG_TOUCH), ITEM),
-    STRONG_INCREMENT: ITEM,
+    **dict.fromkeys((STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE), ITEM),
     **dict.fromkeys((BATCH_GET, BATCH_PUT, STRONG_PUTS), BATCH),
     **dict.fromkeys((REPLICA_GET, REPLICA_PUT, ACCEPTOR_STATE_REQUEST, ACCEPT_REQUEST), STORED_KEY),
     **dict.fromkeys((QUERY, QUERY_KEYS), RANGE),

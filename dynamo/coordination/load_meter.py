@@ -37,8 +37,10 @@ from dynamo.messages.register_reads import REGISTER_GETS, VALUES
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
     STRONG_COUNT,
+    STRONG_EXPIRE,
     STRONG_GET,
     STRONG_INCREMENT,
+    STRONG_POP,
     STRONG_PUT,
     STRONG_PUTS,
     STRONG_TOUCH,
@@ -92,7 +94,7 @@ _PACKED_ENTRY_BYTES: Final = 24
 _OPERATIONS: Final[dict[int, str]] = {
     **dict.fromkeys((GET, BATCH_GET, STRONG_GET, STRONG_COUNT), READ),
     **dict.fromkeys((PUT, BATCH_PUT, TOUCH, STRONG_PUT, STRONG_PUTS, STRONG_TOUCH), WRITE),
-    STRONG_INCREMENT: WRITE,
+    **dict.fromkeys((STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE), WRITE),
     **dict.fromkeys((QUERY_KIND, QUERY_KEYS), QUERY),
     **dict.fromkeys(
         (REPLICA_GET, REPLICA_GETS, REGISTER_GETS, ACCEPTOR_STATE_REQUEST), REPLICA_READ

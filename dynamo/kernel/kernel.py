@@ -63,7 +63,9 @@ from dynamo.messages.membership import AdminRequest
 from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.registry import SPECS, Message, parse
 from dynamo.messages.strong import (
+    StrongExpire,
     StrongIncrement,
+    StrongPop,
     StrongPut,
     StrongPuts,
     StrongResponse,
@@ -299,6 +301,8 @@ class Kernel:
         handlers[StrongPut] = components.protect_registers(handlers[StrongPut])
         handlers[StrongPuts] = partial(split_puts, handlers[StrongPut])
         handlers[StrongIncrement] = components.protect_registers(handlers[StrongIncrement])
+        handlers[StrongPop] = components.protect_registers(handlers[StrongPop])
+        handlers[StrongExpire] = components.protect_registers(handlers[StrongExpire])
         handlers[StrongTouch] = components.protect_registers(handlers[StrongTouch])
         if self.state.ring.regions:
             handlers[StrongResponse] = components.route_strong_responses(handlers[StrongResponse])

@@ -179,6 +179,8 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     strong.StrongGet: _read_item,
     strong.StrongCount: _read_item,
     strong.StrongIncrement: _read_item,
+    strong.StrongPop: _read_item,
+    strong.StrongExpire: _read_item,
     strong.StrongTouch: _read_item,
     strong.StrongPrepare: _read_item,
     batch.BatchPut: lambda state, message: _place(state, message.table, message.writes),

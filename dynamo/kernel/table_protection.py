@@ -26,8 +26,10 @@ from dynamo.messages.membership import ADMIN_RESPONSE, AdminRequest, AdminRespon
 from dynamo.messages.query import QUERY_KEYS, QueryKeys, QueryResponse
 from dynamo.messages.strong import (
     STRONG_GET,
+    StrongExpire,
     StrongGet,
     StrongIncrement,
+    StrongPop,
     StrongPut,
     StrongResponse,
     StrongTouch,
@@ -48,7 +50,7 @@ READ_MS: Final = 2000.0
 PAGE_ITEMS: Final = 256
 _FIXED_SETTINGS: Final = ("ttl", "sloppy", "value_bytes_max", "siblings_max")
 
-Write: TypeAlias = StrongPut | StrongIncrement | StrongTouch
+Write: TypeAlias = StrongPut | StrongIncrement | StrongPop | StrongExpire | StrongTouch
 _Request: TypeAlias = AdminRequest | Write
 _Reads = Generator[QueryKeys | StrongGet, Any, tuple[str, bytes | None]]
 """Yields reads of the catalog, and returns a transactional table's name and entry."""

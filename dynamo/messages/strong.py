@@ -3,6 +3,7 @@
     StrongPut, StrongGet, StrongTouch ────▶ StrongResponse or Failed
     StrongPuts ───────────────────────────▶ the same for each write, or one Failed
     StrongCount, StrongIncrement ─────────▶ StrongResponse or Failed
+    StrongPop, StrongExpire ──────────────▶ StrongResponse or Failed
     StrongPrepare ────────────────────────▶ no response
     PrepareRequest, AcceptorStateRequest ─▶ AcceptorStateResponse
     AcceptRequest ────────────────────────▶ Accepted
@@ -214,6 +215,72 @@ def _check_increment(raw: tuple[Any, ...]) -> bool:
 
 STRONG_INCREMENT = declare(
     StrongIncrement, 590, check=_check_increment, from_clients=True, permission=WRITE_ITEM
+)
+
+
+class Pop(NamedTuple):
+    """Delete an item, whatever its version, and return its value."""
+
+    read_version: int
+    """The caller has this version's value, so it is neither returned nor kept for a retry."""
+
+
+class Expire(NamedTuple):
+    """Give an existing item a new expiry, earlier or later."""
+
+    header: bytes = b""
+    """Replaces the first bytes of a value that holds its own expiry."""
+    lowest: bytes = b""
+    highest: bytes = b""
+    """Unless the replaced bytes sort between these two, the verdict is OUT_OF_BOUNDS."""
+
+
+Edit: TypeAlias = Pop | Expire
+
+
+class StrongPop(NamedTuple):
+    """Apply a `Pop`. Protocol 15 must be active. The response has the removed version."""
+
+    kind: int
+    id: int
+    deadline_ms: int
+    epoch: int
+    table: TableId
+    key: bytes
+    sort_key: bytes
+    read_version: int
+    operation: OperationId
+    retried: bool = False
+
+
+STRONG_POP = declare(StrongPop, 591, from_clients=True, permission=WRITE_ITEM)
+
+
+class StrongExpire(NamedTuple):
+    """Apply an `Expire`. Protocol 15 must be active."""
+
+    kind: int
+    id: int
+    deadline_ms: int
+    epoch: int
+    table: TableId
+    key: bytes
+    sort_key: bytes
+    header: bytes
+    lowest: bytes
+    highest: bytes
+    ttl_ms: int
+    """As in `Put`."""
+    operation: OperationId
+    retried: bool = False
+
+
+def _check_expire(raw: tuple[Any, ...]) -> bool:
+    return len(raw[7]) == len(raw[8]) == len(raw[9]) <= _MARKER_BYTES
+
+
+STRONG_EXPIRE = declare(
+    StrongExpire, 592, check=_check_expire, from_clients=True, permission=WRITE_ITEM
 )
 
 

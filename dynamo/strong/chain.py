@@ -53,7 +53,7 @@ class ChainLink(NamedTuple):
 
 def build_link(state: Acceptor) -> LinkFields:
     """Convert an acceptor's value to wire fields. Raises CorruptData."""
-    changes, payload, _, _, base, steps, _, _ = decode_register(state.value)
+    changes, payload, _, _, base, steps, _, _, _ = decode_register(state.value)
     return state.accepted[:], changes, payload, steps, base
 
 

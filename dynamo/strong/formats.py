@@ -60,6 +60,7 @@ class StoredValue(Struct, array_like=True, forbid_unknown_fields=True, gc=False)
 pack: Final = Encoder().encode
 unpack_acceptor: Final = Decoder(StoredAcceptor).decode
 unpack_register: Final = Decoder(StoredRegister).decode
+unpack_removed: Final = Decoder(tuple[tuple[OperationId, bytes], ...]).decode
 unpack_vote: Final = Decoder(StoredVote).decode
 unpack_value: Final = Decoder(StoredValue).decode
 UNPACK_ERRORS: Final = DecodeError, UnicodeDecodeError

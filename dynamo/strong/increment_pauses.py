@@ -73,7 +73,9 @@ class IncrementPauses:
         has_conflict = False
         for request, outcome in proposed:
             change = request.change
-            if change is None or request.increment is not None or change.operation == NO_OPERATION:
+            if change is None or request.increment is not None or request.edit is not None:
+                continue
+            if change.operation == NO_OPERATION:
                 continue
             if outcome.verdict is Verdict.APPLIED:
                 return self._end(key) if key in self._pauses else []

@@ -9,6 +9,7 @@ from typing import Final
 from dynamo.errors import Code, Failure
 from dynamo.messages.strong import AS_FIELD, Increment
 from dynamo.model.hlc import LOGICAL_BITS
+from dynamo.model.types import OperationId
 from dynamo.reasons import Reason
 from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import RetryWindow, operation_stamp
@@ -59,15 +60,13 @@ def decide_increment(
     register: Register, change: RegisterChange, increment: Increment, window: RetryWindow
 ) -> tuple[Register, ChangeOutcome]:
     """Return the register after the increment, and the outcome, whose `version` is the number."""
-    changes, payload, floor, outcomes, base, steps, expires_ms, receipts = register
-    operation, stamp = change.operation, operation_stamp(change.operation)
+    changes, payload, floor, outcomes, base, steps, expires_ms, receipts, removed = register
+    operation = change.operation
     latest = find_receipt(receipts, operation)
     if latest is not None and latest.answers(operation):
         return register, _report(register, increment, Verdict(latest.verdict), latest.number, True)
-    if find_version(register, operation) is not None:
-        return register, ChangeOutcome(Verdict.CONFLICT, 0)
-    if stamp <= floor or (latest is not None and operation < latest.operation):
-        return register, ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
+    if (refusal := refuse_spent_id(register, operation, latest)) is not None:
+        return register, refusal
     current = None if payload is None else read_integer(payload, increment)
     verdict, number = compute_sum(payload is not None, current, increment)
     if verdict is Verdict.APPLIED:
@@ -76,15 +75,36 @@ def decide_increment(
         payload = write_integer(payload or b"", number, increment)
     elif not change.retried:
         return register, _report(register, increment, verdict, number, False)
+    receipts, floor = record_receipt(register, operation, verdict, number, window)
+    fields = changes, payload, floor, outcomes, base, steps, expires_ms, receipts, removed
+    after = new_tuple(Register, fields)
+    return after, _report(after, increment, verdict, number, True)
+
+
+def refuse_spent_id(
+    register: Register, operation: OperationId, latest: Receipt | None
+) -> ChangeOutcome | None:
+    """Return why an id without a receipt must not be applied, or None. `latest` is its slot's."""
+    if find_version(register, operation) is not None:
+        return ChangeOutcome(Verdict.CONFLICT, 0)
+    is_superseded = latest is not None and operation < latest.operation
+    if is_superseded or operation_stamp(operation) <= register.floor:
+        return ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
+    return None
+
+
+def record_receipt(
+    register: Register, operation: OperationId, verdict: Verdict, number: int, window: RetryWindow
+) -> tuple[bytes, int]:
+    """Return the register's receipts with a new one, and its floor over those that were dropped."""
+    stamp = operation_stamp(operation)
     if is_keyed(operation):  # after clocks were set back, the key would be forgotten first
         newest = register.newest_stamp
         if (newest - stamp) >> LOGICAL_BITS > window.retry_window_ms:
             operation = restamp(operation, newest + 1)
-    receipts = add_receipt(receipts, new_tuple(Receipt, (operation, verdict, number)))
+    receipts = add_receipt(register.receipts, new_tuple(Receipt, (operation, verdict, number)))
     receipts, dropped = prune_receipts(receipts, stamp, window.retry_window_ms)
-    fields = changes, payload, max(floor, dropped), outcomes, base, steps, expires_ms, receipts
-    after = new_tuple(Register, fields)
-    return after, _report(after, increment, verdict, number, True)
+    return receipts, max(register.floor, dropped)
 
 
 def _report(

@@ -52,6 +52,7 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
 from dynamo.strong.ballot_round import VoterSet, WriteRound
+from dynamo.strong.edits import decide_edit, forget_removed
 from dynamo.strong.increment_pauses import IncrementPauses
 from dynamo.strong.increments import decide_increment
 from dynamo.strong.outbox import PaxosOutbox
@@ -460,6 +461,8 @@ class Proposer:
         change = request.change._replace(retried=True) if request.tried else request.change
         if request.increment is not None:
             return decide_increment(register, change, request.increment, self._window)
+        if request.edit is not None:
+            return decide_edit(register, change, request.edit, self._window)
         return decide(register, change, self._window)
 
     def _refuse(self, item: _ItemQueue, before: Register, after: Register) -> Failure | None:
@@ -479,6 +482,8 @@ class Proposer:
             register = decode_register(value, item.round.decided)
             if (rewinds := self._state.rewinds) is not NO_REWINDS:
                 register = raise_version(register, rewinds.find_floor(table_of_key(item.key)))
+            if register.removed:
+                register = forget_removed(register, self._expiry_clock_ms(), self._window)
             expired = apply_expiry(register, self._expiry_clock_ms)
         except CorruptData as error:
             return self._drop(item, Failure(Code.CORRUPT_DATA, str(error)), now_ms)
@@ -637,6 +642,8 @@ def _writes(request: StrongRequest) -> bool:
     """Return whether a request can change an absent item, unlike a read or a touch."""
     if request.change is None:
         return request.reinstatement is not None
+    if request.edit is not None:  # only a retry leaves a receipt of its refusal
+        return request.tried or request.change.retried
     return request.change.operation != NO_OPERATION
 
 

@@ -1,4 +1,4 @@
-"""The results of an item's recent increments, by which their retries are recognized (decision 030).
+"""The results of an item's recent increments, pops and expires, for their retries (decision 030).
 
     operation id = stamp (8 bytes) + slot (12)
     receipt = operation id + verdict (1) + number (8)
@@ -41,7 +41,7 @@ class Receipt(NamedTuple):
     number: int
 
     def answers(self, operation: OperationId) -> bool:
-        """Return whether an id of the same slot is an attempt of this increment."""
+        """Return whether an id of the same slot is an attempt of this operation."""
         return operation == self.operation or is_keyed(operation)
 
 

@@ -28,7 +28,7 @@ from dynamo.model.types import OperationId
 from dynamo.records.idempotency import is_keyed, list_unkeyed, write_identity
 from dynamo.records.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
 from dynamo.records.restamping import restamp
-from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_register
+from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_register, unpack_removed
 from dynamo.strong.receipts import (
     RECEIPT_BYTES,
     find_newest_stamp,
@@ -67,7 +67,7 @@ class Verdict(IntEnum):
     OUT_OF_BOUNDS = 5
     NOT_AN_INTEGER = 6
     MISSING = 7
-    """The last three refuse an increment."""
+    """The last three refuse an increment, a pop or an expire."""
 
 
 class RegisterChange(NamedTuple):
@@ -105,7 +105,9 @@ class Register(NamedTuple):
     expires_ms: int = 0
     """Expiry time; 0 for none. In a deleted item, when it was marked for collection."""
     receipts: bytes = b""
-    """The outcomes of increments (see `receipts`)."""
+    """The outcomes of increments, pops and expires (see `receipts`)."""
+    removed: tuple[tuple[OperationId, bytes], ...] = ()
+    """The values that retries of recent pops must return (see `edits`). It implies receipts."""
 
     @property
     def newest_stamp(self) -> int:
@@ -163,7 +165,7 @@ def decide(
     operation, expected, payload, retried, expires_ms, keeps_expiry = change
     if operation == NO_OPERATION:
         return _apply_touch(register, change)
-    changes, current, floor, outcomes, base, steps, _, receipts = register
+    changes, current, floor, outcomes, base, steps, _, receipts, removed = register
     if (recorded := find_version(register, operation)) is not None:
         return register, _recorded_outcome(register, recorded)
     newest, stamp = register.newest_stamp, operation_stamp(operation)
@@ -188,7 +190,7 @@ def decide(
         if receipts:
             receipts, dropped = prune_receipts(receipts, stamp, window.retry_window_ms)
             floor = max(floor, dropped)
-        fields = version, payload, floor, outcomes, base, steps, expires_ms, receipts
+        fields = version, payload, floor, outcomes, base, steps, expires_ms, receipts, removed
         after = new_tuple(Register, fields)
         applied = new_tuple(ChangeOutcome, (Verdict.APPLIED, version, None, True, expires_ms))
         return _record_outcome(after, operation, version, window), applied
@@ -215,9 +217,9 @@ def apply_expiry(register: Register, wall_ms: Callable[[], int]) -> Register:
     """Delete an expired value as a new version; otherwise return `register` itself."""
     if not register.expires_ms or register.payload is None or wall_ms() < register.expires_ms:
         return register
-    changes, current, floor, outcomes, base, steps, _, receipts = register
+    changes, current, floor, outcomes, base, steps, _, receipts, removed = register
     steps = () if steps is None else (*steps, current)
-    return Register(changes + 1, None, floor, outcomes, base, steps, 0, receipts)
+    return Register(changes + 1, None, floor, outcomes, base, steps, 0, receipts, removed)
 
 
 def raise_version(register: Register, floor: int) -> Register:
@@ -280,9 +282,10 @@ def _record_outcome(
     outcomes = [*register.outcomes, (operation, version)]
     if len(outcomes) > 1 and operation < outcomes[-2][0]:
         outcomes.sort()
-    changes, payload, floor, _, base, steps, expires_ms, receipts = register
+    changes, payload, floor, _, base, steps, expires_ms, receipts, removed = register
     if len(outcomes) <= REMEMBERED_MIN:
-        fields = changes, payload, floor, tuple(outcomes), base, steps, expires_ms, receipts
+        kept = tuple(outcomes)
+        fields = changes, payload, floor, kept, base, steps, expires_ms, receipts, removed
         return new_tuple(Register, fields)
     newest_ms = operation_stamp(outcomes[-1][0]) >> _LOGICAL_BITS
     plain = list_unkeyed([*map(_get_operation, outcomes)])
@@ -296,7 +299,7 @@ def _record_outcome(
             del outcomes[: len(dropped)]
         else:
             outcomes = [outcome for outcome in outcomes if outcome[0] not in dropped]
-    fields = changes, payload, floor, tuple(outcomes), base, steps, expires_ms, receipts
+    fields = changes, payload, floor, tuple(outcomes), base, steps, expires_ms, receipts, removed
     return new_tuple(Register, fields)
 
 
@@ -316,11 +319,13 @@ def _outdated(
 def encode_register(register: Register) -> bytes:
     """Encode a register. `expires_ms` is omitted if it is 0.
 
-    The receipts are stored as a first outcome with a long id. Released clients decode registers for
-    backups, and would reject another field.
+    The receipts are stored as a first outcome with a long id, and the removed values as a second.
+    Released clients decode registers for backups, and would reject another field.
     """
-    changes, payload, floor, outcomes, base, steps, expires_ms, receipts = register
+    changes, payload, floor, outcomes, base, steps, expires_ms, receipts, removed = register
     if receipts:
+        if removed:
+            outcomes = ((OperationId(_REMOVED_PREFIX + pack(removed)), 0), *outcomes)
         outcomes = ((OperationId(receipts), 0), *outcomes)
     fields: tuple[object, ...] = changes, payload, floor, outcomes, base, steps, expires_ms
     return pack(fields if register.expires_ms else fields[:-1])
@@ -340,13 +345,24 @@ def decode_register(data: bytes, decided: BallotFields | None = None) -> Registe
     base, steps = (stored.base, stored.steps) if decided is None else (decided, None)
     changes, payload, expires_ms = stored.changes, stored.payload, stored.expires_ms
     outcomes, receipts = stored.outcomes, b""
+    removed: tuple[tuple[OperationId, bytes], ...] = ()
     if outcomes and len(outcomes[0][0]) % RECEIPT_BYTES == 0:
         outcomes, receipts = outcomes[1:], outcomes[0][0]
-    return new_tuple(
-        Register, (changes, payload, stored.floor, outcomes, base, steps, expires_ms, receipts)
-    )
+        if outcomes and len(outcomes[0][0]) > len(_REMOVED_PREFIX):
+            outcomes, removed = outcomes[1:], _decode_removed(outcomes[0][0])
+    fields = changes, payload, stored.floor, outcomes, base, steps, expires_ms, receipts, removed
+    return new_tuple(Register, fields)
 
 
+def _decode_removed(data: bytes) -> tuple[tuple[OperationId, bytes], ...]:
+    try:
+        return unpack_removed(data[len(_REMOVED_PREFIX) :])
+    except UNPACK_ERRORS:
+        raise CorruptData("malformed register") from None
+
+
+_REMOVED_PREFIX: Final = bytes(20)
+"""The lowest operation id, so that to an earlier release the entry is the oldest outcome."""
 _get_operation: Final = itemgetter(0)
 _LOGICAL_BITS: Final = 16
 """Width of the logical counter in an HLC stamp."""

@@ -14,10 +14,15 @@ from dynamo.messages.strong import (
     ITEM_ID_SHIFT,
     STRONG_PUT,
     STRONG_RESPONSE,
+    Edit,
+    Expire,
     Increment,
+    Pop,
     StrongCount,
+    StrongExpire,
     StrongGet,
     StrongIncrement,
+    StrongPop,
     StrongPut,
     StrongPuts,
     StrongResponse,
@@ -32,11 +37,12 @@ from dynamo.model.load import READ, WRITE, Wait
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_14
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_14, PROTOCOL_15
 from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identity
 from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
+from dynamo.strong.edits import EDITS_NEED_UPGRADE
 from dynamo.strong.increments import NEEDS_UPGRADE, validate_increment
 from dynamo.strong.register import (
     ANY_VERSION,
@@ -58,7 +64,8 @@ EXPIRY_UNCHECKED = Failure(
 )
 
 
-ItemMessage: TypeAlias = StrongPut | StrongGet | StrongCount | StrongTouch | StrongIncrement
+ChangeMessage: TypeAlias = StrongPut | StrongTouch | StrongIncrement | StrongPop | StrongExpire
+ItemMessage: TypeAlias = ChangeMessage | StrongGet | StrongCount
 StrongMessage: TypeAlias = ItemMessage | StrongVersions
 
 
@@ -113,6 +120,7 @@ class StrongRequest:
     __slots__ = (
         "change",
         "counts_deletes",
+        "edit",
         "id",
         "increment",
         "is_open",
@@ -144,6 +152,8 @@ class StrongRequest:
         self.counts_deletes = False
         self.increment: Increment | None = None
         """If set, it computes the payload of `change`."""
+        self.edit: Edit | None = None
+        """Likewise."""
         self.was_held = False
         """Whether it has waited in a pause of increments."""
         self.reinstatement: Reinstate | None = None
@@ -183,6 +193,8 @@ class RequestTracker:
             histograms = {
                 StrongPut: metrics.put_failed,
                 StrongIncrement: metrics.put_failed,
+                StrongPop: metrics.put_failed,
+                StrongExpire: metrics.put_failed,
                 StrongTouch: metrics.touch_failed,
             }
             histograms.get(kind, metrics.get_failed).observe(0.0)
@@ -194,6 +206,10 @@ class RequestTracker:
         request.is_timed = type(message) is not StrongVersions
         if isinstance(message, StrongIncrement):
             request.increment = _parse_increment(message)
+        elif isinstance(message, StrongPop):
+            request.edit = Pop(message.read_version)
+        elif isinstance(message, StrongExpire):
+            request.edit = Expire(message.header, message.lowest, message.highest)
         return request
 
     def complete(
@@ -273,9 +289,14 @@ class RequestTracker:
         if isinstance(message, StrongTouch):
             expires_ms = self._expiry_ms(message, wall_ms)
             return RegisterChange(NO_OPERATION, message.expected, None, expires_ms=expires_ms)
+        if isinstance(message, (StrongPop, StrongExpire)):
+            expires_ms = 0 if isinstance(message, StrongPop) else self._expiry_ms(message, wall_ms)
+            return RegisterChange(message.operation, ANY_VERSION, None, message.retried, expires_ms)
         return None
 
-    def _expiry_ms(self, message: StrongPut | StrongTouch | StrongIncrement, wall_ms: int) -> int:
+    def _expiry_ms(
+        self, message: StrongPut | StrongTouch | StrongIncrement | StrongExpire, wall_ms: int
+    ) -> int:
         """Return the expiry time from the request's or the table's TTL; 0 for none."""
         requested_ms = 0 if message.ttl_ms == KEEP_MS else message.ttl_ms
         ttl_ms = self._state.choose_ttl_ms(self._state.tables[message.table], requested_ms)
@@ -312,8 +333,10 @@ class RequestTracker:
         failure = state.refusal(message.table, message.key, message.sort_key, 0, strong=True)
         if failure is None and isinstance(message, StrongTouch):
             return validate_touch_ttl(message.ttl_ms, state.tables[message.table].ttl_ms)
-        if failure is not None or not isinstance(message, (StrongPut, StrongIncrement)):
+        if failure is not None:
             return failure
+        if not isinstance(message, (StrongPut, StrongIncrement, StrongPop, StrongExpire)):
+            return None
         if len(message.operation) != OPERATION_BYTES:
             return Failure(
                 Code.INVALID_REQUEST, f"an operation id must have {OPERATION_BYTES} bytes"
@@ -322,6 +345,10 @@ class RequestTracker:
             if state.protocol < PROTOCOL_14:  # an older proposer would discard the receipts
                 return NEEDS_UPGRADE
             return validate_increment(_parse_increment(message)) or validate_ttl(message.ttl_ms)
+        if isinstance(message, (StrongPop, StrongExpire)):
+            if state.protocol < PROTOCOL_15:  # an older proposer would discard the removed values
+                return EDITS_NEED_UPGRADE
+            return None if isinstance(message, StrongPop) else validate_ttl(message.ttl_ms)
         if is_keyed(message.operation) and state.protocol < PROTOCOL_10:
             return KEYS_NEED_UPGRADE
         if failure := check_value_size(state, message.table, message.payload):

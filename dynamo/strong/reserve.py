@@ -92,7 +92,7 @@ def fits_full_disk(table: str, held: bytes, value: bytes, *, uses_reserve: bool)
             return not adds_data(table, decode_register(held).payload, register.payload)
     except CorruptData:
         return False
-    return register.payload is None and not any(register.steps or ())
+    return register.payload is None and not any(register.steps or ()) and not register.removed
 
 
 def _list_images(payload: bytes | None) -> set[bytes]:

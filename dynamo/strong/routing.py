@@ -17,7 +17,13 @@ from functools import partial
 from dynamo.errors import Code
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.kv import Failed, failure_of
-from dynamo.messages.strong import StrongIncrement, StrongPut, StrongResponse
+from dynamo.messages.strong import (
+    StrongExpire,
+    StrongIncrement,
+    StrongPop,
+    StrongPut,
+    StrongResponse,
+)
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.home import list_home_first
@@ -85,7 +91,9 @@ class HomeRouter:
         round_trip_ms = state.peers.round_trips.to_node_ms(owner)
         id, left_ms = self._next_id(), request.until_ms - now_ms - round_trip_ms - MARGIN_MS
         message = message._replace(id=id, deadline_ms=max(int(left_ms), 1), epoch=state.epoch)
-        if request.tried and isinstance(message, StrongPut | StrongIncrement):
+        if request.tried and isinstance(
+            message, StrongPut | StrongIncrement | StrongPop | StrongExpire
+        ):
             message = message._replace(retried=True)
         self._open[id] = _Forward(request, owner, skipped, now_ms + round_trip_ms + RECEIPT_MS)
         request.tried = True

@@ -1,6 +1,6 @@
 """Coordinates client requests to strong tables (decision 030). Any member can coordinate.
 
-StrongPut, StrongIncrement, StrongTouch ─▶ a write round (`proposers`)
+StrongPut, StrongIncrement, StrongPop, StrongExpire, StrongTouch ─▶ a write round (`proposers`)
 StrongGet ─▶ a read round; a write round if the owners disagree or the value has expired
 StrongPrepare ─▶ the first phase of a write round, ahead of its request
 StrongVersions ─▶ the item's version history (`versions`)
@@ -28,8 +28,10 @@ from dynamo.messages.strong import (
     BallotRejected,
     PromiseBatch,
     StrongCount,
+    StrongExpire,
     StrongGet,
     StrongIncrement,
+    StrongPop,
     StrongPrepare,
     StrongPut,
     StrongReceived,
@@ -57,6 +59,7 @@ from dynamo.strong.proposers import (
 from dynamo.strong.register import apply_expiry, decode_register, hide_value, raise_version
 from dynamo.strong.requests import (
     INTERNAL_SOURCE,
+    ChangeMessage,
     CoordinatorView,
     ItemMessage,
     RequestTracker,
@@ -154,6 +157,8 @@ class StrongCoordinator(Component):
         return {
             StrongPut: on_change,
             StrongIncrement: on_change,
+            StrongPop: on_change,
+            StrongExpire: on_change,
             StrongTouch: on_change,
             StrongGet: on_get,
             StrongCount: on_get,
@@ -311,9 +316,7 @@ class StrongCoordinator(Component):
             self._router.on_receipt(node, message.id)
         return []
 
-    def _on_change(
-        self, source: Source, message: StrongPut | StrongIncrement | StrongTouch, now: Instant
-    ) -> list[Effect]:
+    def _on_change(self, source: Source, message: ChangeMessage, now: Instant) -> list[Effect]:
         request = self._admit(source, message, now)
         if isinstance(request, list):
             return request

@@ -1,6 +1,6 @@
 """The caller's side of `dynamo.strong.receipts`: operation ids that share a few slots.
 
-Invariant: a slot has one increment at a time, and its stamps rise. An increment that ends without a
+Invariant: a slot has one operation at a time, and its stamps rise. An operation that ends without a
 verdict never returns its slot, so that its receipt remains for an outcome lookup.
 """
 
@@ -28,6 +28,6 @@ class Slots:
         return reused if reused > previous else fresh
 
     def release(self, operation: OperationId) -> None:
-        """Free the slot of an increment that has its verdict."""
+        """Free the slot of an operation that has its verdict."""
         if len(self._finished) < IDLE_SLOTS_MAX:
             self._finished.append(operation)

@@ -44,6 +44,8 @@ TRACED_KINDS: Final = frozenset(
         strong.STRONG_GET,
         strong.STRONG_COUNT,
         strong.STRONG_INCREMENT,
+        strong.STRONG_POP,
+        strong.STRONG_EXPIRE,
         strong.STRONG_TOUCH,
         ttl.TOUCH,
         strong.PREPARE_REQUEST,

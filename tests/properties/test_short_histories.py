@@ -75,6 +75,13 @@ def test_short_register_histories(remembered, monkeypatch):
     assert found.steps >= {"increment", "send", "fence", "touch", "expire", "collect"}
 
 
+@pytest.mark.parametrize("remembered", [1, 8])
+def test_short_histories_of_pops_and_expires(remembered, monkeypatch):
+    found = run("strong", registers.Bounds(4, 3, remembered, edits=True), monkeypatch)
+    assert not found.problem, found.problem
+    assert found.steps >= {"pop", "retime", "send", "fence", "touch", "expire", "collect"}
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("name", LARGE)
 @pytest.mark.parametrize("kind", KINDS)

@@ -64,8 +64,8 @@ class Router:
         self.on_regions: Callable[[], None] = lambda: None
         """Called for each view that has regions."""
         self.slots = Slots()
-        self.increments_resume_ms = 0.0
-        """Until then, the cluster's active protocol counts as too old for increments."""
+        self.inactive_until_ms: dict[int, float] = {}
+        """Until when a protocol counts as not active in the cluster, after a node's refusal."""
         self.relays = Relays(links, calls)
         self.slow_nodes = SlowNodeMonitor(calls, links, lambda: self.view.ring.epoch)
         self._owners: dict[int, tuple[Peer, ...]] = {}

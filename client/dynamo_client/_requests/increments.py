@@ -1,49 +1,19 @@
-"""Send an increment to its item's proposer, and repeat it until its outcome is known."""
+"""The arguments and the errors of an increment."""
 
-import asyncio
-from typing import Any, Final
+from typing import Final
 
 from dynamo.codecs.values import CODECS, Codec
-from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
-from dynamo.messages.strong import (
-    AS_MSGPACK,
-    INTEGER_LIMIT,
-    STRONG_INCREMENT,
-    STRONG_PUT,
-    Increment,
-    StrongResponse,
-)
-from dynamo.model.types import OperationId
-from dynamo.operations.backoff import Backoff
-from dynamo.operations.retries import MARGIN_MS, keep_open
-from dynamo.protocol import PROTOCOL_14
-from dynamo.reasons import Reason
-from dynamo.records.restamping import may_restamp, restamp
-from dynamo.strong.increments import ID_IS_SPENT, NEEDS_UPGRADE, validate_increment
+from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.messages.strong import AS_MSGPACK, INTEGER_LIMIT, Increment
+from dynamo.strong.increments import ID_IS_SPENT, validate_increment
 from dynamo.strong.integers import ENCODINGS, describe_non_integer, is_int64
-from dynamo.strong.register import NEVER, Verdict
+from dynamo.strong.register import Verdict
 from dynamo.util.tuples import new_tuple
-from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.codec_checks import find_converter
-from dynamo_client._requests.coordinated import CoordinatedCall
-from dynamo_client._requests.operations import ItemLocation, Operations, write_error
-from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
 from dynamo_client.errors import NotAnInteger, NotFound, OutOfBounds
 
 BY_CODEC: Final = -1
 """In place of an encoding: only the client's codec can read or validate the value."""
-UPGRADE_CHECK_MS: Final = 5000.0
-"""How long a client sends no increments after a node's refusal. Raising it uses a finalized upgrade
-later; lowering it wastes more requests until then."""
-RESOLVE_PAUSES_MS: Final = 20.0, 200.0
-"""Bounds of the backoff between the rounds of an increment whose outcome is unknown."""
-
-_TRANSIENT: Final = (
-    Code.QUORUM_NOT_REACHED,
-    Code.DEADLINE_EXCEEDED,
-    Code.WRONG_RING,
-    Code.NOT_SERVING,
-)
 
 
 def choose_encoding(codec: Codec) -> int:
@@ -78,76 +48,6 @@ def build_refusal(verdict: int, number: int, increment: Increment, codec: Codec)
     if verdict == Verdict.NOT_AN_INTEGER:
         return NotAnInteger(describe_non_integer(codec.name))
     return ID_IS_SPENT.error()
-
-
-async def send_increment(
-    operations: Operations,
-    place: ItemLocation,
-    increment: Increment,
-    ttl_ms: int,
-    deadline_ms: float,
-) -> StrongResponse | None:
-    """Return the verdict; None if the nodes are too old for increments, and nothing has changed."""
-    router = operations.router
-    if router.increments_resume_ms and router.calls.now_ms() < router.increments_resume_ms:
-        return None
-    for peer in router.owners(place.partition, place.table.serving):
-        if peer.link is not None and peer.link.version < PROTOCOL_14:
-            return None
-    operations.reject_if_overloaded(deadline_ms)
-    operation = router.slots.take(operations.new_operation(0))
-    try:
-        while True:
-            body = (*increment, ttl_ms, operation)
-            response = await operations.call_coordinator(
-                STRONG_INCREMENT, place, body, deadline_ms, is_write=True
-            )
-            if type(response) is Failure and response.unknown:
-                response = await _resolve(operations, place, body, operation, response, deadline_ms)
-            if type(response) is StrongResponse:
-                router.slots.release(operation)
-                return response
-            if response.reason is Reason.NO_INCREMENTS and not response.unknown:
-                router.increments_resume_ms = router.calls.now_ms() + UPGRADE_CHECK_MS
-                return None
-            if not may_restamp(response):
-                raise write_error(response, place, operation)
-            operation = restamp(operations.new_operation(0), response.required_stamp)
-    finally:
-        if CACHED_SINCE_S:
-            record_write(place.table.name, place.key, place.sort_key)
-
-
-async def _resolve(
-    operations: Operations,
-    place: ItemLocation,
-    body: tuple[Any, ...],
-    operation: OperationId,
-    failure: Failure,
-    deadline_ms: float,
-) -> StrongResponse | Failure:
-    """Use the remaining time to get a verdict: unlike a put, the caller cannot repeat the call."""
-    router, table, backoff = operations.router, place.table, Backoff(*RESOLVE_PAUSES_MS)
-    request = STRONG_INCREMENT, (table.id, place.key, place.sort_key, *body), place.partition
-    while operations.left_ms(deadline_ms) > backoff.pause_ms + MARGIN_MS:
-        if failure.reason is Reason.NO_INCREMENTS:  # an earlier attempt's node may have had them
-            fence = NEVER, None, operation, True, 0
-            found = await operations.call_coordinator(STRONG_PUT, place, fence, deadline_ms)
-            if type(found) is StrongResponse and found.verdict == Verdict.CONFLICT:
-                return NEEDS_UPGRADE
-        elif failure.code not in _TRANSIENT:
-            break
-        if router.calls.failure is not None:  # the client was closed
-            break
-        await asyncio.sleep(backoff.draw_s(JITTER))
-        call = CoordinatedCall(
-            router, *request, table, deadline_ms, table.w, is_write=True, is_open=True
-        )
-        response = await router.calls.run(call, router.calls.now_ms(), ahead=True)
-        if type(response) is StrongResponse:
-            return response
-        failure = keep_open(response, True)
-    return failure
 
 
 def _as_int64(name: str, value: object) -> int:

@@ -29,6 +29,7 @@ from dynamo.errors import (
     ValueTooLarge,
     reraise_interrupt,
 )
+from dynamo.messages.strong import Expire
 from dynamo.model.keep import KEEP
 from dynamo.operations.overload import is_disk_full
 from dynamo_client._requests.ttl import Ttl
@@ -246,8 +247,17 @@ def _add(mapping: TableMapping[_Entry], key: str, entry: _Entry, ttl: Ttl) -> _E
     return _change(mapping, key, lambda old: None if old else entry, ttl)
 
 
-def _touch(mapping: TableMapping[_Entry], key: str, expires_at_s: float, ttl: Ttl) -> _Entry | None:
-    return _change(mapping, key, lambda old: old and _Entry(expires_at_s, old.pickled), ttl)
+def _touch(mapping: TableMapping[_Entry], key: str, expires_at_s: float, ttl: Ttl) -> bool:
+    """The nodes replace the expiry of a live entry: positive floats sort like their bytes."""
+    expire = Expire(*map(_encode_header, (expires_at_s, time.time(), inf)))
+    if (found := mapping._expire(key, ttl, expire)) is not None:
+        return found
+    # The entry has expired, or the nodes or its writer run an earlier release.
+    return bool(_change(mapping, key, lambda old: old and _Entry(expires_at_s, old.pickled), ttl))
+
+
+def _encode_header(expires_at_s: float) -> bytes:
+    return _CODEC.encode(_Entry(expires_at_s, b""))[:_INTEGER_OFFSET]
 
 
 def _delete(mapping: TableMapping[_Entry], key: str) -> bool:

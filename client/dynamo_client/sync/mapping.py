@@ -15,6 +15,7 @@ from typing import Any, Generic, TypeVar, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import InvalidRequest
+from dynamo.messages.strong import Expire
 from dynamo_client import mapping as asynchronous
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.ttl import Duration, Ttl
@@ -169,8 +170,11 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         """Delete a key and return its payload, or None if it was missing or another caller won."""
 
         async def remove(table: StrongTable[bytes]) -> bytes | None:
+            deadline_ms = table._operations.deadline_ms(table._timeout_ms)
             item, conflicts = await table.get(key), 0
-            while item:
+            if item and (removed := await table._pop(key, item, deadline_ms)) is not None:
+                return removed.value if removed else None
+            while item:  # before protocol 15
                 version = item.version if conflicts < CONDITIONAL_DELETES else None
                 try:
                     await table.delete(key, if_version=version)
@@ -185,6 +189,16 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         return connection.run(
             mapping._run_if_exists(lambda table: remove(table.with_codec(RAW)), check_key(key))
         )
+
+    def _expire(self, key: str, ttl: Ttl, expire: Expire) -> bool | None:
+        """Run `StrongTable._expire`. A missing table has no such key."""
+
+        async def run(table: StrongTable) -> tuple[bool | None]:
+            return (await table._expire(key, ttl, expire),)
+
+        connection, mapping = self._binding.resolve()
+        (found,) = connection.run(mapping._run_if_exists(run, key)) or (False,)
+        return found
 
     def _modify(self, key: str, fn: Callable[[Any], Any], ttl: Ttl, timeout_ms_min: float) -> None:
         """Run `StrongTable.update`, with `fn` in the calling thread."""

@@ -16,7 +16,13 @@ from typing import Any, Protocol
 from msgpack import Packer, unpackb
 
 from dynamo.messages.kv import PUT
-from dynamo.messages.strong import STRONG_INCREMENT, STRONG_PUT, STRONG_PUTS
+from dynamo.messages.strong import (
+    STRONG_EXPIRE,
+    STRONG_INCREMENT,
+    STRONG_POP,
+    STRONG_PUT,
+    STRONG_PUTS,
+)
 from dynamo.testing.cluster.world import World
 
 Messages = tuple[Any, ...]
@@ -27,7 +33,7 @@ WAN_MS = 40.0
 _pack = Packer().pack
 """Shared, because creating a packer costs more than packing a message."""
 
-_NEVER_DUPLICATED = (PUT, STRONG_PUT, STRONG_PUTS, STRONG_INCREMENT)
+_NEVER_DUPLICATED = (PUT, STRONG_PUT, STRONG_PUTS, STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE)
 
 
 class Endpoint(Protocol):

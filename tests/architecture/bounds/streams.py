@@ -61,11 +61,18 @@ STREAMS: tuple[Bound, ...] = (
         f"{_KEYS_TEST}::test_a_checkpoint_keeps_the_newest_records_of_registers",
     ),
     Bound(
-        "receipts of an item's increments",
+        "receipts of an item's increments, pops and expires",
         ("dynamo.strong.receipts:RECEIPTS_MAX",),
         "the oldest is dropped, and the register refuses ids that are as old",
         "",
         "unit/dynamo/strong/test_increment_receipts.py::test_receipts_are_bounded",
+    ),
+    Bound(
+        "values that an item keeps for retries of pops",
+        ("dynamo.strong.edits:REMOVED_BYTES_MAX",),
+        "the oldest is dropped, and a retry of its pop ends with an unknown outcome",
+        "",
+        "unit/dynamo/strong/test_register_edits.py::test_removed_values_are_bounded",
     ),
     Bound(
         "a caller's idle slots for increments",

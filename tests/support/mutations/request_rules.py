@@ -17,7 +17,8 @@ from dynamo.records.restamping import may_restamp
 from dynamo.repair.recovery.stale_records import StaleRecords
 from dynamo.ring.joint import Rings
 from dynamo.ring.quorums import count_needed
-from dynamo.strong.increments import decide_increment
+from dynamo.strong.edits import decide_edit
+from dynamo.strong.increments import decide_increment, refuse_spent_id
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.first_round import FirstRound
 from dynamo_client._requests.grouped_read import ReadCoalescer
@@ -60,12 +61,13 @@ EDITS: dict[str, tuple[Any, str, str]] = {
     "an uncertain write gets a new id": (may_restamp, "failure.unknown", "False"),
     "an uncertain swap is sent again": (_translate, "error.failure.unknown", "False"),
     "increments ignore receipts": (decide_increment, "latest.answers(operation)", "False"),
-    "a late increment is applied": (decide_increment, "operation < latest.operation", "False"),
+    "a late increment is applied": (refuse_spent_id, "operation < latest.operation", "False"),
     "refusals leave no receipt": (
         decide_increment,
         "not change.retried:\n",
         "True:\n        return register, _report(register, increment, verdict, number, True)\n",
     ),
+    "edits ignore receipts": (decide_edit, "latest.answers(operation)", "False"),
     "failed rows are ignored": (NodeStore._write_rows, "raise result", "pass"),
 }
 """(function, text in its source, replacement)"""

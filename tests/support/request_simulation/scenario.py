@@ -17,13 +17,14 @@ from simulated_loop import AS_OVER_TCP, ClientProcess, Simulation, fail_on_logge
 from dynamo.config import Limits, NodeLimits, TableConfig
 from dynamo.model.types import TableId
 from dynamo.operations.scheduler import ASYNCIO, AsyncioScheduler
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_15, PROTOCOL_MAX
 from dynamo.testing.checkers.convergence import replicas_agree
 from dynamo.testing.cluster.world import Trace
 from dynamo.testing.faults.schema import SchemaChanges
 from dynamo.testing.runner.scenario import QUORUMS, TIMING, ScenarioConfig
 from dynamo_client import Database, connect
 from request_simulation.callers import CLIENT, SERVED
+from request_simulation.edits import Edits
 from request_simulation.history import Kind
 from request_simulation.increments import Increments
 from request_simulation.node_api import NodeServices
@@ -57,6 +58,8 @@ class Plan(NamedTuple):
     load_ms: float = 4000.0
     incrementers: int = 0
     """Further tasks, which all increment one strong item."""
+    editors: int = 0
+    """Further tasks, which all set, pop and expire one key of a mapping."""
 
 
 def draw_plan(seed: int, protocol: int = PROTOCOL_MAX) -> Plan:
@@ -82,7 +85,10 @@ def draw_plan(seed: int, protocol: int = PROTOCOL_MAX) -> Plan:
         node_limits=rng.choice((NodeLimits(), NodeLimits(), OVERLOADED)),
         timing=replace(TIMING, repair_delay_ms=rng.choice((20, 200))),
     )
-    return Plan(cluster, tuple(paths), incrementers=rng.choice((0, 6)) * (Kind.STRONG in kinds))
+    incrementers = rng.choice((0, 6)) * (Kind.STRONG in kinds)
+    # On older nodes an expire may be a touch, whose late attempt can extend a later value.
+    editors = rng.choice((0, 4)) * (Kind.STRONG in kinds and protocol >= PROTOCOL_15)
+    return Plan(cluster, tuple(paths), incrementers=incrementers, editors=editors)
 
 
 class RequestScenario:
@@ -115,6 +121,7 @@ class RequestScenario:
             clients = await self._connect(stack)
             workload = Workload(simulation, plan.paths, clients, nodes, self.counts)
             increments = Increments(simulation, clients[CLIENT], nodes, self.counts)
+            edits = Edits(simulation, clients[CLIENT], self.counts)
             plain = tuple(table for table in TABLES[1:] if table.name in workload.items)
             schema = SchemaChanges(
                 cluster, plan.cluster.schema_changes, plain or TABLES[1:], QUORUMS
@@ -123,6 +130,7 @@ class RequestScenario:
             simulation.faults.begin([*CLIENTS])
             until_ms = simulation.world.now + plan.load_ms
             workers = [workload] * plan.cluster.clients + [increments] * plan.incrementers
+            workers += [edits] * plan.editors
             await asyncio.wait([tasks.create_task(each.work(until_ms)) for each in workers])
             schema.stop()
             await simulation.healed()
@@ -132,6 +140,7 @@ class RequestScenario:
             await simulation.until(lambda: replicas_agree(cluster, keys))
             await workload.read_all()
             await increments.read_all()
+            await edits.read_all()
             serving.cancel()
 
     async def _connect(self, stack: AsyncExitStack) -> dict[str, list[Client]]:

@@ -6,11 +6,12 @@ answer to a call, or to a lookup of its outcome, is the same.
 
 from typing import NamedTuple
 
-from dynamo.messages.strong import AS_DECIMAL, Increment
+from dynamo.messages.strong import AS_DECIMAL, Expire, Increment, Pop
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.records.idempotency import keyed_operation, write_identity
 from dynamo.records.record import RetryWindow, operation_id
 from dynamo.strong import register as registers
+from dynamo.strong.edits import decide_edit
 from dynamo.strong.increments import decide_increment
 from dynamo.strong.register import ANY_VERSION, NO_OPERATION, RegisterChange, Verdict
 
@@ -23,6 +24,8 @@ class Bounds(NamedTuple):
     calls: int = 3
     remembered: int = 8
     """Ids, and receipts. Below 8, the test must lower the store's minimums too."""
+    edits: bool = False
+    """Whether pops and expires ("retime") take the place of increments and conditional writes."""
 
 
 class Call(NamedTuple):
@@ -32,7 +35,7 @@ class Call(NamedTuple):
     slot: int
     stamp: int
     answer: tuple = ()
-    """The final verdict, with the version or the sum if it is known."""
+    """The final verdict, with the version, the sum or the removed value if it is known."""
 
 
 class State(NamedTuple):
@@ -79,12 +82,15 @@ class RegisterHistories:
             yield "collect", _store(state, floor)
 
     def _list_new_calls(self, state):
-        """An increment may use the slot of one that has its answer."""
+        """A call with a receipt may use the slot of one that has its answer."""
         count, version = len(state.calls), state.register.version
         busy = {call.slot for call in state.calls if len(call.answer) < 2 or call.has_key}
-        idle = {call.slot for call in state.calls if call.action == "increment"} - busy
+        idle = {call.slot for call in state.calls if call.action not in ("put", "delete")} - busy
         forms = [("put", ANY_VERSION, count), ("put", version, count), ("delete", version, count)]
         forms += [("increment", ANY_VERSION, slot) for slot in (count, *idle)]
+        if self.bounds.edits:
+            edits = dict.fromkeys([("pop", version), ("pop", 0), ("retime", ANY_VERSION)])
+            forms[1:] = [(*edit, slot) for edit in edits for slot in (count, *idle)]
         for action, expected, slot in forms:
             for has_key, behind_ms in (False, 0), (False, SKEW_MS), (True, 0):
                 if slot == count or not (has_key or behind_ms):
@@ -95,15 +101,28 @@ class RegisterHistories:
     def _send(self, state, number, *, retried):
         call, expires_ms = state.calls[number], state.now_ms + TTL_MS
         operation, is_retry = self._build_id(state, call, retried), retried or call.has_key
+        versions = state.versions + 1
         if call.action == "increment":
             change = RegisterChange(operation, ANY_VERSION, b"", is_retry, expires_ms, True)
             after, outcome = decide_increment(state.register, change, INCREMENT, self.window)
             value = (state.value or 0) + 1
             expires_ms = expires_ms if state.value is None else state.expires_ms
             applies, result = value <= LIMIT, value
+        elif call.action in ("pop", "retime"):
+            is_pop = call.action == "pop"
+            value, expires_ms = (None, 0) if is_pop else (state.value, expires_ms + number - 1)
+            change = RegisterChange(operation, ANY_VERSION, None, is_retry, expires_ms)
+            edit = Pop(call.expected) if is_pop else Expire()
+            after, outcome = decide_edit(state.register, change, edit, self.window)
+            applies, result = state.value is not None, state.versions
+            if not is_pop and 0 < state.expires_ms <= expires_ms:
+                versions = state.versions
+            if is_pop and state.versions != call.expected:
+                result = state.versions, b"%d" % (state.value or 0)
         else:
+            value = number + 1 if self.bounds.edits else 1
             payload, value, expires_ms = (
-                (b"1", 1, expires_ms) if call.action == "put" else (None, None, 0)
+                (b"%d" % value, value, expires_ms) if call.action == "put" else (None, None, 0)
             )
             change = RegisterChange(operation, call.expected, payload, is_retry, expires_ms)
             after, outcome = registers.decide(state.register, change, self.window)
@@ -111,14 +130,17 @@ class RegisterHistories:
             applies, result = call.expected in (ANY_VERSION, version), state.versions + 1
         if outcome.verdict is Verdict.FORGOTTEN:
             return _store(state, after)
-        is_known = write_identity(operation) in registers.encode_register(state.register)
+        remembered = registers.encode_register(state.register._replace(removed=()))
+        is_known = write_identity(operation) in remembered
         if call.has_key and call.stamp <= state.register.floor and not is_known:
             call = call._replace(answer=())  # a forgotten key is a new write
         if applies and not call.answer:
-            state = state._replace(value=value, expires_ms=expires_ms, versions=state.versions + 1)
+            state = state._replace(value=value, expires_ms=expires_ms, versions=versions)
             call = call._replace(answer=(True, result))
         is_applied = outcome.verdict is Verdict.APPLIED
-        answer = (True, outcome.version) if is_applied else (False, None)
+        has_value = call.action == "pop" and outcome.payload is not None
+        reported = (outcome.version, outcome.payload) if has_value else outcome.version
+        answer = (True, reported) if is_applied else (False, None)
         return _answer(_store(state, after), number, call, answer, outcome.final)
 
     def _look_up(self, state, number):

@@ -44,7 +44,7 @@ async def cluster() -> AsyncIterator[FakeCluster]:
 async def db(cluster: FakeCluster, request: pytest.FixtureRequest) -> AsyncIterator[Database]:
     async with connect(cluster.seeds) as db:
         if request.param == "update":
-            db.strong("ledger")._operations.router.increments_resume_ms = inf
+            db.strong("ledger")._operations.router.inactive_until_ms[14] = inf
         yield db
 
 

@@ -40,6 +40,8 @@ ALLOWED: dict[str, set[str]] = {
     "StrongPut": WRITERS,
     "StrongPuts": WRITERS,
     "StrongIncrement": WRITERS,
+    "StrongPop": WRITERS,
+    "StrongExpire": WRITERS,
     "StrongTouch": WRITERS,
     "StrongPrepare": WRITERS,
     "TurnRequest": WRITERS,

@@ -135,6 +135,8 @@ SAMPLES: list[Any] = [
     p.StrongCount(p.STRONG_COUNT, 2, 0, 0, 9, b"k", b""),  # type: ignore[arg-type]
     p.StrongGet(p.STRONG_GET, 2, 0, 0, 9, b"k", b""),  # type: ignore[arg-type]
     p.StrongIncrement(p.STRONG_INCREMENT, 2, 0, 0, 9, b"k", b"", *p.Increment(1), 0, bytes(20)),
+    p.StrongPop(p.STRONG_POP, 2, 0, 0, 9, b"k", b"", 3, bytes(20)),
+    p.StrongExpire(p.STRONG_EXPIRE, 2, 0, 0, 9, b"k", b"", b"b", b"a", b"c", 9000, bytes(20)),
     p.StrongTouch(p.STRONG_TOUCH, 2, 0, 0, 9, b"k", b"", -1, 9000),  # type: ignore[arg-type]
     p.StrongResponse(p.STRONG_RESPONSE, 1, 1, 5, None, True),
     p.StrongResponse(p.STRONG_RESPONSE, 1, 2, 5, b"v", False),

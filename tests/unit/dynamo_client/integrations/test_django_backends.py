@@ -169,6 +169,14 @@ def test_the_backends_create_their_tables_again_after_a_drop(url):
             database.drop_table("django_session")
 
 
+def test_touch_and_delete_need_no_conditional_write(monkeypatch):
+    cache.set("touched", "value", None)
+    monkeypatch.delattr("dynamo_client.strong.StrongTable._write")
+    assert cache.touch("touched", 100)
+    assert cache.get("touched") == "value"
+    assert (cache.delete("touched"), cache.touch("touched")) == (True, False)
+
+
 @pytest.mark.parametrize("timeout", [None, 100])
 def test_the_nodes_increment_integers(monkeypatch, timeout):
     cache.set("number", -1, timeout)
