@@ -34,6 +34,18 @@ class LocalReader(ABC):
         """Return a strong item's payload, count of changes and `expires_ms`."""
 
 
+class Lease(ABC):
+    """Keeps a node running without a connection or an event loop."""
+
+    @abstractmethod
+    def release(self) -> None:
+        """Let the node stop. Any thread may call it, also from a finalizer."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Release the node, and wait until it has stopped unless it has another user."""
+
+
 class Attachment(NamedTuple):
     """One connection's way to the node."""
 
@@ -43,6 +55,9 @@ class Attachment(NamedTuple):
     is_shared: bool = False
     """Whether a new node takes over when this one ends. Dials raise ConnectionError until then,
     and another OSError for a lasting problem."""
+    take_lease: Callable[[], Lease] | None = None
+    """For a node that is slow to start. Call it once, just before the attachment ends or after its
+    event loop has closed."""
 
 
 class InProcessNode(ABC):

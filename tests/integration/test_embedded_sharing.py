@@ -1,6 +1,7 @@
 """Several processes on one directory: `Embedded(directory, shared=True)`."""
 
 import asyncio
+import gc
 import json
 import logging
 import os
@@ -23,7 +24,7 @@ from typer.testing import CliRunner
 from web_server import find_holder, is_running, kill_holder, process_group, read_log, wait_for
 
 from dynamo.errors import StorageFailed
-from dynamo_client import InvalidRequest, Unavailable, connect, sync
+from dynamo_client import Client, InvalidRequest, Unavailable, connect, sync
 from dynamo_client.cli import app
 from dynamo_node import DirectoryInUse, Embedded
 from dynamo_node.embedded.shared import attachment, connection, sockets
@@ -244,6 +245,27 @@ def test_the_node_ends_with_a_killed_client_whose_child_lives_on(tmp_path: Path)
         with sync.connect(Embedded(tmp_path / "data")) as db:
             assert db.strong("ledger").get("k").value == 1
         wait_for(lambda: not is_running(node))
+
+
+def test_an_asyncio_client_keeps_the_node_between_event_loops(tmp_path: Path) -> None:
+    db, data = Client(share(tmp_path)), tmp_path / "data"
+    assert asyncio.run(db.strong("ledger").put("k", 0)) == 1
+    node, descriptors = find_holder(data), len(os.listdir("/proc/self/fd"))
+    for version, run in enumerate([asyncio.run] * 8 + [uvloop.run] * 2, 2):
+        assert run(db.strong("ledger").put("k", 0)) == version
+        assert find_holder(data) == node
+        if run is asyncio.run:  # Other threads may open a few; a leak would add one for each loop.
+            assert len(os.listdir("/proc/self/fd")) < descriptors + 8
+    kill_holder(data)
+    assert asyncio.run(db.strong("ledger").put("k", 0)) == 12
+    asyncio.run(db.close())
+    assert not (data / SOCKET).exists()
+
+    assert asyncio.run(db.strong("ledger").put("k", 0)) == 13
+    node = find_holder(data)
+    del db
+    gc.collect()
+    wait_for(lambda: not is_running(node))
 
 
 async def test_opening_races_with_other_openings_and_the_last_close(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.security.access_keys import AccessKey
-from dynamo.wire.in_process import InProcessNode
+from dynamo.wire.in_process import InProcessNode, Lease
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.operations import Reads
 from dynamo_client._runtime import lazy_types as lazy
@@ -44,7 +44,8 @@ class ClientOptions(TypedDict, total=False):
 class Client:
     """Connects on first use in each event loop, and disconnects when `asyncio.run` ends.
 
-    Any request may raise what opening a connection raises; the next one tries again.
+    Any request may raise what opening a connection raises; the next one tries again. A shared
+    embedded store keeps running between event loops, until `close`.
     """
 
     def __init__(self, *seeds: str | InProcessNode, **options: Unpack[ClientOptions]) -> None:
@@ -53,8 +54,10 @@ class Client:
         self._recreate = partial(type(self), *seeds, **options)
         self._codec = options.get("codec", MSGPACK)
         self._connections: dict[asyncio.AbstractEventLoop, _Connection] = {}
+        self._leases: list[Lease] = []
+        """One for each loop that has ended since a connection last opened."""
         self._transactions: lazy.LazyTransactions | None = None
-        weakref.finalize(self, _release_all, self._connections).atexit = False
+        weakref.finalize(self, _release_all, self._connections, self._leases).atexit = False
 
     async def database(self) -> Database:
         """Return the running loop's connection, for sessions and other `Database` methods."""
@@ -71,11 +74,14 @@ class Client:
             raise Closed("no asyncio event loop is running; use dynamo_client.sync.Client")
         connection = self._connections.get(loop)
         if connection is None or connection.has_ended:
-            for other in list(self._connections):
-                if other.is_closed():
-                    self._connections.pop(other, None)
-            connection = self._connections[loop] = _Connection(self._template.clone())
+            self._forget_closed_loops()
+            connection = self._connections[loop] = _Connection(self._template.clone(), self._leases)
         return connection
+
+    def _forget_closed_loops(self) -> None:
+        for loop in list(self._connections):
+            if loop.is_closed() and (connection := self._connections.pop(loop, None)):
+                connection.keep_store()
 
     @overload
     def table(
@@ -176,6 +182,8 @@ class Client:
         connection = self._connections.pop(asyncio.get_running_loop(), None)
         if connection is not None:
             await connection.close()
+        self._forget_closed_loops()
+        await _close_leases(self._leases)
 
     async def __aenter__(self) -> Self:
         await self._resolve()
@@ -196,8 +204,10 @@ class Client:
 class _Connection:
     """Holds a database open in a task, which `asyncio.run` cancels when it ends."""
 
-    def __init__(self, database: Database) -> None:
-        self._database, self._pid = database, os.getpid()
+    def __init__(self, database: Database, leases: list[Lease]) -> None:
+        self._database, self._leases, self._pid = database, leases, os.getpid()
+        self._take_lease: Callable[[], Lease] | None = None
+        self._is_released = False
         self.is_exposed = False
         """Whether the application has the database, which may then outlive its client."""
         self._error: Exception | None = None
@@ -215,26 +225,58 @@ class _Connection:
             raise self._error or Closed("the client was closed while it was connecting")
         return self._database
 
+    def keep_store(self) -> None:
+        """Keep a shared store running for the next event loop, once this one has closed."""
+        if self._take_lease is not None and not self.has_ended:
+            self._leases.append(self._take_lease())
+
     async def close(self) -> None:
+        self._is_released = True
         self._task.cancel()
         await asyncio.wait([self._task])
 
     def release(self) -> None:
         """Begin to close, from any thread, because the client was garbage-collected."""
+        self._is_released = True
         if self._pid == os.getpid() and not self.is_exposed:
             with suppress(RuntimeError):  # the loop is closed
                 self._task.get_loop().call_soon_threadsafe(self._task.cancel)
 
     async def _hold(self) -> None:
+        lease = None
         try:
             async with self._database:
-                self._settled.set()
-                while True:  # the timer keeps this task from being garbage-collected
-                    await asyncio.sleep(3600)
+                if (embedded := self._database._require_router().links.embedded) is not None:
+                    self._take_lease = embedded.take_lease
+                try:
+                    await _close_leases(self._leases)
+                    self._settled.set()
+                    while True:  # the timer keeps this task from being garbage-collected
+                        await asyncio.sleep(3600)
+                except asyncio.CancelledError:
+                    if self._take_lease is not None and not self._is_released:
+                        lease = self._take_lease()
+                    raise
         except Exception as error:
             self._error = error
+        finally:
+            if lease is not None:  # Only now may another thread's loop use it.
+                self._leases.append(lease)
 
 
-def _release_all(connections: dict[asyncio.AbstractEventLoop, _Connection]) -> None:
+async def _close_leases(leases: list[Lease]) -> None:
+    while True:
+        try:
+            lease = leases.pop()  # Other threads' loops take from the list too.
+        except IndexError:
+            return
+        await lease.close()
+
+
+def _release_all(
+    connections: dict[asyncio.AbstractEventLoop, _Connection], leases: list[Lease]
+) -> None:
     for connection in list(connections.values()):
         connection.release()
+    for lease in leases:
+        lease.release()

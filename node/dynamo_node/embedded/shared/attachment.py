@@ -16,7 +16,7 @@ from weakref import WeakSet
 from dynamo.encryption.errors import KeyUnavailable
 from dynamo.errors import CorruptData, DynamoError, InvalidRequest, StorageFailed
 from dynamo.storage.files import DirectoryInUse, DiskFull
-from dynamo.wire.in_process import Attachment
+from dynamo.wire.in_process import Attachment, Lease
 from dynamo_node.embedded.directory import make_private
 from dynamo_node.embedded.logs import send_to_application
 from dynamo_node.embedded.shared import control
@@ -43,29 +43,40 @@ _ERROR_TYPES: list[type[DynamoError]] = [
 _ERRORS = {each.__name__: each for each in _ERROR_TYPES}
 
 
-class SharedAttachment:
-    """Keeps a node running within its context. The last client to leave waits for its end."""
+class SharedAttachment(Lease):
+    """Keeps a node running within its context, or for longer as a lease.
+
+    The last client to leave waits for the node's end.
+    """
 
     def __init__(self, directory: Path, partitions: int) -> None:
         self.directory, self._partitions, self.pid = directory, partitions, os.getpid()
         self._control: ControlConnection | None = None
         self._dialed, self._has_left = asyncio.Event(), False
         self._failure: DynamoError | None = None
+        self._is_lease = False
 
     async def __aenter__(self) -> Attachment:
         self._loop = asyncio.get_running_loop()
         await self._join(may_create=True)
         self._keeper = self._loop.create_task(self._keep_joined(), name="shared store")
         _ATTACHMENTS.add(self)
-        return Attachment(self._open_socket, is_shared=True)
+        return Attachment(self._open_socket, is_shared=True, take_lease=self._take_lease)
 
     async def __aexit__(self, *_: object) -> None:
-        _ATTACHMENTS.discard(self)
         self._keeper.cancel()
         try:
             await asyncio.wait([self._keeper])
+        except BaseException:
+            self.release()
+            raise
+        if not self._is_lease:
+            await self.close()
+
+    async def close(self) -> None:
+        try:
             self.leave()
-            if not is_suspended(self.directory):
+            if self.pid == os.getpid() and not is_suspended(self.directory):
                 async with asyncio.timeout(control.STOP_WAIT_S):
                     await self._follow()
         except TimeoutError:
@@ -75,16 +86,24 @@ class SharedAttachment:
         finally:
             self._disconnect()
 
+    def release(self) -> None:
+        self.leave()
+        self._disconnect()
+
     def leave(self) -> None:
         """Let the node stop, and start no other. Any thread may call it."""
         self._has_left = True
-        if (connection := self._control) is not None:
+        if (connection := self._control) is not None and self.pid == os.getpid():
             connection.leave()
 
+    def _take_lease(self) -> Lease:
+        self._is_lease = True
+        return self
+
     def _disconnect(self) -> None:
-        if self._control is not None:
-            self._control.close()
+        if (connection := self._control) is not None:
             self._control = None
+            connection.close()
 
     def _open_socket(self) -> socket.socket:
         with suppress(RuntimeError):  # The loop has closed.
