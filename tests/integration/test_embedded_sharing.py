@@ -376,6 +376,34 @@ def test_a_restart_does_not_create_a_deleted_store_again(
     assert os.listdir(tmp_path) == []
 
 
+def test_deleted_sockets_lock_nobody_out(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    with sync.connect(share(tmp_path)) as first:
+        node = find_holder(data)
+        for version, names in enumerate([[SOCKET, CONTROL_SOCKET], [SOCKET]], 1):
+            for name in names:
+                (data / name).unlink()
+            assert find_holder(data) == node
+            with sync.connect(share(tmp_path)) as second:
+                assert second.strong("ledger").put("k", 0) == version
+        assert stat.S_IMODE((data / CONTROL_SOCKET).stat().st_mode) == 0o600
+        for name in "up.lock", SOCKET, CONTROL_SOCKET:
+            (data / name).unlink()
+        assert find_holder(data) != node
+        assert first.strong("ledger").put("k", 0) == 3
+    assert not (data / SOCKET).exists()
+
+
+def test_an_idle_node_ends_when_its_directory_is_deleted(tmp_path: Path) -> None:
+    db = Client(share(tmp_path))
+    asyncio.run(db.tables())
+    node = find_holder(tmp_path / "data")
+    shutil.rmtree(tmp_path / "data")
+    wait_for(lambda: not is_running(node))
+    asyncio.run(db.close())
+    assert os.listdir(tmp_path) == []
+
+
 def test_a_store_restarts_after_a_disk_error(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

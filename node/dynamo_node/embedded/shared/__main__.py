@@ -66,9 +66,16 @@ def _lock(file: Path, until: ExitStack) -> bool:
             connected.close()
             return False
         Event().wait(LOCK_PAUSE_S)
-    from dynamo_node.embedded.directory import hold_lock  # slow to import; explains the failure
+    # These are slow to import, and only explain the failure.
+    from dynamo.storage.files import DirectoryInUse
+    from dynamo_node.embedded.directory import hold_lock
 
-    until.enter_context(hold_lock(file))
+    try:
+        until.enter_context(hold_lock(file))
+    except DirectoryInUse as error:
+        raise DirectoryInUse(
+            f"{error}. If it is shared already, its socket {SOCKET} is missing; try again"
+        ) from None
     return True
 
 

@@ -6,8 +6,10 @@ that has the identity of its starter. Any others then start a node of their own 
 
 import asyncio
 import logging
+import os
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -15,8 +17,10 @@ from pathlib import Path
 import structlog
 from structlog.typing import EventDict
 
+from dynamo.errors import StorageFailed
 from dynamo.process import real_time
 from dynamo.process.signals import stop_signal
+from dynamo.storage.files import require_in_place
 from dynamo_node.embedded.logs import parse_level
 from dynamo_node.embedded.node import EmbeddedNode, translate_error
 from dynamo_node.embedded.shared.control import (
@@ -27,10 +31,14 @@ from dynamo_node.embedded.shared.control import (
     send_failure,
     send_notice,
 )
+from dynamo_node.embedded.shared.sockets import CONTROL_SOCKET, SOCKET, listen_again
+from dynamo_node.local.cluster_directory import LOCK
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.tuning import tune_process
 
 ACCEPT_PAUSE_S = 0.1
+SOCKET_CHECK_S = 0.5
+"""Twice this must be less than the time for which a new process waits for a socket."""
 
 log = structlog.get_logger()
 
@@ -54,6 +62,8 @@ class SharedNode:
             control: self._add_client,
             native: self._node.accept,
         }
+        self._paths = {control: directory / CONTROL_SOCKET, native: directory / SOCKET}
+        self._lock_status = (directory / LOCK).stat()
         self._clients = {starter: b""}
         """Each control connection, oldest first, and its identity once that has arrived."""
 
@@ -78,12 +88,41 @@ class SharedNode:
         self._loop, self._stop = asyncio.get_running_loop(), stop_signal()
         self._add_client(self._starter)
         self._watch_listeners()
-        await asyncio.wait([self._stop, node.failed], return_when="FIRST_COMPLETED")
+        await self._keep_reachable([self._stop, node.failed])
         for each in (*self._listeners, *self._clients):
             self._loop.remove_reader(each)
         self._listeners.clear()
         for client in self._clients:
             send_notice(client, STOPPING)
+
+    async def _keep_reachable(self, endings: list[asyncio.Future[None]]) -> None:
+        """Restore deleted sockets until one of the futures completes.
+
+        A socket must be missing twice, because a new file would make `rm -r` fail. If the lock file
+        is gone too, this node may not create one, so it stops and its clients start another.
+        """
+        missing: list[socket.socket] = []
+        while not any(each.done() for each in endings):
+            were_missing, missing = missing, self._list_missing()
+            if missing and missing == were_missing:
+                try:
+                    require_in_place(str(self._directory / LOCK), self._lock_status)
+                except StorageFailed:
+                    return
+                for listener in missing:
+                    self._restore(listener)
+                missing = []
+            await asyncio.wait(endings, timeout=SOCKET_CHECK_S, return_when="FIRST_COMPLETED")
+
+    def _list_missing(self) -> list[socket.socket]:
+        return [each for each, path in self._paths.items() if not os.path.lexists(path)]
+
+    def _restore(self, listener: socket.socket) -> None:
+        self._loop.remove_reader(listener)
+        with suppress(OSError):  # A later check tries again.
+            listen_again(listener, self._paths[listener])
+            log.warning("restored a deleted socket", path=str(self._paths[listener]))
+        self._watch_listeners()
 
     def _watch_listeners(self) -> None:
         for listener in self._listeners:

@@ -38,13 +38,24 @@ def listen_at(listener: socket.socket, path: Path) -> Iterator[None]:
         directory = os.open(path.parent, os.O_RDONLY)
         stack.callback(os.close, directory)
         unlink()
-        with _find_address(path) as address:
-            listener.bind(address)
         stack.callback(unlink)
-        path.chmod(0o600)
-        listener.setblocking(False)
-        listener.listen(socket.SOMAXCONN)
+        _listen(listener, path)
         yield
+
+
+def listen_again(listener: socket.socket, path: Path) -> None:
+    """Restore the deleted path of a socket within `listen_at`. Raises OSError."""
+    with socket.socket(socket.AF_UNIX) as replacement:  # A socket can be bound only once.
+        _listen(replacement, path)
+        os.dup2(replacement.fileno(), listener.fileno(), inheritable=False)
+
+
+def _listen(listener: socket.socket, path: Path) -> None:
+    with _find_address(path) as address:
+        listener.bind(address)
+    path.chmod(0o600)
+    listener.setblocking(False)
+    listener.listen(socket.SOMAXCONN)
 
 
 def connect_to(path: Path) -> socket.socket | None:
