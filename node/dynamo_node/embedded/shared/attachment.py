@@ -5,13 +5,11 @@ that finds no node starts a process for it. Requests are retried as in any resta
 """
 
 import asyncio
-import atexit
 import os
 import socket
 from collections import deque
 from contextlib import nullcontext, suppress
 from pathlib import Path
-from weakref import WeakSet
 
 from dynamo.encryption.errors import KeyUnavailable
 from dynamo.errors import CorruptData, DynamoError, InvalidRequest, StorageFailed
@@ -21,6 +19,7 @@ from dynamo_node.embedded.directory import make_private
 from dynamo_node.embedded.logs import send_to_application
 from dynamo_node.embedded.shared import control
 from dynamo_node.embedded.shared.connection import ControlConnection, drop_at_fork
+from dynamo_node.embedded.shared.exiting import leave_at_exit
 from dynamo_node.embedded.shared.launch import launch_node
 from dynamo_node.embedded.shared.sockets import CONTROL_SOCKET, SOCKET, connect_to, is_suspended
 from dynamo_node.local.cluster_directory import ClusterDirectory
@@ -60,7 +59,7 @@ class SharedAttachment(Lease):
         self._loop = asyncio.get_running_loop()
         await self._join(may_create=True)
         self._keeper = self._loop.create_task(self._keep_joined(), name="shared store")
-        _ATTACHMENTS.add(self)
+        leave_at_exit(self)
         return Attachment(self._open_socket, is_shared=True, take_lease=self._take_lease)
 
     async def __aexit__(self, *_: object) -> None:
@@ -227,21 +226,3 @@ async def _is_accepted(connected: socket.socket) -> bool:
         await asyncio.get_running_loop().sock_recv(connected, 1)
         return True
     return False
-
-
-class _LeaveAtExit:
-    """Closing is optional, yet the next command of a script may copy or delete the directory.
-
-    Any exit handler may still use the store. `atexit` releases its arguments after the last one.
-    """
-
-    def __del__(self) -> None:
-        attachments = [each for each in _ATTACHMENTS if each.pid == os.getpid()]
-        for each in attachments:
-            each.leave()
-        for directory in {each.directory for each in attachments}:
-            control.wait_for_unused_node(directory)
-
-
-_ATTACHMENTS: WeakSet[SharedAttachment] = WeakSet()
-atexit.register(id, _LeaveAtExit())
