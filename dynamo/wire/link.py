@@ -14,7 +14,7 @@ that both sides see.
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 from dynamo.errors import ProtocolViolation, TlsFailed
 from dynamo.metrics import Histogram
@@ -252,8 +252,7 @@ class Link(Sender):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        suppress_sigpipe(transport)
-        self._transport = cast(asyncio.Transport, transport)
+        self._transport = suppress_sigpipe(transport, is_dialing=self._dialing)
         self._loop = asyncio.get_running_loop()
         self.address = _address(transport.get_extra_info("peername"))
         acceptor = transport.get_extra_info("peername" if self._dialing else "sockname")

@@ -83,8 +83,7 @@ class TlsProtocol(asyncio.Protocol):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        suppress_sigpipe(transport)
-        self.raw = cast(asyncio.Transport, transport)
+        self.raw = suppress_sigpipe(transport, is_dialing=not self._is_server)
         self._registry.add(self)
         if not self._is_server:
             with suppress(ssl.SSLWantReadError):

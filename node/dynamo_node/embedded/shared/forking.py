@@ -45,6 +45,7 @@ def _detach(control_fd: int) -> None:
     for number in signal.valid_signals():
         if callable(signal.getsignal(number)):
             signal.signal(number, signal.SIG_DFL)
+    signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # as in a new interpreter
     for stream in range(3):
         os.dup2(control_fd, stream)
     # The numbers stay in use, or an inherited file object could write to a file of the store.
