@@ -12,6 +12,7 @@ import asyncio
 import os
 import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from math import ceil
 from types import TracebackType
@@ -69,7 +70,7 @@ from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.caching.own_writes import invalidate_table
 from dynamo_client.caching.read_cache import ReadCache, check_cache
 from dynamo_client.caching.reads import CachedReads
-from dynamo_client.codecs import CODECS, MSGPACK, Codec
+from dynamo_client.codecs import CODECS, MSGPACK, RAW, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.merging import Merge, check_merge
 from dynamo_client.strong import StrongTable, strong_outcome
@@ -177,6 +178,8 @@ class Database:
         self._timeout_ms, self._connect_timeout_ms = timeout_ms, connect_timeout_ms
         self._stack = AsyncExitStack()
         self._creations: dict[str, asyncio.Task[None]] = {}
+        self._deferred: set[str] = set()
+        """Mappings whose table may be missing. Clones share the set (decision 380)."""
         self._router: Router | None = None
         self._operations: BatchOperations | None = None
         self._session_option = session
@@ -269,7 +272,7 @@ class Database:
 
     def clone(self) -> "Database":
         """Return an unopened database with the same options, which continues this one's session."""
-        return Database(
+        clone = Database(
             seeds=self._seeds,
             reads=self._reads,
             timeout_ms=self._timeout_ms,
@@ -283,16 +286,18 @@ class Database:
             regions=self._regions,
             embedded=self._embedded,
         )
+        clone._deferred = self._deferred
+        return clone
 
     async def require_table(self, name: str) -> None:
         """Raise UnknownTable unless the table exists, asking the nodes if the name is new.
 
+        It creates the missing table of a mapping that this client has opened.
+
         `name`: the table's name.
         """
-        if name not in self.view().by_name:
-            self._router_for_request()
-            await self._lookup.refresh()
-            self.view().table(name)
+        await self._create_deferred(name)
+        await self._require_existing(name)
 
     @overload
     def table(
@@ -360,6 +365,8 @@ class Database:
           else the connection's.
         `cache`: a `ReadCache` that serves `get` and `batch_get`, which are then not linearizable.
         """
+        if self._is_deferred(name) and self._lookup.is_on_loop:
+            self._create_deferred_blocking(name)
         config = self._find_table(name, lambda known: known.is_strong)
         if not config.is_strong:
             raise InvalidRequest(f"{name} is not a strong table; open it with db.table")
@@ -383,6 +390,7 @@ class Database:
         """
         from dynamo_client.mapping import TableMapping
 
+        self._defer(name)
         return TableMapping(
             name,
             lambda: self._open_or_create_strong(name, codec),
@@ -623,6 +631,7 @@ class Database:
         `fields`: the settings to change, as for `create_table`, except `conflict_rule`.
         """
         _refuse_transactional("alter_table", fields)
+        await self._create_deferred(name)
         if isinstance(name, str) and name not in self.view().by_name:
             name = find_store_name(name, await self.tables())
         await self._require_room(name, fields)
@@ -643,9 +652,15 @@ class Database:
         `timeout_ms`: how long to wait for the cluster's decision.
         """
         if not await self._is_only_transactional(name):
-            await self._change_table("drop", name, {}, timeout_ms)
+            try:
+                await self._change_table("drop", name, {}, timeout_ms)
+            except UnknownTable:
+                if name not in self._deferred:
+                    raise
+            self._deferred.discard(name)
             invalidate_table(name)
             return
+        self._deferred.discard(name)
         try:
             async with asyncio.timeout(as_timeout_ms(timeout_ms) / 1000):
                 await self.transactions.drop_table(name)
@@ -692,12 +707,49 @@ class Database:
         """Return the target ring of the membership change in progress, or None."""
         return self._require_router().view.rings.target
 
+    async def _require_existing(self, name: str) -> None:
+        if name not in self.view().by_name:
+            self._router_for_request()
+            await self._lookup.refresh()
+            self.view().table(name)
+
+    def _defer(self, name: object) -> None:
+        """Let the calls that need a mapping's table create it. This works before connecting."""
+        if isinstance(name, str):
+            self._deferred.add(name)
+
+    def _is_deferred(self, name: object) -> bool:
+        return isinstance(name, str) and name in self._deferred and name not in self.view().by_name
+
+    async def _create_deferred(self, name: str) -> None:
+        """Create the missing table of a mapping that this client has opened."""
+        if not self._is_deferred(name):
+            return
+        await self.tables()
+        if name in self.view().by_name or self._has_transactional(name):
+            self._deferred.discard(name)
+        else:
+            await self._open_or_create_strong(name, RAW)
+
+    def _create_deferred_blocking(self, name: str) -> None:
+        """It blocks the event loop, so the request needs its own thread and connection."""
+        router, clone = self._router_for_request(), self.clone()
+
+        async def create() -> View:
+            async with clone:
+                await clone._create_deferred(name)
+                return clone.view()
+
+        with ThreadPoolExecutor(1) as pool:
+            router.adopt(pool.submit(lambda: asyncio.run(create())).result())
+
     async def _open_or_create_strong(self, name: str, codec: Codec | None) -> StrongTable:
         if name not in self.view().by_name:
             if name not in self._creations:  # concurrent calls share one proposal
                 self._creations[name] = task = asyncio.create_task(self._create_strong(name))
                 task.add_done_callback(lambda _: self._creations.pop(name))
             await asyncio.shield(self._creations[name])
+        self._deferred.discard(name)
         return self.strong(name, codec)
 
     async def _create_strong(self, name: str) -> None:
@@ -711,14 +763,21 @@ class Database:
             self._router_for_request()
             await self._lookup.refresh_from_majority(self._timeout_ms)
             self._require_mappable(name)
-        return self.strong(name, codec) if name in self.view().by_name else None
+        if name not in self.view().by_name:
+            self._defer(name)
+            return None
+        self._deferred.discard(name)
+        return self.strong(name, codec)
+
+    def _has_transactional(self, name: str) -> bool:
+        tables = self.view().by_name
+        return CATALOG in tables and name_items(name) in tables
 
     def _require_mappable(self, name: object) -> None:
         """Raise InvalidRequest unless a mapping may take the name."""
         if not isinstance(name, str):
             raise InvalidRequest(f"a table name must be str, not {type(name).__name__}")
-        tables = self.view().by_name
-        if name not in tables and CATALOG in tables and name_items(name) in tables:
+        if name not in self.view().by_name and self._has_transactional(name):
             raise InvalidRequest(
                 f"{name} is a transactional table; open it with db.transactions.table, or give "
                 "the mapping another name"

@@ -140,20 +140,20 @@ def bind_table(
     name: str,
     open_table: Callable[[Database], T],
     *,
-    create_missing: bool = False,
+    is_strong: bool = False,
 ) -> PerConnection[T]:
     """Bind a table to each connection, asking the nodes if its name is not known yet.
 
-    With `create_missing`, a missing table is created as a mapping's first write would create it.
+    With `is_strong`, the missing table of a mapping that the client has opened is created.
     """
 
     def create(connection: LoopThread) -> T:
         connection.check()
         database = connection.database
+        if is_strong and database._is_deferred(name):
+            connection.wait(lambda: database._create_deferred(name))
         if name not in database.view().by_name:
-            if create_missing:
-                connection.wait(lambda: database._open_or_create_strong(name, None))
-            connection.wait(lambda: database.require_table(name))
+            connection.wait(lambda: database._require_existing(name))
         try:
             return open_table(database)
         except InvalidRequest:  # the table may just have been replaced by one of another kind

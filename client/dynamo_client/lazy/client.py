@@ -125,9 +125,9 @@ class Client:
         """Return a table without connecting. Its requests raise UnknownTable for a wrong name."""
 
         async def resolve() -> Table[Any, Any]:
-            return (await self._database_with(name)).table(
-                name, codec, strict=strict, merge=merge, cache=cache
-            )
+            database = await self._resolve()
+            await database._require_existing(name)
+            return database.table(name, codec, strict=strict, merge=merge, cache=cache)
 
         return LazyTable(name, codec or self._codec, resolve)
 
@@ -137,7 +137,9 @@ class Client:
         """Return a strong table without connecting, like `table`."""
 
         async def resolve() -> StrongTable:
-            return (await self._database_with(name)).strong(name, codec, cache=cache)
+            database = await self._resolve()
+            await database.require_table(name)
+            return database.strong(name, codec, cache=cache)
 
         return LazyStrongTable(name, codec or self._codec, resolve)
 
@@ -150,6 +152,7 @@ class Client:
         async def find_table() -> StrongTable | None:
             return await (await self._resolve())._find_strong(name, codec)
 
+        self._template._defer(name)
         return LazyMapping(name, open_table, find_table)
 
     @property
@@ -194,11 +197,6 @@ class Client:
 
     def __reduce__(self) -> tuple[object, ...]:
         return self._recreate, ()
-
-    async def _database_with(self, table: str) -> Database:
-        database = await self._resolve()
-        await database.require_table(table)
-        return database
 
 
 class _Connection:

@@ -300,7 +300,7 @@ class Database:
         self._codec = database.codec
         self._connector = Connector(database)
         self._was_entered = False
-        self._mapping_names: set[str] = set()
+        self._defer = database._defer
 
     def __enter__(self) -> Self:
         if self._was_entered:
@@ -397,12 +397,8 @@ class Database:
           else the connection's.
         `cache`: a `ReadCache` that serves `get` and `batch_get`, which are then not linearizable.
         """
-        is_mapped = isinstance(name, str) and name in self._mapping_names
         table = bind_table(
-            self._connector,
-            name,
-            lambda db: db.strong(name, codec, cache=cache),
-            create_missing=is_mapped,
+            self._connector, name, lambda db: db.strong(name, codec, cache=cache), is_strong=True
         )
         return StrongTable(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
@@ -418,10 +414,8 @@ class Database:
         """
         from dynamo_client.sync.mapping import TableMapping
 
-        mapping = TableMapping(self._connector, name, codec)
-        if isinstance(name, str):
-            self._mapping_names.add(name)
-        return mapping
+        self._defer(name)
+        return TableMapping(self._connector, name, codec)
 
     def session(self, token: bytes = b"") -> "Session":
         """Start a session, or resume one from its token.

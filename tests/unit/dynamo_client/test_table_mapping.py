@@ -179,6 +179,32 @@ def test_a_new_mapping_can_be_opened_as_a_strong_table(db, view):
         assert view["job"] == "ann"
 
 
+def test_a_new_mapping_can_be_altered_or_dropped(db, view):
+    with pytest.raises(sync.UnknownTable):
+        db.table(view.name).get("key")
+    db.drop_table(view.name)
+    for call in db.drop_table, lambda name: db.strong(name).get("key"):
+        with pytest.raises(sync.UnknownTable):
+            call(view.name)
+    assert "key" not in view
+    db.alter_table(view.name, ttl="1h")
+    view["key"] = 1
+    assert view.expires_at("key")
+
+
+@pytest.mark.parametrize("open_client", [dynamo_client.connect, dynamo_client.Client])
+def test_asyncio_opens_a_new_mapping_as_a_strong_table(cluster, open_client):
+    async def lock(name):
+        async with open_client(cluster.seeds, **TIMEOUTS) as db:
+            view = db.mapping(name)
+            assert await view.get("job") is None
+            assert name not in await db.tables()
+            async with db.strong(name).lock("job", holder="ann"):
+                assert await view.get("job") == "ann"
+
+    asyncio.run(lock(next(NAMES)))
+
+
 def test_a_key_that_cannot_be_stored_is_missing(view):
     longest = "é" * 512
     view[longest] = 1
@@ -197,6 +223,8 @@ def test_the_name_of_a_transactional_table_is_refused(tmp_path):
         for call in view.get, view.increment:
             with pytest.raises(sync.InvalidRequest, match="transactional"):
                 call("alice")
+        with pytest.raises(sync.UnknownTable):
+            db.strong("accounts").get("alice")
         assert "accounts" not in db.tables()
 
 
