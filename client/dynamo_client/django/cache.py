@@ -269,7 +269,7 @@ def _incr(
     mapping: TableMapping[_Entry], key: str, delta: Any, restarts: int = INCR_RESTARTS
 ) -> Any:
     """Return the sum. Raises NotFound."""
-    applied = mapping._run(
+    applied = mapping._run_if_exists(
         lambda table: table._increment_field(key, delta, _INTEGER_OFFSET, _INTEGER_MARKER)
     )
     if applied is None:

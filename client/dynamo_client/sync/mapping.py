@@ -166,6 +166,11 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         connection, mapping = self._binding.resolve()
         return connection.run(mapping._run(call))
 
+    def _run_if_exists(self, call: Callable[[StrongTable], Awaitable[T]]) -> T | None:
+        """Like `_run`, but return None if the table is missing."""
+        connection, mapping = self._binding.resolve()
+        return connection.run(mapping._run_if_exists(call))
+
     def _remove(self, key: str) -> bytes | None:
         """Delete a key and return its payload, or None if it was missing or another caller won."""
 
@@ -201,11 +206,11 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         return found
 
     def _modify(self, key: str, fn: Callable[[Any], Any], ttl: Ttl, timeout_ms_min: float) -> None:
-        """Run `StrongTable.update`, with `fn` in the calling thread."""
+        """Run `StrongTable.update`, with `fn` in the calling thread, if the table exists."""
         connection, mapping = self._binding.resolve()
 
         async def update(callback: Callable[[Any], Any]) -> None:
-            await mapping._run(
+            await mapping._run_if_exists(
                 lambda table: table.update(
                     key, callback, ttl=ttl, timeout_ms=max(timeout_ms_min, table._timeout_ms)
                 )

@@ -18,6 +18,7 @@ from django.views.decorators.cache import cache_page
 
 from dynamo_client import ValueTooLarge, sync
 from dynamo_client.django import tables
+from dynamo_client.django.cache import DynamoCache
 from dynamo_client.django.sessions import SessionStore
 from dynamo_node import ThreadedCluster
 
@@ -175,6 +176,13 @@ def test_touch_and_delete_need_no_conditional_write(monkeypatch):
     assert cache.touch("touched", 100)
     assert cache.get("touched") == "value"
     assert (cache.delete("touched"), cache.touch("touched")) == (True, False)
+def test_a_miss_creates_no_table(url):
+    unused = DynamoCache(url, {"OPTIONS": {"TABLE": "unused"}})
+    assert not unused.touch("key")
+    for delta in 1, 0.5:
+        with pytest.raises(ValueError, match="not found"):
+            unused.incr("key", delta)
+    assert "unused" not in tables.get_client(url).tables()
 
 
 @pytest.mark.parametrize("timeout", [None, 100])
