@@ -230,6 +230,29 @@ async def test_bad_requests_name_the_field_and_change_nothing(both: tuple[Any, D
     assert await stub.AlterTable(alter) == table
 
 
+async def test_limits_are_checked_before_values_are_converted(both: tuple[Any, Database]) -> None:
+    """Each request has an invalid value, which the node would meet if it began the work."""
+    stub, _ = both
+    invalid, path = {"decimal_value": "x"}, ["a"] * 129
+    bad = {"item": name("a"), "put": invalid}
+    compared = {"item": name("b"), "check": True, "comparisons": [{"path": path}]}
+    large = {"item": name("b"), "put": {"bytes_value": bytes(1_000_000)}}
+    packed = {"list_value": {"values": [invalid, *[{"msgpack_value": pack(bytes(600_000))}] * 2]}}
+    long = pb.TxValue.FromString(b"\x32\x80\x80\x04" + b"\x0a\x00" * (1 << 15))  # a list of nulls
+    long.list_value.values.add(decimal_value="x")
+    create = pb.TxCreateTableRequest
+    for call, text in (
+        (stub.Write(write(bad, compared)), "actions[1].comparisons[0].path has 129"),
+        (stub.Write(write(*[{**bad, "return_old": True}] * 9)), "return_old"),
+        (stub.Write(write(*[large] * 9, bad)), "limit"),
+        (stub.Write(write({"item": name("a"), "put": packed})), "limit"),
+        (stub.Query(pb.TxQueryRequest(table="people", key=long)), "limit"),
+        (stub.CreateTable(create(table="t", spec={"metadata": long})), "limit"),
+        (stub.CreateTable(create(table="t", spec={"expiry": {"path": path}})), "129"),
+    ):
+        assert text in (await refusal(call))[1]
+
+
 async def test_a_page_token_continues_only_its_own_request(both: tuple[Any, Database]) -> None:
     stub, db = both
     value = {"city": "Oslo", "age": 1}

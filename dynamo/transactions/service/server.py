@@ -239,14 +239,12 @@ class _Call:
             for each in changes
         ]
         self._caller.admit("write items", needs)
-        if (size := sum(map(_measure, changes))) > REQUEST_BYTES_MAX:
-            raise ValueTooLarge(f"actions have {size} bytes; the limit is {REQUEST_BYTES_MAX}")
-        if sum(each.returns_old for each in changes) > OLD_VALUES_MAX:
-            raise InvalidRequest(f"at most {OLD_VALUES_MAX} actions can have return_old")
+        check_size(sum(map(measure, changes)))
+        check_old_values(sum(each.returns_old for each in changes))
         updates = []
         for at, change in enumerate(changes):
             updates.append(await offload.compute(build_update, change, f"actions[{at}]"))
-            if _measure(change) > _YIELD_BYTES:
+            if measure(change) > _YIELD_BYTES:
                 await asyncio.sleep(0)
         token, alias = self._caller.scope_token(token) if token else (b"", b"")
         commit = CommitRequest(targets, updates, token, request.fingerprint, alias)
@@ -374,13 +372,23 @@ def check_count(count: int, field: str) -> None:
         raise InvalidRequest(f"{field} must have 1 to {ACTIONS_MAX} elements, not {count}")
 
 
+def check_size(size: int) -> None:
+    if size > REQUEST_BYTES_MAX:
+        raise ValueTooLarge(f"actions have {size} bytes or more; the limit is {REQUEST_BYTES_MAX}")
+
+
+def check_old_values(count: int) -> None:
+    if count > OLD_VALUES_MAX:
+        raise InvalidRequest(f"at most {OLD_VALUES_MAX} actions can have return_old")
+
+
 def _check_etag(etag: bytes | None, spec: TableSpec, table_id: str) -> None:
     current = requests.compute_spec_etag(requests.convert_spec(spec, encode), table_id)
     if etag not in (None, current):
         raise TableChanged("etag is not that of the table's definition; describe the table again")
 
 
-def _measure(change: requests.Change) -> int:
+def measure(change: requests.Change) -> int:
     return len(change.value or b"") + sum(len(each.value) for each in change.comparisons)
 
 

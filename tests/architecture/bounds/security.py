@@ -73,6 +73,7 @@ SECURITY_OTHER_LIMITS = {
     f"{_SERVICE}.conditions:COMPARISONS_MAX": "comparisons of one action",
     "dynamo_client.transactions.node_transport:BODY_BYTES_MAX": "size of a transactional request",
     "dynamo_node.api.grpc.transactions.values:DEPTH_MAX": "nesting of a value's Protobuf form",
+    "dynamo_node.api.grpc.transactions.values:PATH_NAMES_MAX": "names in a path, over gRPC",
     f"{_AUDIT}.log:DETAIL_CHARS_MAX": "text of an audit entry",
     "dynamo.security.commands:PREFIX_BYTES_MAX": "key prefix of a grant",
     "dynamo.security.commands:RATE_MAX": "numeric range",

@@ -15,8 +15,9 @@ from dynamo.transactions.schema import (
     TableSpec,
 )
 from dynamo.transactions.service.requests import compute_spec_etag
+from dynamo.transactions.upkeep.lifecycle import METADATA_BYTES_MAX
 from dynamo_node.api.grpc.calls import get_optional
-from dynamo_node.api.grpc.transactions.values import ValueConverter
+from dynamo_node.api.grpc.transactions.values import ValueConverter, check_path
 from dynamo_protos import transactions_pb2 as pb
 
 
@@ -28,7 +29,7 @@ async def parse_spec(spec: pb.TxTableSpec) -> TableSpec:
         Index(each.name, _parse_key(each, "partition"), _parse_key(each, "sort"))
         for each in spec.indexes
     ]
-    metadata = await ValueConverter().parse(spec.metadata, "spec.metadata")
+    metadata = await ValueConverter().parse(spec.metadata, "spec.metadata", METADATA_BYTES_MAX)
     expiry = _parse_field(spec.expiry, "number") if spec.HasField("expiry") else None
     if expiry is not None and expiry.bytes_max is not None:
         raise InvalidRequest("spec.expiry has no size limit; omit its bytes_max")
@@ -75,6 +76,7 @@ def _parse_key(index: pb.TxIndex, name: str) -> Field | Composite | None:
 def _parse_field(field: Any, default_type: FieldType = "string") -> Field:
     if field.fields:
         raise InvalidRequest("only an index's partition and sort can have fields; give a path")
+    check_path(field.path, "a field's path")
     return Field(tuple(field.path), field.type or default_type, get_optional(field, "bytes_max"))
 
 

@@ -1,5 +1,6 @@
 """Translates the calls into requests of `TransactionService`."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -12,16 +13,23 @@ from dynamo.security.principals import Credentials
 from dynamo.transactions.errors import ConditionFailed, TransactionConflict
 from dynamo.transactions.service import requests
 from dynamo.transactions.service.conditions import COMPARISONS_MAX
-from dynamo.transactions.service.server import PAGE_ITEMS_MAX, TransactionService, check_count
+from dynamo.transactions.service.server import (
+    PAGE_ITEMS_MAX,
+    TransactionService,
+    check_count,
+    check_old_values,
+    check_size,
+    measure,
+)
 from dynamo.transactions.service.wire import build_error
 from dynamo.transactions.storage.bounds import BOUNDS
 from dynamo.transactions.storage.envelope import pack
-from dynamo.transactions.storage.layout import compute_digest, name_items
+from dynamo.transactions.storage.layout import KEY_BYTES_MAX, compute_digest, name_items
 from dynamo_node.api.callers import CURRENT_SESSION
 from dynamo_node.api.grpc.calls import check_region_count, get_optional, unary
 from dynamo_node.api.grpc.transactions.definitions import parse_spec, render_log, render_table
 from dynamo_node.api.grpc.transactions.page_tokens import encode_token, parse_token
-from dynamo_node.api.grpc.transactions.values import ValueConverter
+from dynamo_node.api.grpc.transactions.values import ValueConverter, check_path
 from dynamo_node.api.service import ApiService
 from dynamo_node.transactions.callers import GuardedCaller
 from dynamo_protos import transactions_pb2 as pb
@@ -65,9 +73,8 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
 
     @unary(is_write=True, default_ms=TIMEOUT_MS)
     async def Write(self, request: pb.TxWriteRequest, timeout_ms: int) -> pb.TxWriteResponse:
-        check_count(len(request.actions), "actions")
-        values, actions = ValueConverter(), enumerate(request.actions)
-        changes = tuple([await _parse_action(values, one, f"actions[{at}]") for at, one in actions])
+        values = ValueConverter()
+        changes = await _parse_actions(values, request.actions)
         digests = map(compute_digest, (request.token.encode(), pack(changes)))
         write = requests.Write(changes, *digests) if request.token else requests.Write(changes)
         outcome: requests.Outcome = await self._serve(write, timeout_ms)
@@ -84,10 +91,10 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
     async def Query(self, request: pb.TxQueryRequest, timeout_ms: int) -> pb.TxPage:
         values = ValueConverter()
         bounds = {
-            name: await values.parse(getattr(request.bounds, name), f"bounds.{name}")
+            name: await values.parse(getattr(request.bounds, name), f"bounds.{name}", KEY_BYTES_MAX)
             for name in BOUNDS
         }
-        key = await values.parse(request.key, "key")
+        key = await values.parse(request.key, "key", KEY_BYTES_MAX)
         return await self._select(
             request, timeout_ms, key=key, bounds=bounds, reverse=request.reverse
         )
@@ -220,12 +227,28 @@ def _parse_key(item: pb.TxKey) -> requests.Item:
     return requests.Item(item.table, item.key, item.sort_key)
 
 
+async def _parse_actions(
+    values: ValueConverter, actions: Sequence[pb.TxAction]
+) -> tuple[requests.Change, ...]:
+    """Check all counts before converting a value, and stop once the values are too large."""
+    check_count(len(actions), "actions")
+    check_old_values(sum(action.return_old for action in actions))
+    for at, action in enumerate(actions):
+        if len(action.comparisons) > COMPARISONS_MAX:
+            raise InvalidRequest(f"actions[{at}].comparisons can have {COMPARISONS_MAX} elements")
+        for number, each in enumerate(action.comparisons):
+            check_path(each.path, f"actions[{at}].comparisons[{number}].path")
+    changes, size = [], 0
+    for at, action in enumerate(actions):
+        changes.append(await _parse_action(values, action, f"actions[{at}]"))
+        check_size(size := size + measure(changes[-1]))
+    return tuple(changes)
+
+
 async def _parse_action(values: ValueConverter, action: pb.TxAction, field: str) -> requests.Change:
     kind = action.WhichOneof("action")
     if kind is None or getattr(action, kind) is False:
         raise InvalidRequest(f"{field} needs a put, or delete or check set to true")
-    if len(action.comparisons) > COMPARISONS_MAX:
-        raise InvalidRequest(f"{field}.comparisons can have {COMPARISONS_MAX} elements")
     comparisons = []
     for at, each in enumerate(action.comparisons):
         if each.operator not in _OPERATORS:

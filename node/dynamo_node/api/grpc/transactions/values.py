@@ -1,6 +1,7 @@
 """Converts between `TxValue` messages and the default codec, in steps that let other work run."""
 
 import asyncio
+from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any
 
@@ -13,6 +14,8 @@ from dynamo_protos.transactions_pb2 import TxValue
 
 DEPTH_MAX = 24
 """Deeper parts are sent as MessagePack, because Protobuf parsers limit nesting to 100 messages."""
+PATH_NAMES_MAX = 128
+"""The names in the path of a comparison or a field. Raising it: converting one takes longer."""
 STEPS_PER_TURN = 500
 """Elements converted before the loop runs other work."""
 
@@ -26,8 +29,13 @@ class ValueConverter:
     def __init__(self) -> None:
         self._steps = 0
 
-    async def parse(self, message: TxValue, field: str) -> bytes:
-        """Return the encoded value. Raises InvalidRequest, which names `field`."""
+    async def parse(self, message: TxValue, field: str, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
+        """Return the encoded value. Raises InvalidRequest, which names `field`.
+
+        Each element takes at least a byte, so a list or map that brings their number above
+        `bytes_max` is refused before it is converted. The exact size is checked later.
+        """
+        elements = packed_bytes = 0
         root: list[Any] = [None]
         pending: list[tuple[Any, Any, TxValue]] = [(root, 0, message)]
         if message.ByteSize() > 16 * VALUE_BYTES_MAX:
@@ -35,6 +43,14 @@ class ValueConverter:
         while pending:
             parent, place, part = pending.pop()
             kind = part.WhichOneof("kind")
+            if kind == "list_value":
+                elements += len(part.list_value.values)
+            elif kind == "map_value":
+                elements += len(part.map_value.fields)
+            elif kind == "msgpack_value":
+                packed_bytes += len(part.msgpack_value)
+            if elements > bytes_max or packed_bytes > VALUE_BYTES_MAX:
+                raise ValueTooLarge(f"{field} is too large; the limit is {bytes_max} bytes")
             if kind == "list_value":
                 parent[place] = values = [None] * len(part.list_value.values)
                 for at, element in enumerate(part.list_value.values):
@@ -75,6 +91,12 @@ class ValueConverter:
         self._steps += 1
         if not self._steps % STEPS_PER_TURN:
             await asyncio.sleep(0)
+
+
+def check_path(path: Sequence[str], field: str) -> None:
+    """Raise InvalidRequest for a path of too many names, before they are converted."""
+    if len(path) > PATH_NAMES_MAX:
+        raise InvalidRequest(f"{field} has {len(path)} names; use at most {PATH_NAMES_MAX}")
 
 
 def _parse_scalar(part: TxValue, kind: Any, field: str) -> Any:
