@@ -60,6 +60,7 @@ from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.codec_checks import check_codec, name_format
 from dynamo_client._requests.contention.turn_call import TurnCall
 from dynamo_client._requests.item_operations import ItemOperations
+from dynamo_client._requests.mapping_names import choose_mapping_name, find_strong_name
 from dynamo_client._requests.operations import READS, Reads
 from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
 from dynamo_client._requests.single import DirectCall
@@ -367,7 +368,9 @@ class Database:
         """
         if self._is_deferred(name) and self._lookup.is_on_loop:
             self._create_deferred_blocking(name)
-        config = self._find_table(name, lambda known: known.is_strong)
+        config = self._find_table(self._find_strong_name(name), lambda known: known.is_strong)
+        if not config.is_strong:  # the lookup may have found a mapping's table
+            config = self.view().table(self._find_strong_name(name))
         if not config.is_strong:
             raise InvalidRequest(f"{name} is not a strong table; open it with db.table")
         assert self._operations is not None, "the database is open"
@@ -708,10 +711,20 @@ class Database:
         return self._require_router().view.rings.target
 
     async def _require_existing(self, name: str) -> None:
-        if name not in self.view().by_name:
+        if self._find_strong_name(name) not in self.view().by_name:
             self._router_for_request()
             await self._lookup.refresh()
-            self.view().table(name)
+            self.view().table(self._find_strong_name(name))
+
+    def _find_strong_name(self, name: str) -> str:
+        return find_strong_name(name, self.view().by_name)
+
+    def _choose_mapping_name(self, name: str) -> str:
+        is_embedded = self._embedded is not None
+        return choose_mapping_name(name, self.view().by_name, is_embedded=is_embedded)
+
+    def _lacks_mapping(self, name: str) -> bool:
+        return self._choose_mapping_name(name) not in self.view().by_name
 
     def _defer(self, name: object) -> None:
         """Let the calls that need a mapping's table create it. This works before connecting."""
@@ -719,14 +732,14 @@ class Database:
             self._deferred.add(name)
 
     def _is_deferred(self, name: object) -> bool:
-        return isinstance(name, str) and name in self._deferred and name not in self.view().by_name
+        return isinstance(name, str) and name in self._deferred and self._lacks_mapping(name)
 
     async def _create_deferred(self, name: str) -> None:
         """Create the missing table of a mapping that this client has opened."""
         if not self._is_deferred(name):
             return
         await self.tables()
-        if name in self.view().by_name or self._has_transactional(name):
+        if not self._lacks_mapping(name) or self._has_transactional(name):
             self._deferred.discard(name)
         else:
             await self._open_or_create_strong(name, RAW)
@@ -744,7 +757,7 @@ class Database:
             router.adopt(pool.submit(lambda: asyncio.run(create())).result())
 
     async def _open_or_create_strong(self, name: str, codec: Codec | None) -> StrongTable:
-        if name not in self.view().by_name:
+        if self._lacks_mapping(name):
             if name not in self._creations:  # concurrent calls share one proposal
                 self._creations[name] = task = asyncio.create_task(self._create_strong(name))
                 task.add_done_callback(lambda _: self._creations.pop(name))
@@ -755,15 +768,16 @@ class Database:
     async def _create_strong(self, name: str) -> None:
         await self.tables()
         self._require_mappable(name)
-        await self.create_table(name, exist_ok=True, conflict_rule="strong")
+        stored = self._choose_mapping_name(name)
+        await self.create_table(stored, exist_ok=True, conflict_rule="strong")
 
     async def _find_strong(self, name: str, codec: Codec | None) -> StrongTable | None:
         """Open a mapping's table, or return None if a majority of the nodes does not have it."""
-        if name not in self.view().by_name:
+        if self._lacks_mapping(name):
             self._router_for_request()
             await self._lookup.refresh_from_majority(self._timeout_ms)
             self._require_mappable(name)
-        if name not in self.view().by_name:
+        if self._lacks_mapping(name):
             self._defer(name)
             return None
         self._deferred.discard(name)
@@ -777,7 +791,7 @@ class Database:
         """Raise InvalidRequest unless a mapping may take the name."""
         if not isinstance(name, str):
             raise InvalidRequest(f"a table name must be str, not {type(name).__name__}")
-        if name not in self.view().by_name and self._has_transactional(name):
+        if self._lacks_mapping(name) and self._has_transactional(name):
             raise InvalidRequest(
                 f"{name} is a transactional table; open it with db.transactions.table, or give "
                 "the mapping another name"

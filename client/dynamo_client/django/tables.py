@@ -8,7 +8,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 from dynamo.wire.in_process import load_shared_store
-from dynamo_client.sync import Client, InvalidRequest, StrongTable, TableMapping, UnknownTable
+from dynamo_client.sync import Client, StrongTable, TableMapping, UnknownTable
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -30,17 +30,8 @@ def get_client(url: str | PurePath) -> Client:
 @lru_cache(2 * CACHED_LOCATIONS)
 def open_table(url: str | PurePath, name: str) -> StrongTable:
     """Return a strong table, creating it if it is missing. A failure is not cached."""
-    client = get_client(url)
-    table = client.strong(name)
-    try:
-        table.get("probe")
-    except UnknownTable:
-        try:
-            client.create_table(name, conflict_rule="strong")
-        except InvalidRequest:
-            if name not in client.tables():  # otherwise another process was first
-                raise
-    return table
+    open_mapping(url, name)._run(lambda table: table.get("probe"))
+    return get_client(url).strong(name)
 
 
 @lru_cache(2 * CACHED_LOCATIONS)

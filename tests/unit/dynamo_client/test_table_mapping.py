@@ -138,11 +138,30 @@ def test_mistakes_are_refused(db, view):
         (view.delete_many, [("key", "sort key")]),
         (view.set_many, [("key", 1)]),
         (view.set_many, {"key": 1, "other": object()}),
-        (lambda: db.mapping("cart").get("key"),),
     ]:
         with pytest.raises(sync.InvalidRequest):
             call(*arguments)
     assert not view
+
+
+def test_only_an_embedded_stores_example_tables_share_their_names(cluster, tmp_path):
+    with sync.connect(Embedded(tmp_path, initial_partitions=4), **TIMEOUTS) as db:
+        examples = db.tables()
+        assert not any(db.mapping(name).get("key") for name in examples)
+        assert db.tables() == examples
+        db.table("session").put("key", "example")
+        db.mapping("session")["key"] = "mapped"
+        assert db.table("session").get("key").value == "example"
+        db.strong("cart").put("key", 1)
+        assert db.mapping("cart")["key"] == db.strong("mapping.cart").get("key").value == 1
+        db.drop_table("session")
+        assert db.mapping("session")["key"] == db.strong("session").get("key").value == "mapped"
+        db.drop_table("catalog")
+        db.create_table("catalog")
+        with pytest.raises(sync.InvalidRequest, match="not a strong table"):
+            db.mapping("catalog")
+    with sync.connect(cluster.seeds, **TIMEOUTS) as db, pytest.raises(sync.InvalidRequest):
+        db.mapping("cart")
 
 
 def test_a_dropped_table_is_empty_until_a_write_creates_it_again(db, view):

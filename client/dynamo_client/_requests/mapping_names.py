@@ -1,0 +1,33 @@
+"""The table of a mapping that is named like an example table (decision 380).
+
+Invariant: the choice depends only on the list of tables, and changes no existing table. All
+processes of a shared store therefore choose the same name, whatever they write meanwhile.
+"""
+
+from collections.abc import Mapping
+
+from dynamo.model.table_config import TableConfig
+
+EXAMPLE_IDS = {"cart": 1, "session": 2, "catalog": 3, "document": 7}
+"""The tables of `dynamo.config.builtin` that are not strong."""
+ALIASES = {name: f"mapping.{name}" for name in EXAMPLE_IDS}
+
+
+def find_strong_name(name: str, tables: Mapping[str, TableConfig]) -> str:
+    """Return the name's alias if only that is a strong table, and otherwise the name."""
+    alias = ALIASES.get(name)
+    if alias is not None and _is_strong(alias, tables) and not _is_strong(name, tables):
+        return alias
+    return name
+
+
+def choose_mapping_name(name: str, tables: Mapping[str, TableConfig], *, is_embedded: bool) -> str:
+    """Return the name under which a mapping's table exists, or is to be created."""
+    table = tables.get(name)
+    if is_embedded and table and not table.is_strong and table.id == EXAMPLE_IDS.get(name):
+        return ALIASES[name]
+    return find_strong_name(name, tables)
+
+
+def _is_strong(name: str, tables: Mapping[str, TableConfig]) -> bool:
+    return name in tables and tables[name].is_strong
