@@ -209,6 +209,17 @@ def restore_users(
     )
 
 
+def mark_restored(db: Database) -> None:
+    """Tell the cluster that its volumes or data directories were restored from copies.
+
+    Strong versions jump forward, cursors and caches become void, change logs start again, and
+    indexes are rebuilt. The items stay as they are.
+
+    `db`: an open connection to the cluster, or an embedded store.
+    """
+    db.wait(lambda: backups.mark_restored(db._database))
+
+
 def restore_table(
     db: Database,
     directory: str | Path,

@@ -663,9 +663,9 @@ class Database:
         return self._connector.wait(lambda: self._database.tables())
 
     def wait_for_restore(self) -> None:
-        """Return when the next restore of the cluster has replaced its tables.
+        """Return when the cluster next goes back to an earlier state, by a restore or a loss.
 
-        The data has then gone back to a backup, so discard whatever you remember of it.
+        Discard whatever you remember of its data then.
         """
         self._connector.wait(lambda: self._database.wait_for_restore())
 

@@ -24,8 +24,8 @@ from dynamo.membership.topology import (
     with_voter,
 )
 from dynamo.model.schema import founding_schema
-from dynamo.protocol import PROTOCOL_14, PROTOCOL_15
 from dynamo.model.types import NodeId, TableId
+from dynamo.protocol import PROTOCOL_14, PROTOCOL_15
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 

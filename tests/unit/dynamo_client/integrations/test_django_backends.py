@@ -176,6 +176,8 @@ def test_touch_and_delete_need_no_conditional_write(monkeypatch):
     assert cache.touch("touched", 100)
     assert cache.get("touched") == "value"
     assert (cache.delete("touched"), cache.touch("touched")) == (True, False)
+
+
 def test_a_miss_creates_no_table(url):
     unused = DynamoCache(url, {"OPTIONS": {"TABLE": "unused"}})
     assert not unused.touch("key")
