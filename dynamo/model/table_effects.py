@@ -4,12 +4,23 @@ The cluster refuses the repeat of a command that it has decided. The sender must
 refusal as a conflict.
 """
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Collection, Mapping
+from typing import Any, NamedTuple
 
 from dynamo.limits import ConfigError
 from dynamo.model.effective_tables import get_settings
 from dynamo.model.table_config import TableConfig, parse_regions
+
+
+class KnownTables(NamedTuple):
+    """The tables of one epoch, as the sender of a command knows them."""
+
+    epoch: int
+    tables: Collection[TableConfig]
+
+    def find(self, name: str) -> TableConfig | None:
+        """Return the table with this name, if there is one."""
+        return next((table for table in self.tables if table.name == name), None)
 
 
 def has_taken_effect(

@@ -22,7 +22,8 @@ from dynamo.messages.membership import (
 from dynamo.model.effective_tables import get_settings
 from dynamo.model.placements import count_in
 from dynamo.model.table_config import TableConfig, parse_regions
-from dynamo.model.table_effects import has_taken_effect
+from dynamo.model.table_effects import KnownTables
+from dynamo.operations.table_changes import RETRY_PAUSE_MS, decide_table_change
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
 from dynamo.transactions.errors import TableExists
@@ -31,8 +32,6 @@ from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.single import DirectCall
 
-RETRY_PAUSE_S = 0.05
-"""The pause before retrying a command that is undecided, lost its epoch or found the node busy."""
 MEMBER_ATTEMPT_MS = 1000.0
 """A membership command is not repeated with less time left, which could leave its outcome open."""
 
@@ -86,7 +85,7 @@ async def change_members(
             or deadline_ms - router.calls.now_ms() < MEMBER_ATTEMPT_MS
         ):
             return response
-        await asyncio.sleep(RETRY_PAUSE_S)
+        await asyncio.sleep(RETRY_PAUSE_MS / 1000)
 
 
 async def _decide(
@@ -106,7 +105,7 @@ async def _decide(
     if first.verdict != "open":
         return first
     while router.view.ring.epoch <= epoch and left_ms() >= MEMBER_ATTEMPT_MS:
-        await asyncio.sleep(RETRY_PAUSE_S)
+        await asyncio.sleep(RETRY_PAUSE_MS / 1000)
         with suppress(Unavailable):
             response = await send_command(router, action, fields, epoch, left_ms())
             if response.verdict == "won":
@@ -159,36 +158,29 @@ async def change_table(
     """
     if not isinstance(name, str):
         raise InvalidRequest(f"a table name must be str, not {type(name).__name__}")
-    options = format_options(options)
-    fields: tuple[object, ...] = (name, options)
-    if action == "drop":  # send the id, so that a retry cannot drop a re-created table
-        if not options and name not in router.view.by_name:
-            await asyncio.wait([router.refresh()], timeout=timeout_ms / 4000)
-        known = router.view.by_name.get(name)
-        options = options or ({} if known is None else {"id": known.id})
-        fields = (name, *options.values())
-    deadline_ms, maybe_applied, undecided = router.calls.now_ms() + timeout_ms, False, ""
-    while True:
-        left_ms = max(deadline_ms - router.calls.now_ms(), 1.0)
+    if action == "drop" and not options and name not in router.view.by_name:
+        await asyncio.wait([router.refresh()], timeout=timeout_ms / 4000)  # to learn its id
+    deadline_ms = router.calls.now_ms() + timeout_ms
+
+    async def send(
+        command: str, fields: tuple[object, ...], epoch: int, left_ms: float
+    ) -> AdminResponse | Failure:
         try:
-            response = await send_command(router, f"{action} table", fields, 0, left_ms)
+            return await send_command(router, command, fields, epoch, left_ms)
         except Unavailable as error:  # the command may have been decided anyway
-            verdict, text, maybe_applied = "lost", str(error), True
-        else:
-            verdict, text = response.verdict, response.text
-        if verdict == "open":
-            maybe_applied, undecided = True, text
-        table, refusal = router.view.by_name.get(name), text if verdict == "refused" else ""
-        if verdict == "won" or (
-            maybe_applied and has_taken_effect(action, options, table, refusal=refusal)
-        ):
-            return
-        if verdict == "refused":
-            raise _build_refusal(name, text)
-        # An attempt without time for its answer would make a known outcome unknown.
-        if deadline_ms - router.calls.now_ms() <= 2 * RETRY_PAUSE_S * 1000:
-            raise Failure(Code.NOT_SERVING, undecided or text, unknown=maybe_applied).error()
-        await asyncio.sleep(RETRY_PAUSE_S)
+            return error.failure._replace(unknown=True)
+
+    failure = await decide_table_change(
+        action,
+        name,
+        format_options(options),
+        send=send,
+        get_tables=lambda: KnownTables(router.view.ring.epoch, router.view.by_name.values()),
+        left_ms=lambda: max(deadline_ms - router.calls.now_ms(), 1.0),
+    )
+    if failure is not None:
+        is_refused = failure.code is Code.INVALID_REQUEST
+        raise _build_refusal(name, failure.message) if is_refused else failure.error()
 
 
 def format_options(options: dict[str, Any]) -> dict[str, Any]:

@@ -34,11 +34,12 @@ from dynamo.messages.strong import StrongGet, StrongIncrement, StrongPut
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch, TouchResponse
 from dynamo.model.keys import item_key
 from dynamo.model.system_tables import CATALOG, describe_direct_write, holds_rows
-from dynamo.model.table_effects import has_taken_effect
+from dynamo.model.table_effects import KnownTables
 from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.bulk_pacer import BulkPacer
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up
+from dynamo.operations.table_changes import decide_table_change
 from dynamo.records.codec import encode_context
 from dynamo.records.operation_token import OperationToken, decode_operation
 from dynamo.records.record import EMPTY_CONTEXT
@@ -60,6 +61,8 @@ arrives before the caller's own timeout."""
 NODE_GRACE_MS = 20
 """How long after the deadline the service still waits for the node's response."""
 RETRY_AFTER_MS = 50
+ABSENT_MAX = 16
+"""The unreachable voters that a failure names. gRPC clients reject long trailers."""
 STOPPING = Failure(Code.NOT_SERVING, "the node is stopping; retry at another node")
 
 _STAMPED = (GetResponse, PutResponse, QueryResponse)
@@ -412,47 +415,42 @@ class ApiService:
         message = OutcomeRequest(OUTCOME_REQUEST, 0, timeout_ms, 0, *write)
         return (await self.send(message, OutcomeResponse, timeout_ms)).state
 
-    async def administer(self, action: str, arguments: tuple[object, ...], timeout_ms: int) -> None:
-        """Run an admin command. It fails as a write that has no operation id."""
-        message = AdminRequest(ADMIN_REQUEST, 0, action, 0, arguments)
-        try:
-            response = await self.send(message, AdminResponse, timeout_ms)
-        except DynamoError as error:
-            raise RequestFailed(to_failure(error), operation_id="") from None
-        if response.verdict == "refused":
-            raise RequestFailed(Failure(Code.INVALID_REQUEST, response.text), operation_id="")
-        if response.verdict != "won":
-            failure = Failure(
-                Code.NOT_SERVING,
-                response.text,
-                unknown=response.verdict == "open",
-                retry_after_ms=RETRY_AFTER_MS,
-            )
-            raise RequestFailed(failure, operation_id="")
-
     async def change_table(
         self, action: str, name: str, options: dict[str, object], timeout_ms: int
     ) -> None:
-        """Create, alter or drop a table, retrying until it is decided or the timeout ends."""
-        if action == "drop" and not options["id"] and (known := self.node.table_by_name(name)):
-            options = {"id": known.id}  # so that a retry cannot drop a re-created table
-        arguments = (name, options["id"] if action == "drop" else options)
-        left_ms, undecided = start_countdown(timeout_ms), None
-        while True:
-            try:
-                return await self.administer(f"{action} table", arguments, left_ms())
-            except RequestFailed as error:
-                failure = error.failure
-            if failure.unknown:
-                undecided = undecided or failure
-            table, is_refused = self.node.table_by_name(name), failure.code is Code.INVALID_REQUEST
-            refusal = failure.message if is_refused else ""
-            if undecided and has_taken_effect(action, options, table, refusal=refusal):
-                return None
-            may_retry = failure.code is Code.NOT_SERVING and not self.is_stopping
-            if not may_retry or left_ms() <= 2 * RETRY_AFTER_MS:
-                raise RequestFailed(failure if is_refused else undecided or failure, "")
-            await asyncio.sleep(RETRY_AFTER_MS / 1000)
+        """Create, alter or drop a table. It fails as a write that has no operation id."""
+        left_ms, status = start_countdown(timeout_ms), self.status
+        failure = await decide_table_change(
+            action,
+            name,
+            options,
+            send=self._send_command,
+            get_tables=lambda: KnownTables(status.epoch if status else 0, self.node.tables()),
+            left_ms=lambda: 0 if self.is_stopping else left_ms(),
+        )
+        if failure is not None:
+            raise RequestFailed(self.name_absent_voters(failure), operation_id="")
+
+    def name_absent_voters(self, failure: Failure) -> Failure:
+        """Add the voters that this node does not reach to the failure of a table change."""
+        status = self.status
+        if status is None or failure.code is not Code.NOT_SERVING or failure.causes:
+            return failure
+        absent = [
+            node for node in status.voters if node != status.me and not status.is_linked(node)
+        ]
+        return failure._replace(
+            causes=tuple((node, "not connected") for node in absent[:ABSENT_MAX])
+        )
+
+    async def _send_command(
+        self, action: str, fields: tuple[object, ...], epoch: int, timeout_ms: float
+    ) -> AdminResponse | Failure:
+        message = AdminRequest(ADMIN_REQUEST, 0, action, epoch, fields)
+        try:
+            return await self.send(message, AdminResponse, int(timeout_ms))
+        except DynamoError as error:
+            return to_failure(error)
 
 
 def needs_read(table: TableConfig, payload: bytes | None, context: bytes) -> bool:

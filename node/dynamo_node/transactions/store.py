@@ -150,23 +150,18 @@ class NodeStore(RetryingStore):
         )
 
     async def _create_table(self, name: str, options: dict[str, object]) -> None:
-        await self._change_table("create table", name, options)
+        await self._change_table("create", name, options)
 
     async def _alter_table(self, name: str, options: dict[str, object]) -> None:
-        await self._change_table("alter table", name, options)
+        await self._change_table("alter", name, options)
 
     async def _drop_table(self, name: str, id: int) -> None:
-        await self._change_table("drop table", name, id)
+        await self._change_table("drop", name, {"id": id})
 
-    async def _change_table(self, action: str, *fields: object) -> None:
-        deadline_ms = self.now_ms() + TABLE_CHANGE_TIMEOUT_MS
+    async def _change_table(self, action: str, name: str, options: dict[str, object]) -> None:
+        timeout_ms = int(TABLE_CHANGE_TIMEOUT_MS)
         try:
-            await self._retry(
-                lambda: _translate(
-                    self._api.administer(action, fields, self._left_ms(deadline_ms))
-                ),
-                deadline_ms,
-            )
+            await _translate(self._api.change_table(action, name, options, timeout_ms))
         except InvalidRequest:
             await self._confirm_tables()  # the caller looks at what another command did
             raise

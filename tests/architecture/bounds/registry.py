@@ -859,6 +859,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_client._runtime.dispatcher:READ_BYTES_MAX": "size of one read",
     "dynamo_client._cluster.router:EAGER_MAX": "cluster size for connecting eagerly",
     "dynamo_node.api.grpc.errors:MESSAGE_CHARS_MAX": "error length; truncated",
+    "dynamo_node.api.service:ABSENT_MAX": "error length; truncated",
     "dynamo_node.api.grpc.errors:OPERATION_BYTES_MAX": "operation id length; omitted if longer",
     "dynamo_node.observability.metrics:EngineState.memory_table_bytes_max": "reported value",
     "dynamo.storage.port:EngineFigures.memory_bytes_max": "reported value",

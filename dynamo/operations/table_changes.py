@@ -1,0 +1,83 @@
+"""Repeats a table command until it is decided or the caller's time is up.
+
+A node gives each proposal a few seconds and makes one at a time, so a busy cluster needs repeats.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, TypeAlias
+
+from dynamo.errors import Code, Failure
+from dynamo.messages.membership import AdminResponse
+from dynamo.model.table_effects import KnownTables, has_taken_effect
+
+RETRY_PAUSE_MS = 50
+"""The pause before repeating a command that is undecided, lost its epoch or found the node busy."""
+UNDECIDED = (
+    "the table change was not decided in time, but may still be; it needs a majority of the "
+    "members, so check `dynamo status`"
+)
+
+SendCommand: TypeAlias = Callable[
+    [str, tuple[object, ...], int, float], Awaitable[AdminResponse | Failure]
+]
+"""Makes one attempt, given an `AdminRequest`'s action, fields and epoch, and a timeout in ms."""
+
+
+async def decide_table_change(
+    action: str,
+    name: str,
+    options: Mapping[str, Any],
+    *,
+    send: SendCommand,
+    get_tables: Callable[[], KnownTables],
+    left_ms: Callable[[], float],
+) -> Failure | None:
+    """Create, alter or drop a table. Return None once that is done, or else the failure.
+
+    The options of a drop may have the table's `id`. A refusal has the code INVALID_REQUEST.
+    """
+    fields: tuple[object, ...] = (name, options)
+    if action == "drop":  # send the id, so that a repeat cannot drop a re-created table
+        known = get_tables().find(name)
+        options = {"id": options.get("id") or (known.id if known else 0)}
+        fields = (name, options["id"]) if options["id"] else (name,)
+    maybe_applied = was_undecided = False
+    while True:
+        response = await send(f"{action} table", fields, 0, left_ms())
+        failure = response if isinstance(response, Failure) else _find_failure(response)
+        if failure is None:
+            return None
+        refusal = failure.message if failure.code is Code.INVALID_REQUEST else ""
+        maybe_applied |= failure.unknown
+        was_undecided |= failure.unknown and (
+            failure.code is Code.DEADLINE_EXCEEDED or failure.message == UNDECIDED
+        )
+        if maybe_applied and has_taken_effect(
+            action, options, get_tables().find(name), refusal=refusal
+        ):
+            return None
+        if refusal:
+            return failure
+        is_transient = failure.unknown or failure.code is Code.NOT_SERVING
+        # An attempt without time for its answer would make a known outcome unknown.
+        if not is_transient or left_ms() <= 2 * RETRY_PAUSE_MS:
+            if was_undecided:
+                return _build_failure(UNDECIDED, unknown=True)
+            if is_transient:
+                return _build_failure(failure.sentence(), unknown=maybe_applied)
+            return failure._replace(unknown=maybe_applied)
+        await asyncio.sleep(RETRY_PAUSE_MS / 1000)
+
+
+def _find_failure(response: AdminResponse) -> Failure | None:
+    if response.verdict == "won":
+        return None
+    if response.verdict == "refused":
+        return Failure(Code.INVALID_REQUEST, response.text)
+    is_open = response.verdict == "open"
+    return _build_failure(UNDECIDED if is_open else response.text, unknown=is_open)
+
+
+def _build_failure(message: str, *, unknown: bool) -> Failure:
+    return Failure(Code.NOT_SERVING, message, unknown=unknown, retry_after_ms=RETRY_PAUSE_MS)
