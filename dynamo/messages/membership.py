@@ -95,7 +95,7 @@ class AdminRequest(NamedTuple):
     evict region   name, whether to force it, whether to accept lost writes
 
     create table   name, fields by name (dynamo.model.schema)
-    alter table    the same
+    alter table    the same; it applies only to `epoch`, unless that is 0
     drop table     name, table id if known
 
     begin restore        token, snapshot, time (protocol 11; dynamo.model.restores)

@@ -11,6 +11,9 @@ from dynamo.limits import ConfigError
 from dynamo.model.effective_tables import get_settings
 from dynamo.model.table_config import TableConfig, parse_regions
 
+_REPLICATION = ("id", "n", "r", "w", "sloppy", "regions", "quorum")
+"""One epoch can change these fields of many tables."""
+
 
 class KnownTables(NamedTuple):
     """The tables of one epoch, as the sender of a command knows them."""
@@ -52,3 +55,23 @@ def has_taken_effect(
         wanted.pop("n", None)  # derived from the regions
     ignored = ("r", "w", "sloppy") if table.is_global else ()
     return all(actual.get(name) == value for name, value in wanted.items() if name not in ignored)
+
+
+def may_have_been_overridden(name: str, before: KnownTables, after: KnownTables) -> bool:
+    """Return whether the epochs between two views can hide a change of a table and a later one.
+
+    Tables have no versions, and the second change may have restored the first view's settings. So
+    this counts the epochs, less one for each other table that was created, dropped or altered.
+    """
+    epochs = after.epoch - before.epoch
+    if epochs < 2:
+        return False
+    old, new = _outline(before), _outline(after)
+    return epochs - sum(old.get(each) != new.get(each) for each in {*old, *new} - {name}) >= 2
+
+
+def _outline(known: KnownTables) -> dict[str, list[object]]:
+    return {
+        table.name: [value for key, value in get_settings(table).items() if key not in _REPLICATION]
+        for table in known.tables
+    }

@@ -1,6 +1,10 @@
 """Repeats a table command until it is decided or the caller's time is up.
 
 A node gives each proposal a few seconds and makes one at a time, so a busy cluster needs repeats.
+
+Invariant: a repeat undoes no other caller's change. A drop names the table's id, and a creation is
+refused if the name is taken. Once an alteration may have been applied, each repeat names an epoch
+up to which that can have been the table's only change, and the node refuses it in any other epoch.
 """
 
 import asyncio
@@ -9,13 +13,17 @@ from typing import Any, TypeAlias
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.membership import AdminResponse
-from dynamo.model.table_effects import KnownTables, has_taken_effect
+from dynamo.model.table_effects import KnownTables, has_taken_effect, may_have_been_overridden
 
 RETRY_PAUSE_MS = 50
 """The pause before repeating a command that is undecided, lost its epoch or found the node busy."""
 UNDECIDED = (
     "the table change was not decided in time, but may still be; it needs a majority of the "
     "members, so check `dynamo status`"
+)
+_OVERTAKEN = (
+    "the alteration may have been applied and then overridden by another change, so it was not "
+    "repeated; describe the table to check its settings"
 )
 
 SendCommand: TypeAlias = Callable[
@@ -44,7 +52,15 @@ async def decide_table_change(
         fields = (name, options["id"]) if options["id"] else (name,)
     maybe_applied = was_undecided = False
     while True:
-        response = await send(f"{action} table", fields, 0, left_ms())
+        epoch, is_overtaken = 0, False
+        if not maybe_applied:
+            before = get_tables()
+        elif action == "alter":
+            latest = get_tables()
+            is_overtaken = may_have_been_overridden(name, before, latest)
+            # An attempt for a past epoch is never applied, but its refusal can confirm the effect.
+            epoch = before.epoch if is_overtaken else latest.epoch
+        response = await send(f"{action} table", fields, epoch, left_ms())
         failure = response if isinstance(response, Failure) else _find_failure(response)
         if failure is None:
             return None
@@ -59,6 +75,8 @@ async def decide_table_change(
             return None
         if refusal:
             return failure
+        if is_overtaken:
+            return Failure(Code.NOT_SERVING, _OVERTAKEN, unknown=True)
         is_transient = failure.unknown or failure.code is Code.NOT_SERVING
         # An attempt without time for its answer would make a known outcome unknown.
         if not is_transient or left_ms() <= 2 * RETRY_PAUSE_MS:

@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 from simulated_loop import Simulation
 
+from dynamo.errors import Code, Failure
 from dynamo.membership.reconfiguration import manager
 from dynamo.testing.runner.scenario import ScenarioConfig
-from dynamo_client import Database, IgnoredSetting, Unavailable
+from dynamo_client import Database, IgnoredSetting, Unavailable, connect
+from dynamo_client._requests import admin
 
 pytestmark = pytest.mark.slow
 
@@ -82,5 +84,73 @@ def test_without_a_majority_the_outcome_is_unknown_at_the_timeout() -> None:
         assert raised.value.outcome == "unknown"
         assert 7500 < simulation.world.now - began_ms < 8500
         assert (await db.change_members("weight", "n1", 2.0, timeout_ms=8000)).verdict == "open"
+
+    Simulation(0, SHAPE).run(scenario)
+
+
+@pytest.mark.parametrize("is_view_stale", [False, True])
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_a_repeated_alteration_overrides_no_later_change(
+    is_recreated: bool, is_view_stale: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        send_command = admin.send_command
+
+        async def lose_response(router: Any, *command: Any) -> None:
+            monkeypatch.setattr(admin, "send_command", send_command)
+            view = router.view
+            assert (await send_command(router, *command)).verdict == "won"
+            if is_recreated:
+                await other.drop_table("t")
+                await other.create_table("t")
+            else:
+                await other.alter_table("t", ttl=None)
+            await simulation.passing(100)
+            if is_view_stale:
+                router.view = view
+            raise Failure(Code.NOT_SERVING, "the connection was lost").error()
+
+        async with connect(simulation.cluster.config.nodes[1].seed) as other:
+            await db.create_table("t")
+            monkeypatch.setattr(admin, "send_command", lose_response)
+            with pytest.raises(Unavailable, match="check its settings") as raised:
+                await db.alter_table("t", ttl="1s", timeout_ms=60_000)
+            assert raised.value.outcome == "unknown"
+            assert (await other.tables())["t"]["ttl"] is None
+
+    Simulation(0, SHAPE).run(scenario)
+
+
+def test_many_tables_are_altered_at_once() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        names = [f"t{number}" for number in range(8)]
+        for name in names:
+            await db.create_table(name)
+        calls = [db.alter_table(name, ttl="1h", timeout_ms=60_000) for name in names]
+        await outlast_a_proposal(simulation, asyncio.gather(*calls))
+        tables = await db.tables()
+        assert {tables[name]["ttl"] for name in names} == {"1h"}
+
+    Simulation(0, SHAPE).run(scenario)
+
+
+def test_an_alteration_that_is_still_settling_is_confirmed_after_other_epochs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        send_command = admin.send_command
+
+        async def lose_response(*command: Any) -> None:
+            monkeypatch.setattr(admin, "send_command", send_command)
+            assert (await send_command(*command)).verdict == "won"
+            await db.alter_table("t", ttl="1h")
+            raise Failure(Code.NOT_SERVING, "the connection was lost").error()
+
+        await db.create_table("t")
+        [*simulation.cluster.machines.values()][-1].kill()
+        await simulation.passing(1000)
+        monkeypatch.setattr(admin, "send_command", lose_response)
+        await db.alter_table("t", r=1, w=1)
+        assert (await db.tables())["t"]["settling"]
 
     Simulation(0, SHAPE).run(scenario)

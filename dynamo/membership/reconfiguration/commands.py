@@ -91,6 +91,10 @@ def plan_command(command: AdminRequest, context: CommandContext) -> Topology | P
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
     if command.action in TABLE_COMMANDS:
         planned = plan_table_command(command, topology, limits, protocol, context.me.node)
+        # This comes after planning, so that a late repeat learns that its settings are in force.
+        if command.action == "alter table" and command.epoch not in (0, topology.epoch):
+            reason = f"the ring has epoch {topology.epoch}, not {command.epoch}; retry"
+            raise Failure(Code.WRONG_RING, reason).error()
         if postponed := _check_majority(context):
             return postponed
     else:

@@ -2,7 +2,7 @@
 
     create table NAME {options}  ·  alter table NAME {options}  ·  drop table NAME [id]
 
-These commands name no epoch. One that loses to a concurrent command has no effect and can be sent
+These commands need no epoch. One that loses to a concurrent command has no effect and can be sent
 again. They also work during a resize, which they can retarget or end. During a ring change a table
 must fit both rings, and cannot change its owners or quorums.
 """

@@ -228,6 +228,6 @@ class MemberFaults:
         """Deliver an admin command based on the receiving node's epoch."""
         assert operator.core is not None, "an operator talks to a started node"
         self._request_id += 1
-        epoch = operator.core.topology.epoch
+        epoch = 0 if action == "alter table" else operator.core.topology.epoch
         request = AdminRequest(ADMIN_REQUEST, self._request_id, action, epoch, fields)
         operator.post(operator.feed, Received(OPERATOR, (tuple(request),)))
