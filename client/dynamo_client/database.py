@@ -14,6 +14,7 @@ import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
+from functools import partial
 from math import ceil
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
@@ -639,7 +640,10 @@ class Database:
             name = find_store_name(name, await self.tables())
         await self._require_room(name, fields)
         if fields.get("regions") and (owner := await self._find_owner(name)):
-            await self.transactions.move_table(owner, fields.pop("regions"), wait=False)
+            move = partial(self.transactions.move_table, owner, fields.pop("regions"), wait=False)
+            advice = f"the move of {owner} may not have begun; call db.transactions.move_table"
+            router = self._router_for_request()
+            await admin.change_transactional(router, move, as_timeout_ms(timeout_ms), advice)
             if not fields:
                 return
         await self._change_table("alter", name, fields, timeout_ms)
@@ -664,12 +668,10 @@ class Database:
             invalidate_table(name)
             return
         self._deferred.discard(name)
-        try:
-            async with asyncio.timeout(as_timeout_ms(timeout_ms) / 1000):
-                await self.transactions.drop_table(name)
-        except TimeoutError:
-            reason = f"{name} may not have been dropped in time; call db.transactions.drop_table"
-            raise Failure(Code.DEADLINE_EXCEEDED, reason, unknown=True).error() from None
+        drop = partial(self.transactions.drop_table, name)
+        advice = f"{name} may not have been dropped in time; call db.transactions.drop_table"
+        router = self._router_for_request()
+        await admin.change_transactional(router, drop, as_timeout_ms(timeout_ms), advice)
 
     async def tables(self) -> dict[str, dict[str, Any]]:
         """Fetch each table's settings by name; `settling` is true during a quorum transition."""

@@ -2,30 +2,39 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from request_simulation.node_api import Services
 from simulated_loop import Simulation
+from transaction_simulation.service import Administrator
 
 from dynamo.errors import Code, Failure
 from dynamo.membership.reconfiguration import manager
 from dynamo.testing.runner.scenario import ScenarioConfig
+from dynamo.transactions.service.server import TransactionService
+from dynamo.transactions.upkeep import lifecycle
 from dynamo_client import Database, IgnoredSetting, Unavailable, connect
 from dynamo_client._requests import admin
+from dynamo_node.api.grpc.transactions import servicer
+from dynamo_protos import transactions_pb2 as pb
 
 pytestmark = pytest.mark.slow
 
 SHAPE = ScenarioConfig(nodes=3, spares=0, partitions=4, limit_ms=600_000)
 
 
-async def outlast_a_proposal(simulation: Simulation, call: Awaitable[Any]) -> Any:
+async def outlast_a_proposal(
+    simulation: Simulation, call: Awaitable[Any], outage_ms: float = manager.PROPOSAL_MS + 500
+) -> Any:
     """Run a call while no node reaches another for longer than one proposal lasts."""
     network, nodes = simulation.cluster.network, [*simulation.cluster.machines]
     pairs = [(one, other) for one in nodes for other in nodes if one != other]
     for pair in pairs:
         network.silence(*pair)
     task = asyncio.ensure_future(call)
-    await simulation.passing(manager.PROPOSAL_MS + 500)
+    await simulation.passing(outage_ms)
     for pair in pairs:
         network.unsilence(*pair)
     return await task
@@ -152,5 +161,45 @@ def test_an_alteration_that_is_still_settling_is_confirmed_after_other_epochs(
         monkeypatch.setattr(admin, "send_command", lose_response)
         await db.alter_table("t", r=1, w=1)
         assert (await db.tables())["t"]["settling"]
+
+    Simulation(0, SHAPE).run(scenario)
+
+
+def test_the_drop_of_a_transactional_table_uses_its_timeout() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await db.transactions.create_table("t")
+        drop = db.drop_table("t", timeout_ms=60_000)
+        await outlast_a_proposal(simulation, drop, lifecycle.TIMEOUT_MS + 500)
+        assert not await db.transactions.list_tables()
+
+    Simulation(0, SHAPE).run(scenario)
+
+
+def test_grpc_changes_a_transactional_table_until_its_deadline(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(servicer, "GuardedCaller", lambda *_: Administrator())
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        first, *others = simulation.cluster.machines.values()
+        services = Services(first.process, 1, asyncio.TaskGroup())
+        services.api.guard = SimpleNamespace(open_session=lambda _: None)
+        grpc = servicer.TransactionsServicer(services.api, TransactionService(services.engine.get))
+
+        def create(name: str, timeout_ms: int) -> Awaitable[Any]:
+            request = pb.TxCreateTableRequest(table=name)
+            return type(grpc).CreateTable.__wrapped__(grpc, request, timeout_ms)
+
+        await outlast_a_proposal(simulation, create("t", 60_000))
+        assert await db.transactions.list_tables() == ["t"]
+        for machine in others:
+            machine.kill()
+        for timeout_ms in (200, 4000):
+            began_ms = simulation.world.now
+            with pytest.raises(Unavailable, match="members") as raised:
+                await create("u", timeout_ms)
+            assert raised.value.failure.code is Code.NOT_SERVING
+            assert raised.value.outcome == "unknown"
+            assert timeout_ms - 500 < simulation.world.now - began_ms < timeout_ms + 40
 
     Simulation(0, SHAPE).run(scenario)

@@ -5,6 +5,7 @@ the nodes announce it to other clients.
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
@@ -23,6 +24,7 @@ from dynamo.model.effective_tables import get_settings
 from dynamo.model.placements import count_in
 from dynamo.model.table_config import TableConfig, parse_regions
 from dynamo.model.table_effects import KnownTables
+from dynamo.operations.change_timeout import limit_table_change
 from dynamo.operations.table_changes import RETRY_PAUSE_MS, decide_table_change
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
@@ -181,6 +183,19 @@ async def change_table(
     if failure is not None:
         is_refused = failure.code is Code.INVALID_REQUEST
         raise _build_refusal(name, failure.message) if is_refused else failure.error()
+
+
+async def change_transactional(
+    router: Router, change: Callable[[], Awaitable[object]], timeout_ms: float, advice: str
+) -> None:
+    """Run a change of a transactional table within a timeout. `advice` is the timeout's text."""
+    deadline_ms = router.calls.now_ms() + timeout_ms
+    try:
+        with limit_table_change(lambda: deadline_ms - router.calls.now_ms()):
+            async with asyncio.timeout(timeout_ms / 1000):
+                await change()
+    except TimeoutError:
+        raise Failure(Code.DEADLINE_EXCEEDED, advice, unknown=True).error() from None
 
 
 def format_options(options: dict[str, Any]) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import TableId
+from dynamo.operations.change_timeout import choose_step_ms
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
 from dynamo.ring.ring import Ring
@@ -139,8 +140,10 @@ class ClusterStore(RetryingStore):
             is_certain = await self._refresh_view() or name in self._router.view.by_name
             is_certain = is_certain or await self._lookup.refresh_through_relays()
             if not is_certain and name not in self._router.view.by_name:
-                problem = f"too few nodes replied to tell whether the table {name} exists; retry"
-                raise Failure(Code.NOT_SERVING, problem).error()
+                if not (left_ms := choose_step_ms(0)):
+                    problem = f"too few nodes replied to tell whether the table {name} exists"
+                    raise Failure(Code.NOT_SERVING, f"{problem}; retry").error()
+                await self._lookup.refresh_from_majority(left_ms)
         return self._find_current_id(name)
 
     def list_tables(self) -> Sequence[TableConfig]:
@@ -213,13 +216,16 @@ class ClusterStore(RetryingStore):
         return self._router.view.table_by_id(TableId(id))
 
     async def _create_table(self, name: str, options: dict[str, object]) -> None:
-        await self._db.create_table(name, timeout_ms=TABLE_CHANGE_TIMEOUT_MS, **options)
+        timeout_ms = choose_step_ms(TABLE_CHANGE_TIMEOUT_MS)
+        await self._db.create_table(name, timeout_ms=timeout_ms, **options)
 
     async def _alter_table(self, name: str, options: dict[str, object]) -> None:
-        await admin.change_table(self._router, "alter", name, options, TABLE_CHANGE_TIMEOUT_MS)
+        timeout_ms = choose_step_ms(TABLE_CHANGE_TIMEOUT_MS)
+        await admin.change_table(self._router, "alter", name, options, timeout_ms)
 
     async def _drop_table(self, name: str, id: int) -> None:
-        await admin.change_table(self._router, "drop", name, {"id": id}, TABLE_CHANGE_TIMEOUT_MS)
+        timeout_ms = choose_step_ms(TABLE_CHANGE_TIMEOUT_MS)
+        await admin.change_table(self._router, "drop", name, {"id": id}, timeout_ms)
 
     def _read_once(
         self, slot: Slot, deadline_ms: float, count_deletes: bool

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from dynamo.codecs.values import MSGPACK, encode_value
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable, ValueTooLarge
 from dynamo.model.transactional_regions import Regions
+from dynamo.operations.change_timeout import choose_step_ms
 from dynamo.operations.overload import is_disk_full
 from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.engine.background import TIMEOUT_MS, logger, run_all
@@ -422,7 +423,7 @@ class TableLifecycle:
             await self._store.swap(slot, None, stored.version, self._deadline_ms())
 
     def _deadline_ms(self) -> float:
-        return self._store.now_ms() + TIMEOUT_MS
+        return self._store.now_ms() + choose_step_ms(TIMEOUT_MS)
 
 
 class _RowsTableNeeded(Exception):

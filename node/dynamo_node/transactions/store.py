@@ -15,6 +15,7 @@ from dynamo.messages.strong import STRONG_COUNT, STRONG_GET, StrongCount, Strong
 from dynamo.model.ranges import KeyRange
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import TableId
+from dynamo.operations.change_timeout import choose_step_ms
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring.ring import Ring
@@ -143,7 +144,8 @@ class NodeStore(RetryingStore):
 
     async def _confirm_tables(self) -> None:
         """Wait until this node and a majority have the same tables."""
-        deadline_ms, request = self.now_ms() + CONFIRM_TIMEOUT_MS, ConfirmEpoch(CONFIRM_EPOCH, 0)
+        deadline_ms = self.now_ms() + choose_step_ms(CONFIRM_TIMEOUT_MS)
+        request = ConfirmEpoch(CONFIRM_EPOCH, 0)
         await self._retry(
             lambda: _translate(self._api.send(request, EpochConfirmed, self._left_ms(deadline_ms))),
             deadline_ms,
@@ -159,7 +161,7 @@ class NodeStore(RetryingStore):
         await self._change_table("drop", name, {"id": id})
 
     async def _change_table(self, action: str, name: str, options: dict[str, object]) -> None:
-        timeout_ms = int(TABLE_CHANGE_TIMEOUT_MS)
+        timeout_ms = int(choose_step_ms(TABLE_CHANGE_TIMEOUT_MS))
         try:
             await _translate(self._api.change_table(action, name, options, timeout_ms))
         except InvalidRequest:

@@ -7,7 +7,7 @@ from dynamo.util.addresses import format_address
 from dynamo_node.api.errors import to_error
 from dynamo_node.api.grpc.calls import check_region_count, unary
 from dynamo_node.api.grpc.transactions.servicer import TransactionsServicer
-from dynamo_node.api.service import ApiService
+from dynamo_node.api.service import ApiService, start_countdown
 from dynamo_protos import tables_pb2, tables_pb2_grpc
 
 COMMAND_TIMEOUT_MS = 5000
@@ -34,11 +34,12 @@ class TablesServicer(tables_pb2_grpc.TablesServicer):
         """Change the settings that the request contains."""
         name, settings = _parse_command(request)
         regions = tuple((each.region, each.replicas) for each in request.fields.regions)
+        left_ms = start_countdown(timeout_ms)
         if regions and await self._transactions.move_items(name, regions, timeout_ms):
             del settings["regions"]
             if not settings:
                 return _render_table(self.api.find_table(name))
-        await self.api.change_table("alter", name, settings, timeout_ms)
+        await self.api.change_table("alter", name, settings, left_ms())
         return _render_change(self.api.find_table(name), settings)
 
     @unary(default_ms=COMMAND_TIMEOUT_MS)

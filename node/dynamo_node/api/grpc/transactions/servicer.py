@@ -1,14 +1,17 @@
 """Translates the calls into requests of `TransactionService`."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from msgspec.structs import replace
 
 from dynamo.coordination.state import DEADLINE_MS_MAX
-from dynamo.errors import CannotDecode, Code, Failure, InvalidRequest
+from dynamo.errors import CannotDecode, Code, DeadlineExceeded, Failure, InvalidRequest, Unavailable
 from dynamo.model.system_tables import ITEMS_PREFIX
 from dynamo.model.transactional_regions import Regions
+from dynamo.operations.change_timeout import limit_table_change
+from dynamo.operations.table_changes import UNDECIDED
 from dynamo.security.principals import Credentials
 from dynamo.transactions.errors import ConditionFailed, TransactionConflict
 from dynamo.transactions.service import requests
@@ -30,7 +33,7 @@ from dynamo_node.api.grpc.calls import check_region_count, get_optional, unary
 from dynamo_node.api.grpc.transactions.definitions import parse_spec, render_log, render_table
 from dynamo_node.api.grpc.transactions.page_tokens import encode_token, parse_token
 from dynamo_node.api.grpc.transactions.values import ValueConverter, check_path
-from dynamo_node.api.service import ApiService
+from dynamo_node.api.service import ApiService, start_countdown
 from dynamo_node.transactions.callers import GuardedCaller
 from dynamo_protos import transactions_pb2 as pb
 from dynamo_protos import transactions_pb2_grpc
@@ -165,9 +168,10 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
     async def move_items(self, items: str, regions: Regions, timeout_ms: int) -> bool:
         """Move the transactional table whose items are in this table; False if there is none."""
         if items.startswith(ITEMS_PREFIX) and self._service is not None:
+            left_ms = start_countdown(timeout_ms)
             for name in await self._serve(requests.ListTables(), timeout_ms):
                 if name_items(name) == items:
-                    await self._serve(requests.Move(name, regions), timeout_ms)
+                    await self._serve(requests.Move(name, regions), left_ms())
                     return True
         return False
 
@@ -218,9 +222,24 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
             raise Failure(Code.NOT_SERVING, "this server has no transaction service").error()
         caller = GuardedCaller(guard, CURRENT_SESSION.get() or guard.open_session(Credentials()))
         try:
-            return await self._service.serve(caller, request, timeout_ms)
+            if not isinstance(request, requests.TableChange):
+                return await self._service.serve(caller, request, timeout_ms)
+            with self._limit_table_change(timeout_ms):
+                return await self._service.serve(caller, request, timeout_ms)
         except CannotDecode as error:
             raise Failure(Code.CORRUPT_DATA, str(error)).error() from None
+
+    @contextmanager
+    def _limit_table_change(self, timeout_ms: int) -> Iterator[None]:
+        """Give each step the call's remaining time, and fail as the `Tables` service does."""
+        try:
+            with limit_table_change(start_countdown(timeout_ms)):
+                yield
+        except Unavailable as error:
+            failure = error.failure
+            if isinstance(error, DeadlineExceeded):
+                failure = failure._replace(code=Code.NOT_SERVING, message=UNDECIDED)
+            raise self.api.name_absent_voters(failure).error() from None
 
 
 def _parse_key(item: pb.TxKey) -> requests.Item:
