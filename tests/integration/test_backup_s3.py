@@ -108,6 +108,47 @@ async def test_a_long_outage_is_not_taken_for_damage(
     assert (await backups.create_backup(db, PLACE)).parent is None, "one lost file is no outage"
 
 
+async def test_restore_verify_and_prune_outlast_an_outage_at_each_file(
+    bucket: FakeS3, db: Database
+) -> None:
+    attempts = Counter[tuple[str, str]]()
+
+    def fail_first_attempts(method: str, key: str) -> str | None:
+        """botocore alone makes three attempts."""
+        attempts[method, key] += 1
+        return "SlowDown" if attempts[method, key] <= 3 else None
+
+    await backups.create_backup(db, PLACE)
+    await backups.create_backup(db, PLACE, full_every=1)
+    await db.table("cart").put("key", "changed")
+    await backups.create_backup(db, PLACE)
+    bucket.fault = fail_first_attempts
+    async with one_node("b") as (_, other):
+        assert (await backups.restore(other, PLACE)).differing == []
+        assert await content(other, "cart") == await content(db, "cart")
+    assert any("/records." in key for _, key in attempts)
+    for command in (("verify", PLACE), ("prune", PLACE, "--keep", 1)):
+        attempts.clear()
+        assert (await dynamo("", "backup", *command)).exit_code == 0
+        assert attempts
+    assert (numbers(PLACE), bucket.stored_ids()) == ([2, 3], {2, 3})
+
+
+async def test_a_restore_that_a_long_outage_has_failed_can_be_repeated(
+    bucket: FakeS3, db: Database
+) -> None:
+    await backups.create_backup(db, PLACE)
+    await db.table("cart").put("key", "changed")
+    await backups.create_backup(db, PLACE)
+    async with one_node("b") as (_, other):
+        bucket.fault = lambda method, key: "SlowDown" if "/records." in key else None
+        with pytest.raises(LocationOutage):  # It must not fall back to an older backup.
+            await backups.restore(other, PLACE)
+        bucket.fault = lambda method, key: None
+        await backups.restore(other, PLACE)
+        assert await content(other, "cart") == await content(db, "cart")
+
+
 async def test_broken_downloads_are_repeated(bucket: FakeS3, db: Database) -> None:
     await backups.create_backup(db, PLACE)
     reads = Counter[str]()
