@@ -3,6 +3,7 @@
 import ipaddress
 import os
 import re
+import threading
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -14,15 +15,13 @@ from urllib.parse import urlsplit
 
 from dynamo.process.extras import format_install_line
 from dynamo_client import InvalidRequest
-from dynamo_client.backups.single_table import LocationError, create_s3_client
+from dynamo_client.backups.single_table import LocationError, create_s3_client, find_s3_pause_s
 from dynamo_ddb.backups.options import BackupOptions
 from dynamo_ddb.errors import AccessDeniedException, ValidationException
 from dynamo_ddb.jobs.runner import JobFailed
 
 OBJECTS_MAX = 50_000
 """Objects of one import, as in DynamoDB."""
-DOWNLOAD_ATTEMPTS = 5
-"""botocore retries a request only until it has the response's headers."""
 
 _BUCKET = re.compile(r"[a-zA-Z0-9][\w.-]*", re.ASCII)
 _UNSAFE_KEY = re.compile(r"(^|/)\.\.?(/|$)|//|^/|[\\\x00-\x1f]")
@@ -78,12 +77,14 @@ class Bucket:
     """Every call blocks, and may raise JobFailed with DynamoDB's code, such as S3NoSuchBucket."""
 
     def __init__(self, name: str, owner: str | None) -> None:
-        self.name = name
+        self.name, self._closed = name, threading.Event()
         self._address = {"Bucket": name} | ({"ExpectedBucketOwner": owner} if owner else {})
         with self._translate_errors("open", ""):
             self._client: Any = create_s3_client()
 
     def close(self) -> None:
+        """Also end a download that is pausing in another thread."""
+        self._closed.set()
         self._client.close()
 
     def list_objects(self, prefix: str) -> dict[str, int]:
@@ -108,8 +109,9 @@ class Bucket:
                 try:
                     file.writelines(body.iter_chunks(1 << 20))
                 except _list_errors():
-                    body.close()
-                    if next(attempts) == DOWNLOAD_ATTEMPTS:
+                    body.close()  # botocore retries only until it has the response's headers
+                    pause_s = find_s3_pause_s(next(attempts))
+                    if pause_s is None or self._closed.wait(pause_s):
                         raise
                 else:
                     file.seek(0)

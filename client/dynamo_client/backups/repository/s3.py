@@ -195,6 +195,11 @@ def create_client() -> Any:
     return client
 
 
+def find_pause_s(attempts: int) -> float | None:
+    """Return the pause after this many failed attempts, or None if there is no further one."""
+    return RETRY_PAUSES_S[attempts - 1] if attempts <= len(RETRY_PAUSES_S) else None
+
+
 @cache
 def _create_loader() -> Any:
     """All clients share one, because it keeps the parsed service model."""
@@ -230,7 +235,7 @@ def _choose_pause_s(
     else:
         _reached_endpoints.add(url)
         is_outage = _reports_outage(response[0].status_code, response[1])
-    return RETRY_PAUSES_S[attempts - 1] if is_outage and attempts <= len(RETRY_PAUSES_S) else None
+    return find_pause_s(attempts) if is_outage else None
 
 
 def _buffer_body(*, attempts: int, response: Any, **_: Any) -> float | None:
@@ -245,9 +250,9 @@ def _buffer_body(*, attempts: int, response: Any, **_: Any) -> float | None:
         fields["Body"] = BytesIO(fields["Body"].read())
     except (BotoCoreError, HTTPError, OSError) as error:
         fields["Body"].close()
-        if attempts > len(RETRY_PAUSES_S):
+        if (pause_s := find_pause_s(attempts)) is None:
             raise _BrokenDownload(str(error)) from None
-        return RETRY_PAUSES_S[attempts - 1]
+        return pause_s
     return None
 
 

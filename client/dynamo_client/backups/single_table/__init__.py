@@ -46,6 +46,7 @@ __all__ = [
     "expire_archive",
     "fill_table",
     "find_complete_ms",
+    "find_s3_pause_s",
     "has_encrypting_node",
     "has_protocol_12",
     "list_periods",
@@ -67,3 +68,10 @@ def create_s3_client() -> object:
     from dynamo_client.backups.repository.s3 import create_client
 
     return create_client()
+
+
+def find_s3_pause_s(attempts: int) -> float | None:
+    """Return the pause after this many broken downloads, or None to give up. Raises ImportError."""
+    from dynamo_client.backups.repository.s3 import find_pause_s
+
+    return find_pause_s(attempts)

@@ -6,6 +6,7 @@ import json
 import threading
 from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import closing
 from hashlib import md5
 from pathlib import Path
 from typing import Any
@@ -29,8 +30,10 @@ from dynamo.dynamodb.values import normalize_item
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.source import open_source
 from dynamo_client import InvalidRequest, Unavailable, sync
+from dynamo_client.backups.repository import s3
 from dynamo_ddb.backups.options import BackupOptions
-from dynamo_ddb.migration import bucket_export, ion_reader
+from dynamo_ddb.jobs.runner import JobFailed
+from dynamo_ddb.migration import bucket_export, buckets, ion_reader
 from dynamo_ddb.migration.buckets import BucketPolicy
 from dynamo_ddb.migration.formats import read_object
 from dynamo_ddb.migration.reader import find_files, read_json_entries
@@ -91,8 +94,14 @@ def test_an_export_has_dynamodbs_layout(
     [("DYNAMODB_JSON", "data/"), pytest.param("ION", "", marks=pytest.mark.long)],
 )
 def test_an_export_imports_unchanged(
-    ddb: Client, table: str, bucket: FakeS3, format: str, suffix: str
+    ddb: Client,
+    table: str,
+    bucket: FakeS3,
+    format: str,
+    suffix: str,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr(s3, "RETRY_PAUSES_S", (0.001,))
     root = export(ddb, table, ExportFormat=format)["ExportManifest"].rpartition("/")[0]
     cut: set[str] = set()
     bucket.fault = lambda _, key: CUT if ".gz" in key and not (key in cut or cut.add(key)) else None
@@ -100,6 +109,21 @@ def test_an_export_imports_unchanged(
     assert (done["ImportStatus"], done["ImportedItemCount"]) == ("COMPLETED", 3)
     assert read_items(ddb, copy) == read_items(ddb, table)
     assert done["TableId"] == ddb.describe_table(TableName=copy)["Table"]["TableId"]
+
+
+def test_broken_downloads_are_repeated_after_pauses(
+    bucket: FakeS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses_s, file = list[float](), io.BytesIO()
+    put(bucket, "key", LINE)
+    with closing(buckets.Bucket("bucket", None)) as source:
+        monkeypatch.setattr(source._closed, "wait", pauses_s.append)
+        bucket.fault = lambda *_: CUT if sum(pauses_s) < 20 else None
+        source.download("key", file)
+        assert (file.read(), pauses_s) == (LINE, [*s3.RETRY_PAUSES_S])
+        bucket.fault = lambda *_: CUT
+        with pytest.raises(JobFailed, match="cannot read"):
+            source.download("key", file)
 
 
 @pytest.mark.long
