@@ -45,7 +45,7 @@ FURTHER = {
     ),
     "Backups": (
         "dynamo_client.backups",
-        "snapshot create_backup restore abort_restore restore_table restore_users "
+        "snapshot create_backup restore abort_restore restore_table restore_users mark_restored "
         "list_periods stop_continuous export_table import_table",
     ),
     "Load reports": ("dynamo.operations.load.summary", "LoadReport TableLoad"),

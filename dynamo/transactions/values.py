@@ -103,7 +103,7 @@ class LogRecord(NamedTuple):
     """One change of an item. `old` is None for an insert, and `new` for a delete."""
 
     sequence: int
-    """Counts from 1 in each shard."""
+    """Consecutive within a shard: from 1, or from a higher number after a restore."""
     key: bytes
     sort_key: bytes
     old: Any

@@ -85,6 +85,11 @@ class Router:
         self._history = TableHistory()
         self._incarnations: dict[NodeId, str] = {}
         """The disks that the linked nodes had when the view was installed."""
+        self._boots: dict[NodeId, int] = {
+            node: peer.link.their_hello.boot
+            for node, peer in links.peers.items()
+            if peer.link is not None and peer.link.their_hello is not None
+        }
         calls.on_epoch_announced = self._on_epoch_announced
         links.on_linked, links.on_time = self._on_linked, self._on_time
         for peer in links.peers.values():
@@ -272,8 +277,11 @@ class Router:
         self.links.peers[node].on_slow = self.slow_nodes.note_latency
         if hello.epoch >= self.view.ring.epoch:
             self._incarnations.setdefault(node, hello.incarnation)
-        is_behind = 0 < hello.epoch < self.view.ring.epoch  # its volume may have been restored
-        if is_behind or (hello.incarnation and self._incarnations.get(node) != hello.incarnation):
+        has_restarted = self._boots.get(node, hello.boot) != hello.boot
+        self._boots[node] = hello.boot
+        # Its volume may have been restored, and then even an equal epoch is another one.
+        is_suspect = has_restarted or 0 < hello.epoch < self.view.ring.epoch
+        if is_suspect or (hello.incarnation and self._incarnations.get(node) != hello.incarnation):
             self._is_doubtful, self._new_disks = True, self._new_disks + 1
             self.refresh()
 

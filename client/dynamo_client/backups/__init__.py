@@ -6,11 +6,14 @@ separate thread or process.
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, UnknownTable
 from dynamo.messages.membership import MARK_RESTORED
+from dynamo.transactions.upkeep.backfill import POLL_S
 from dynamo_client.backups import users
 from dynamo_client.backups.continuous import stopping
 from dynamo_client.backups.continuous.periods import Period
@@ -31,7 +34,7 @@ from dynamo_client.backups.users import RestoredUsers
 from dynamo_client.database import Database
 from dynamo_client.transfer.exporter import export_file
 from dynamo_client.transfer.importer import import_file
-from dynamo_client.transfer.progress import Progress
+from dynamo_client.transfer.progress import Progress, retry_transient
 from dynamo_client.transfer.reader import ImportOptions
 
 
@@ -210,12 +213,16 @@ async def mark_restored(db: Database) -> None:
     """Tell the cluster that its volumes or data directories were restored from copies.
 
     Strong versions jump forward, cursors and caches become void, change logs start again, and
-    indexes are rebuilt. The items stay as they are.
+    indexes are rebuilt; it returns when they are. The items stay as they are.
 
     `db`: an open connection to the cluster, or an embedded store.
     """
     await restore_control.decide(db, MARK_RESTORED, (), is_done=lambda _: False)
     await restore_control.fetch_topology(db)
+    for name in await retry_transient(db.transactions.list_tables):
+        with suppress(UnknownTable):
+            while (await retry_transient(partial(db.transactions.describe_table, name))).building:
+                await asyncio.sleep(POLL_S)
 
 
 async def restore_table(

@@ -83,7 +83,12 @@ def options(
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
     timeout_ms: Annotated[
-        float, typer.Option(min=1, metavar="MS", help="Timeout of each operation.")
+        float,
+        typer.Option(
+            min=1,
+            metavar="MS",
+            help="Timeout of each operation; table, member and region changes get at least 5 s.",
+        ),
     ] = 1000,
     session: Annotated[
         Path | None,

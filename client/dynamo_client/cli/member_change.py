@@ -13,8 +13,10 @@ from dynamo.health.reports import fetch_report
 from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node, node_of, one_per_node
+from dynamo.protocol import PROTOCOL_15
 from dynamo_client.cli.output import DONE, NOT_APPLIED, print_text
 from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import choose_change_timeout_ms
 from dynamo_client.cli.table_move import wait_until_settled
 from dynamo_client.database import Database
 
@@ -70,15 +72,22 @@ async def _explain_undecided(db: Database) -> list[str]:
     return [*lines, remedy] if lines else []
 
 
+def choose_shrink_timeout_ms(db: Database) -> float:
+    """Return the timeout of a command that waits for the system tables to shrink first."""
+    return max(SHRINK_TIMEOUT_MS, choose_change_timeout_ms(db))
+
+
 async def _submit(
     db: Database, action: str, fields: Sequence[object], epoch: int | None, wait: bool
 ) -> AdminResponse:
     """Before a cluster shrinks, its nodes are busy lowering the N of the system tables."""
-    submit = partial(db.change_members, action, *fields, epoch=epoch)
+    submit = partial(
+        db.change_members, action, *fields, epoch=epoch, timeout_ms=choose_change_timeout_ms(db)
+    )
     if action not in ("leave", "weight"):
         return await submit()
     if not wait:
-        return await submit(timeout_ms=SHRINK_TIMEOUT_MS)
+        return await submit(timeout_ms=choose_shrink_timeout_ms(db))
     reported = ""
     while (response := await submit()).verdict == "busy":
         if response.text != reported:
@@ -126,9 +135,11 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     losses = [f"{count} partitions: {reason}" for reason, count in waiting.items()]
     losses += [] if change is None else change.get("blockers", [])
     losses += [f"{node} loses its vote; data that only it stored is lost" for node in lost]
-    losses += describe_table_losses(db.view().ring, db.view().tables.values(), lost)
+    table_losses = describe_table_losses(db.view().ring, db.view().tables.values(), lost)
+    losses += table_losses
     lines = ["members may use different rings until all have the forced epoch", *losses]
-    lines.append("locks and change streams end, strong versions jump, and indexes are rebuilt")
+    if table_losses and await db.active_protocol() >= PROTOCOL_15:
+        lines.append("locks and change streams end, strong versions jump, and indexes are rebuilt")
     stores = await _fetch_quarantined(db, nodes, lost)
     report = {"change": change, "losses": losses, "quarantined": stores}
     lines += _format_quarantined(stores)

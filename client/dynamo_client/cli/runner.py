@@ -27,6 +27,8 @@ from dynamo_client.database import Database, connect
 
 CONNECT_TIMEOUT_MS_MIN = 1000
 """Lets a command connect even if --timeout-ms is very short."""
+CHANGE_TIMEOUT_MS_MIN = 5000.0
+"""The same for a table, member or region command, which the cluster has to decide."""
 
 
 @dataclass(frozen=True)
@@ -67,6 +69,11 @@ def run(
     with exit_on_error(context, is_write):
         result = asyncio.run(connect_and_run())
     finish(context, result)
+
+
+def choose_change_timeout_ms(db: Database) -> float:
+    """Return the timeout of a table, member or region command."""
+    return max(db._timeout_ms, CHANGE_TIMEOUT_MS_MIN)
 
 
 def _connect(options: GlobalOptions) -> Database:

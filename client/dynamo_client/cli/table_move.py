@@ -17,6 +17,7 @@ from dynamo.model.schema import FIXED
 from dynamo.model.system_tables import ITEMS_PREFIX
 from dynamo.model.transactional_regions import is_moving, list_dependencies
 from dynamo.model.types import TableId
+from dynamo_client.cli.runner import choose_change_timeout_ms
 from dynamo_client.database import Database
 
 POLL_S = 0.25
@@ -72,11 +73,11 @@ async def alter_in_steps(
         what = describe_regions(step) if "regions" in step else f"quorum {step['quorum']}"
         report(f"step {number} of {len(steps) + 1}: {what}; if interrupted, repeat the command")
         if step.get("regions") != current["regions"]:
-            await db.alter_table(name, **step)
+            await db.alter_table(name, timeout_ms=choose_change_timeout_ms(db), **step)
         await wait_until_settled(db, name, report)
         current = (await db.tables()).get(name, {})
         require_arrival(name, current, step)
-    await db.alter_table(name, **last)
+    await db.alter_table(name, timeout_ms=choose_change_timeout_ms(db), **last)
 
 
 async def wait_until_settled(db: Database, name: str, report: Callable[[str], None]) -> None:

@@ -17,7 +17,7 @@ from dynamo.membership.reconfiguration.member_commands import (
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.region_commands import plan_region_command
 from dynamo.membership.reconfiguration.restore_commands import plan_restore_command
-from dynamo.membership.reconfiguration.rewinding import Rewinder, skip_ids
+from dynamo.membership.reconfiguration.rewinding import Rewinder, may_lose_writes, skip_ids
 from dynamo.membership.reconfiguration.system_regions import advance_moves, list_spare_regions
 from dynamo.membership.reconfiguration.system_replication import (
     find_holders_after,
@@ -140,7 +140,9 @@ def _plan_membership(command: AdminRequest, context: CommandContext) -> Topology
             f"a ring of {planned.ring.partitions} partitions and {len(planned.members)} workers "
             "is too large for `frame_bytes_max`; use fewer workers"
         )
-    return context.rewinder.rewind_cluster(planned) if command.action == "force" else planned
+    if command.action == "force" and may_lose_writes(topology, planned):
+        return context.rewinder.rewind_cluster(planned)
+    return planned
 
 
 def _plan_regions(command: AdminRequest, context: CommandContext) -> Topology:

@@ -3,7 +3,7 @@
 restore of a backup or a point in time     its `load restore` epoch
 restore of a strong table                  its `end table restore` epoch, for that table alone
 reverted volumes                           each epoch that reverted members decide unanimously
-`member force`; a lossy eviction           the epoch that accepts the loss
+`member force`, an eviction                their epoch, if it may lose acknowledged writes
 a return that no node can notice           `dynamo mark-restored`
 """
 
@@ -14,6 +14,7 @@ from dynamo.membership.topology import FORCED_STEP, Topology
 from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.schema import Schema
+from dynamo.model.types import PartitionId
 from dynamo.protocol import PROTOCOL_15
 
 ID_GAP_SHARE = 1024
@@ -44,6 +45,19 @@ class Rewinder(NamedTuple):
             return planned
         schema = schema._replace(version=planned.epoch, copy_start=None, rewinds=rewinds)
         return planned._replace(schema=schema)
+
+
+def may_lose_writes(before: Topology, forced: Topology) -> bool:
+    """Return whether a forced epoch cuts a ring change short, or gives up a write quorum."""
+    if before.is_changing_ring and not forced.is_joint:
+        return True
+    tables, lost = before.schema.effective_tables(), set(forced.given_up)
+    quorums = {(n, table.w_least) for table in tables for n in table.quorum_groups}
+    return any(
+        len(lost.intersection(before.ring.preference_list(PartitionId(partition), n))) >= w
+        for n, w in quorums
+        for partition in range(before.ring.partitions)
+    )
 
 
 def skip_ids(schema: Schema, gap: int) -> Schema:

@@ -37,7 +37,7 @@ MEND_POLL_MS = 100.0
 _TORN = Failure(
     Code.NOT_SERVING,
     "the cluster has returned to an earlier state, and the nodes have yet to reset this table's "
-    "indexes and change log; retry, or see `dynamo doctor`",
+    "indexes and change log; retry. If this lasts, the nodes' logs have the cause",
 )
 
 
@@ -213,11 +213,11 @@ class Catalog:
             await asyncio.sleep(MEND_POLL_MS / 1000)
         return stored
 
-    async def read_entries(self, deadline_ms: float) -> list[tuple[Slot, Stored]]:
-        """Return all entries as they are stored."""
+    async def read_entries(self, segment: Segment, deadline_ms: float) -> list[tuple[Slot, Stored]]:
+        """Return the entries as they are stored."""
         catalog, cursor, found = await self._store.find_table(layout.CATALOG), None, []
         while catalog is not None:
-            page = await self._store.read_page(catalog, Segment(), cursor, PAGE_ITEMS, deadline_ms)
+            page = await self._store.read_page(catalog, segment, cursor, PAGE_ITEMS, deadline_ms)
             found += page.entries
             if (cursor := page.cursor) is None:
                 break
@@ -227,7 +227,7 @@ class Catalog:
         """Return all entries, sorted by name."""
         found = {
             slot.key[:-1].decode(): unpack(stored.payload or b"", Definition)
-            for slot, stored in await self.read_entries(deadline_ms)
+            for slot, stored in await self.read_entries(Segment(), deadline_ms)
         }
         for name in self._open.keys() - found.keys() - {COMMITS.name}:
             self.forget(name)
@@ -251,6 +251,8 @@ class Catalog:
                 )
                 if is_applied:
                     return after
+                if self.is_torn(stored):
+                    stored = await self._read_mended(slot, deadline_ms)
         finally:
             self.expire_unless(name, None)
 

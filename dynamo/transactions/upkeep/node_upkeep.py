@@ -24,7 +24,7 @@ from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.observer import ReplicaObserver
 from dynamo.transactions.upkeep.pacing import LOCAL_SCAN, GarbagePacer, Pacer
 from dynamo.transactions.upkeep.replicas import LocalReplicas
-from dynamo.transactions.upkeep.rewind import list_torn, mend
+from dynamo.transactions.upkeep.rewind import mend_tables
 from dynamo.transactions.upkeep.sweep import sweep_items, sweep_rows
 
 REFRESH_MS, REFRESH_MS_PER_NODE = 1000.0, 50.0
@@ -111,7 +111,7 @@ class NodeUpkeep:
             )
             tasks = [group.create_task(self._run_job(job)) for job in jobs]
             tasks.append(group.create_task(self._follow_catalog()))
-            tasks.append(group.create_task(self._mend_tables()))
+            tasks.append(group.create_task(mend_tables(self._engine, self._failures)))
             while self._replicas.find_table(layout.CATALOG) and not self._store.is_superseded():
                 await asyncio.sleep(POLL_S)
             for task in tasks:
@@ -125,18 +125,6 @@ class NodeUpkeep:
     @property
     def _refresh_ms(self) -> float:
         return max(REFRESH_MS, REFRESH_MS_PER_NODE * self._replicas.members)
-
-    async def _mend_tables(self) -> None:
-        """Run until no table is left as a torn rewind has found it."""
-        while True:
-            with self._failures.catch("the catalog"):
-                if not (torn := await list_torn(self._engine)):
-                    return
-                self._store.random.shuffle(torn)  # the nodes thus share the work
-                for slot, entry in torn:
-                    with self._failures.catch(slot.key[:-1].decode(errors="replace")):
-                        await mend(self._engine, slot, entry)
-            await asyncio.sleep(self._refresh_ms / 1000)
 
     async def _follow_catalog(self) -> None:
         while True:

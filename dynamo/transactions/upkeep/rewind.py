@@ -7,6 +7,8 @@ Invariant: no engine uses a table whose catalog entry has not been written since
 that write is the last step here. Every step can be repeated, by several nodes at once.
 """
 
+import asyncio
+
 from msgspec.structs import replace
 
 from dynamo.transactions.engine.background import TIMEOUT_MS, run_all
@@ -15,21 +17,43 @@ from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import Definition, LogDefinition
 from dynamo.transactions.storage.envelope import pack, unpack
-from dynamo.transactions.storage.port import Slot, Stored
+from dynamo.transactions.storage.port import Segment, Slot, Stored
+from dynamo.transactions.upkeep.failures import FailureLog
 
 SKIPPED = 1000
 """Generations and index ids that are skipped, because items may name ones that were lost."""
+SCAN_MS, SEGMENTS_AT_ONCE = 2000.0, 32
+RETRY_S, RECHECK_S = 1.0, 120.0
+"""The pauses between scans. An entry that only a minority had accepted can appear late."""
 
 
-async def list_torn(engine: Engine) -> list[tuple[Slot, Stored]]:
-    """Return the catalog entries that await `mend`."""
-    if not engine.store.rewinds.is_torn:
-        return []
-    entries = await engine.catalog.read_entries(engine.store.now_ms() + 6 * TIMEOUT_MS)
-    return [(slot, stored) for slot, stored in entries if engine.catalog.is_torn(stored)]
+async def mend_tables(engine: Engine, failures: FailureLog) -> None:
+    """Run until cancelled, if the latest rewind was torn."""
+    store = engine.store
+    while store.rewinds.is_torn:
+        is_done = await _mend_segment(engine, Segment(), failures)
+        if is_done is None:  # a partition without a quorum must not hold up the others
+            segments = [Segment(at, store.partitions) for at in range(store.partitions)]
+            for start in range(0, len(segments), SEGMENTS_AT_ONCE):
+                some = segments[start : start + SEGMENTS_AT_ONCE]
+                await run_all(_mend_segment(engine, each, failures) for each in some)
+        await asyncio.sleep(RECHECK_S if is_done else RETRY_S)
 
 
-async def mend(engine: Engine, slot: Slot, entry: Stored) -> None:
+async def _mend_segment(engine: Engine, segment: Segment, failures: FailureLog) -> bool | None:
+    """Return whether no entry was torn; None if they could not be read."""
+    with failures.catch("the catalog"):
+        entries = await engine.catalog.read_entries(segment, engine.store.now_ms() + SCAN_MS)
+        torn = [(slot, entry) for slot, entry in entries if engine.catalog.is_torn(entry)]
+        engine.store.random.shuffle(torn)  # the nodes thus share the work
+        for slot, entry in torn:
+            with failures.catch(slot.key[:-1].decode(errors="replace")):
+                await _mend(engine, slot, entry)
+        return not torn
+    return None
+
+
+async def _mend(engine: Engine, slot: Slot, entry: Stored) -> None:
     """Restart a table's logs, and have a backfill build its indexes under new ids."""
     store, name = engine.store, slot.key[:-1].decode()
     definition, floor = unpack(entry.payload or b"", Definition), entry.version

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from dynamo.dynamodb.values import Item, item_size, normalize_item
 from dynamo_client import Record
 from dynamo_ddb.auth.callers import Caller
-from dynamo_ddb.errors import ValidationException, invalid_parameter
+from dynamo_ddb.errors import ServiceUnavailable, ValidationException, invalid_parameter
 from dynamo_ddb.expressions import KeyRange
 from dynamo_ddb.memory import MemoryBudget
 from dynamo_ddb.operations import throttling
@@ -50,6 +50,8 @@ class PageSource:
                     "Consistent reads are not supported on global secondary indexes"
                 )
             if index_name in table.info.building:
+                if not self.index.is_global:  # only a rewind has the nodes build one again
+                    raise ServiceUnavailable(f"The index {index_name} is being rebuilt; retry")
                 raise ValidationException(
                     f"Cannot read from backfilling global secondary index: {index_name}"
                 )

@@ -11,8 +11,8 @@ from itertools import count
 import pytest
 from recovery_simulation import archiving
 from simulated_regions import THREE_REGIONS, RegionSimulation
-from simulated_table import run_on_table
-from table_kinds import TABLE, Sibling
+from simulated_table import collect_errors, run_on_table
+from table_kinds import TABLE, Sibling, Strong
 from test_reverted_disks import revert, take_images
 from transaction_simulation.upkeep import run_upkeep
 
@@ -229,6 +229,38 @@ def test_plain_tables_serve_a_running_client_without_a_command():
         await restart_on(table, images)
         assert await table.client.get("n1") == ["n1"]
         assert is_told.done()
+
+    run_on_table(Sibling, scenario, nodes=5)
+
+
+def test_forcing_out_a_node_that_has_no_only_copy_is_no_rewind():
+    async def scenario(table):
+        ledger = table.client.db.strong(TABLE)
+        version = await ledger.put("balance", 100)
+        await table.kill("n5")
+        assert (await force(table.client.db, ["n5"], yes=True)).status == 0
+        assert (await insist(lambda: ledger.get("balance"))).version == version
+
+    run_on_table(Strong, scenario, nodes=5)
+
+
+def test_a_table_is_mended_although_a_part_of_the_catalog_has_no_quorum():
+    async def scenario(table):
+        db, names = table.client.db, [f"table{number}" for number in range(6)]
+
+        async def list_readable():
+            found = await collect_errors(map(db.transactions.describe_table, names))
+            return [each.name for each in found if not isinstance(each, Exception)]
+
+        async with run_upkeep(table.simulation, Counter()):
+            for name in names:
+                await db.transactions.create_table(name)
+            await table.kill("n4", "n5")
+            readable = await list_readable()
+            assert 0 < len(readable) < len(names)
+            assert (await force(db, ["n4", "n5"], yes=True)).status == 0
+            await table.simulation.passing(6000)
+            assert await list_readable() == readable
 
     run_on_table(Sibling, scenario, nodes=5)
 

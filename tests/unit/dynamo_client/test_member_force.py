@@ -14,6 +14,8 @@ QUARANTINED = {"n1": ["/n1/damaged-1"], "n2": ["/n2/damaged-1"], "n3": []}
 
 
 class FakeDatabase:
+    _timeout_ms = 1000
+
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
         self._capsys, self.printed_before_change = capsys, None
 

@@ -21,6 +21,8 @@ class Consumer:
         """Kept across subscriptions: a reused position makes old checkpoints skip changes."""
         self.may_be_refused = False
         """Whether the current event may end the stream, after which the consumer starts anew."""
+        self.lock = asyncio.Lock()
+        """Hold it to keep the consumer from polling."""
 
     async def run(self) -> None:
         """Consume until cancelled. A later call resumes from the checkpoint. Raises Violation."""
@@ -29,7 +31,8 @@ class Consumer:
                 part.resume()
         while True:
             try:
-                await self._consume()
+                async with self.lock:
+                    await self._consume()
             except DynamoError as error:
                 self._tolerate(error)
                 await asyncio.sleep(RETRY_S)

@@ -84,11 +84,13 @@ class Scenario:
                     task.cancel()
 
     @asynccontextmanager
-    async def paused(self) -> AsyncIterator[None]:
+    async def paused(self, *, with_consumers: bool = False) -> AsyncIterator[None]:
         """Wait for the requests in flight, and hold back the next ones."""
         async with AsyncExitStack() as locks:
             for table in self.tables.values():
                 await locks.enter_async_context(table.lock)
+            for consumer in self._live.values() if with_consumers else ():
+                await locks.enter_async_context(consumer.lock)
             yield
 
     async def for_each_table(self, action: Callable[[TableLoad], Awaitable[object]]) -> None:

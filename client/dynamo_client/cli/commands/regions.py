@@ -14,7 +14,7 @@ from dynamo_client.cli.application import app
 from dynamo_client.cli.commands.region_status import describe_unshipped, status
 from dynamo_client.cli.output import DONE, NOT_APPLIED, print_text
 from dynamo_client.cli.result import CommandResult
-from dynamo_client.cli.runner import run
+from dynamo_client.cli.runner import choose_change_timeout_ms, run
 from dynamo_client.database import Database
 
 region = typer.Typer(help="Show, add, remove and evict regions.", no_args_is_help=True)
@@ -28,7 +28,13 @@ Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until the cha
 @region.command()
 def init(context: typer.Context, name: Name) -> None:
     """Make the cluster's nodes its first region. No data moves, and it cannot be undone."""
-    _submit(context, name, lambda db: db.init_region(name), exists=True, wait=False)
+    _submit(
+        context,
+        name,
+        lambda db: db.init_region(name, timeout_ms=choose_change_timeout_ms(db)),
+        exists=True,
+        wait=False,
+    )
 
 
 @region.command()
@@ -49,7 +55,9 @@ def add(
     from dynamo_client.cli.region_file import read_region_nodes
 
     def submit(db: Database) -> Awaitable[str]:
-        return db.add_region(name, read_region_nodes(config, name))
+        return db.add_region(
+            name, read_region_nodes(config, name), timeout_ms=choose_change_timeout_ms(db)
+        )
 
     _submit(context, name, submit, exists=True, wait=wait)
 
@@ -59,7 +67,7 @@ def remove(context: typer.Context, name: Name, wait: Wait = True) -> None:
     """Remove a region whose tables have moved. Stop its nodes once this has finished."""
 
     def submit(db: Database) -> Awaitable[str]:  # the shared tx- tables may have to leave first
-        return db.remove_region(name, timeout_ms=member_change.SHRINK_TIMEOUT_MS)
+        return db.remove_region(name, timeout_ms=member_change.choose_shrink_timeout_ms(db))
 
     _submit(context, name, submit, exists=False, wait=wait)
 
@@ -92,7 +100,9 @@ def evict(
 
     async def submit(db: Database) -> str:
         losses = await describe_unshipped(db, name)
-        text = await db.evict_region(name, force=force, accept_loss=accept_loss)
+        text = await db.evict_region(
+            name, force=force, accept_loss=accept_loss, timeout_ms=choose_change_timeout_ms(db)
+        )
         print_text((), losses)
         return text
 

@@ -232,13 +232,13 @@ def mark_restored(context: typer.Context) -> None:
     """Tell the cluster that its volumes or data directories were restored from copies.
 
     Strong versions jump forward, cursors and caches become void, change logs start again, and
-    indexes are rebuilt. The items stay as they are.
+    indexes are rebuilt; the command waits for that. The items stay as they are.
     """
 
     async def action(db: Database) -> CommandResult:
         await backups.mark_restored(db)
         epoch = db.ring().epoch
-        line = f"epoch {epoch} ends the restore; the nodes rebuild any indexes"
+        line = f"the restore has ended, and any indexes are rebuilt (epoch {epoch})"
         return CommandResult(DONE, {"epoch": epoch}, [line])
 
     run(context, action)

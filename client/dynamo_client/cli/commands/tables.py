@@ -24,7 +24,7 @@ from dynamo_client.cli.commands.transactional.definitions import SpecChanges, de
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
-from dynamo_client.cli.runner import progress_reporter, run
+from dynamo_client.cli.runner import choose_change_timeout_ms, progress_reporter, run
 from dynamo_client.database import Database
 from dynamo_client.table_kinds import find_model
 
@@ -91,7 +91,9 @@ def create(
         if kind is Kind.PLAIN:
             if not changes.is_empty:
                 raise InvalidRequest(f"{_SPEC_OPTIONS} need --kind transactional or dynamodb")
-            await db.create_table(name, **_parse_fields(fields))
+            await db.create_table(
+                name, timeout_ms=choose_change_timeout_ms(db), **_parse_fields(fields)
+            )
         elif others := [each for each in fields or () if not each.startswith("regions=")]:
             raise InvalidRequest(f"omit {others[0]}, and set it with `dynamo table alter`")
         else:
@@ -192,7 +194,9 @@ def drop(
             losses = (f"this permanently deletes all items of {name}; add --yes to confirm", *heirs)
             return CommandResult(NOT_APPLIED, {"table": name, "dropped": False}, [], losses)
         await (
-            db.drop_table(name) if model is None else db.transactions.drop_table(model.info.name)
+            db.drop_table(name, timeout_ms=choose_change_timeout_ms(db))
+            if model is None
+            else db.transactions.drop_table(model.info.name)
         )
         notes = (*await _list_rules(db, name), *heirs)
         return CommandResult(DONE, {"table": name, "dropped": True}, [f"dropped {name}"], notes)

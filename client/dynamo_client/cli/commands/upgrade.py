@@ -10,7 +10,7 @@ from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
-from dynamo_client.cli.runner import run
+from dynamo_client.cli.runner import choose_change_timeout_ms, run
 from dynamo_client.database import Database
 
 upgrade = typer.Typer(help="Inspect and complete a rolling upgrade.", no_args_is_help=True)
@@ -77,7 +77,7 @@ async def _finalize(db: Database) -> CommandResult:
     if old := [name for name, version in supported.items() if version < newest]:
         reason = f"cannot finalize protocol {newest}: upgrade {', '.join(old)} first"
     else:
-        result = await db.change_members(FINALIZE_UPGRADE)
+        result = await db.change_members(FINALIZE_UPGRADE, timeout_ms=choose_change_timeout_ms(db))
         if result.verdict == "won":
             return CommandResult(DONE, {"finalized": True}, [result.text])
         reason = result.text

@@ -10,7 +10,7 @@ from dynamo_bench.chaos.lifecycle.events.event import Event
 from dynamo_bench.chaos.lifecycle.scenario import Scenario
 from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_client import Database
+from dynamo_client import Database, InvalidRequest
 
 APART_S = (0.0, 2.5)
 """The time between two snapshots. The nodes notice only the second."""
@@ -36,8 +36,9 @@ async def restore_volumes(scenario: Scenario, rng: Random) -> str:
     await scenario.verify()
     lost_token = await _take_token(admin)
 
-    async with scenario.paused():
+    async with scenario.paused(with_consumers=True):  # as step 3 of the guide demands
         scenario.excuse(scenario.tables)
+        scenario.excuse(["dynamodb"], InvalidRequest)  # A gateway may remember a building index.
         await asyncio.gather(*(node.kill() for node in nodes))
         for node, image in zip(nodes, images, strict=True):
             node.wipe()

@@ -11,6 +11,7 @@ from dynamo.table_model import Description, TableModel, build_model, summarize
 from dynamo.transactions.tables import needs_backfill
 from dynamo_client.cli.output import DONE, format_columns
 from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import choose_change_timeout_ms
 from dynamo_client.database import Database
 
 CONCURRENT_TABLES = 32
@@ -55,7 +56,9 @@ async def alter_settings(db: Database, model: TableModel, settings: dict[str, An
         await db.transactions.move_table(name, settings.pop("regions"), wait=False)
     try:
         if settings:
-            await db.alter_table(name_items(name), **settings)
+            await db.alter_table(
+                name_items(name), timeout_ms=choose_change_timeout_ms(db), **settings
+            )
     except PermissionDenied:
         needed = qualify(name, db.view().by_name) if [*settings] == ["n"] else "all tables (`*`)"
         raise PermissionDenied(
