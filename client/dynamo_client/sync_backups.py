@@ -213,7 +213,7 @@ def mark_restored(db: Database) -> None:
     """Tell the cluster that its volumes or data directories were restored from copies.
 
     Strong versions jump forward, cursors and caches become void, change logs start again, and
-    indexes are rebuilt. The items stay as they are.
+    indexes are rebuilt; it returns when they are. The items stay as they are.
 
     `db`: an open connection to the cluster, or an embedded store.
     """
