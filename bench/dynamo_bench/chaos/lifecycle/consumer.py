@@ -22,7 +22,7 @@ class Consumer:
         self.may_be_refused = False
         """Whether the current event may end the stream, after which the consumer starts anew."""
         self.lock = asyncio.Lock()
-        """Hold it to keep the consumer from polling."""
+        """Hold it to keep the consumer from starting anew."""
 
     async def run(self) -> None:
         """Consume until cancelled. A later call resumes from the checkpoint. Raises Violation."""
@@ -31,8 +31,7 @@ class Consumer:
                 part.resume()
         while True:
             try:
-                async with self.lock:
-                    await self._consume()
+                await self._consume()
             except DynamoError as error:
                 self._tolerate(error)
                 await asyncio.sleep(RETRY_S)
@@ -48,8 +47,9 @@ class Consumer:
 
     async def _consume(self) -> None:
         if self._subscription is None:
-            model = StreamModel(self._table.model, self._client.delivery)
-            self._subscription = await self._client.subscribe(), model
+            async with self.lock:
+                model = StreamModel(self._table.model, self._client.delivery)
+                self._subscription = await self._client.subscribe(), model
             model.begin()
         stream, model = self._subscription
         changes = await stream.poll()
