@@ -60,13 +60,11 @@ async def run_through_faults(cluster: ClusterProcess, step: Step) -> None:
     await step()
     cluster.thaw("n2")  # It now runs the attempts that were repeated elsewhere.
     await step()
-
-    async def kill() -> None:
-        await cluster.freeze("n2")  # so that it dies with calls in flight
-        await asyncio.sleep(0.2)
-        cluster.kill("n2")
-
-    await asyncio.gather(step(), kill())
+    await cluster.freeze("n2")  # so that it dies with calls in flight
+    running = asyncio.ensure_future(step())
+    await asyncio.wait([running], timeout=0.2)
+    cluster.kill("n2")
+    await running
     await step()
 
 

@@ -17,7 +17,9 @@ from test_reverted_disks import revert, take_images
 from transaction_simulation.upkeep import run_upkeep
 
 from dynamo.config import TableConfig
+from dynamo.model.keys import partition_of_key
 from dynamo.model.types import TableId
+from dynamo.transactions.storage.layout import CATALOG, build_shared_key
 from dynamo_client import (
     Conflict,
     CursorTooOld,
@@ -39,7 +41,6 @@ async def insist(request):
     while True:
         with suppress(Unavailable):
             return await request()
-        await asyncio.sleep(0.2)
 
 
 async def add_orders(db, how_many=6):
@@ -255,10 +256,12 @@ def test_a_table_is_mended_although_a_part_of_the_catalog_has_no_quorum():
         async with run_upkeep(table.simulation, Counter()):
             for name in names:
                 await db.transactions.create_table(name)
-            await table.kill("n4", "n5")
+            entry = table.cluster.item(db.view().table(CATALOG).id, build_shared_key(names[0]))
+            lost = db.ring().preference_list(partition_of_key(entry), 2)
+            await table.kill(*lost)
             readable = await list_readable()
             assert 0 < len(readable) < len(names)
-            assert (await force(db, ["n4", "n5"], yes=True)).status == 0
+            assert (await force(db, lost, yes=True)).status == 0
             await table.simulation.passing(6000)
             assert await list_readable() == readable
 
