@@ -378,7 +378,7 @@ class Database:
         return StrongTable(
             self._operations,
             config.id,
-            name,
+            config.name,
             self._choose_codec(config, codec),
             self._timeout_ms,
             self._open_cache(cache, config.name, config.id),

@@ -164,6 +164,18 @@ def test_only_an_embedded_stores_example_tables_share_their_names(cluster, tmp_p
         db.mapping("cart")
 
 
+def test_writes_invalidate_the_cache_of_a_mapping_named_like_an_example(tmp_path):
+    with sync.connect(Embedded(tmp_path, initial_partitions=4), **TIMEOUTS) as db:
+        view = db.mapping("session")
+        view["key"] = 1
+        table = db.strong("session", cache=sync.ReadCache("1h"))
+        assert table.get("key").value == 1
+        view["key"] = 2
+        assert table.get("key").value == 2
+        table.delete("key")
+        assert not table.get("key")
+
+
 def test_a_dropped_table_is_empty_until_a_write_creates_it_again(db, view):
     for read in lambda: view.get("key"), lambda: view.get_many(["key"]), lambda: len(view):
         view["key"] = 1
