@@ -12,12 +12,11 @@ import asyncio
 import os
 import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from functools import partial
 from math import ceil
 from types import TracebackType
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, cast, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable, UnknownTable
@@ -367,8 +366,25 @@ class Database:
           else the connection's.
         `cache`: a `ReadCache` that serves `get` and `batch_get`, which are then not linearizable.
         """
-        if self._is_deferred(name) and self._lookup.is_on_loop:
-            self._create_deferred_blocking(name)
+        if not self._is_deferred(name):
+            return self._open_strong(name, codec, cache)
+        from dynamo_client.lazy.tables import DeferredStrongTable
+
+        opened: StrongTable | None = None
+
+        async def resolve() -> StrongTable:
+            nonlocal opened
+            if opened is None:
+                await self.require_table(name)
+                opened = self._open_strong(name, codec, cache)
+            return opened
+
+        table = DeferredStrongTable(name, check_codec(codec or self._codec), resolve)
+        return cast("StrongTable[V, MaybeV]", table)
+
+    def _open_strong(
+        self, name: str, codec: Codec | None, cache: ReadCache | None = None
+    ) -> StrongTable:
         config = self._find_table(self._find_strong_name(name), lambda known: known.is_strong)
         if not config.is_strong:  # the lookup may have found a mapping's table
             config = self.view().table(self._find_strong_name(name))
@@ -746,18 +762,6 @@ class Database:
         else:
             await self._open_or_create_strong(name, RAW)
 
-    def _create_deferred_blocking(self, name: str) -> None:
-        """It blocks the event loop, so the request needs its own thread and connection."""
-        router, clone = self._router_for_request(), self.clone()
-
-        async def create() -> View:
-            async with clone:
-                await clone._create_deferred(name)
-                return clone.view()
-
-        with ThreadPoolExecutor(1) as pool:
-            router.adopt(pool.submit(lambda: asyncio.run(create())).result())
-
     async def _open_or_create_strong(self, name: str, codec: Codec | None) -> StrongTable:
         if self._lacks_mapping(name):
             if name not in self._creations:  # concurrent calls share one proposal
@@ -765,7 +769,7 @@ class Database:
                 task.add_done_callback(lambda _: self._creations.pop(name))
             await asyncio.shield(self._creations[name])
         self._deferred.discard(name)
-        return self.strong(name, codec)
+        return self._open_strong(name, codec)
 
     async def _create_strong(self, name: str) -> None:
         await self.tables()
@@ -783,7 +787,7 @@ class Database:
             self._defer(name)
             return None
         self._deferred.discard(name)
-        return self.strong(name, codec)
+        return self._open_strong(name, codec)
 
     def _has_transactional(self, name: str) -> bool:
         tables = self.view().by_name

@@ -184,7 +184,50 @@ class LazyStrongTable(_LazyTableBase[StrongTable[V, MaybeV], StrongChange[V]], G
         async def resolve() -> StrongTable[W, MaybeW]:
             return (await self._resolve()).with_codec(codec)
 
-        return LazyStrongTable(self.name, codec, resolve)
+        kind: Any = type(self)
+        table: LazyStrongTable[W, MaybeW] = kind(self.name, codec, resolve)
+        return table
+
+
+class DeferredStrongTable(LazyStrongTable[Any, Any]):
+    """Stands in for the `StrongTable` of a new mapping, which its first request creates."""
+
+    def lock(self, *args: Any, **kwargs: Any) -> Any:
+        """Return a lock, like `StrongTable.lock`."""
+        return _DeferredContext(self._resolve, lambda table: table.lock(*args, **kwargs))
+
+    def group(self, *args: Any, **kwargs: Any) -> Any:
+        """Return a member of a consumer group, like `StrongTable.group`."""
+        return _DeferredContext(self._resolve, lambda table: table.group(*args, **kwargs))
+
+
+class _DeferredContext:
+    """A lock or group that is built when first entered, and has its attributes from then on."""
+
+    _inner: Any = None
+
+    def __init__(self, resolve: Callable[[], Awaitable[Any]], build: Callable[[Any], Any]) -> None:
+        self._resolve, self._build = resolve, build
+
+    async def __aenter__(self) -> Any:
+        table = await self._resolve()
+        if self._inner is None:
+            self._inner = self._build(table)
+        return await self._inner.__aenter__()
+
+    async def __aexit__(self, *details: object) -> Any:
+        return await self._inner.__aexit__(*details)
+
+    def __aiter__(self) -> Any:
+        return aiter(self._inner)
+
+    async def __anext__(self) -> Any:
+        return await anext(self._inner)
+
+    def __getattr__(self, name: str) -> Any:
+        if self._inner is None:
+            raise AttributeError(f"{name} is not available yet; enter `async with` first")
+        return getattr(self._inner, name)
 
 
 class _LazyDocument:

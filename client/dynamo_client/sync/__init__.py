@@ -398,7 +398,7 @@ class Database:
         `cache`: a `ReadCache` that serves `get` and `batch_get`, which are then not linearizable.
         """
         table = bind_table(
-            self._connector, name, lambda db: db.strong(name, codec, cache=cache), is_strong=True
+            self._connector, name, lambda db: db._open_strong(name, codec, cache), is_strong=True
         )
         return StrongTable(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)

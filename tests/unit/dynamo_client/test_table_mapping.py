@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 import dynamo_client
 from dynamo_client import sync
-from dynamo_node import Embedded, ThreadedCluster
+from dynamo_node import Embedded, LocalCluster, ThreadedCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
 NAMES = (f"view{number}" for number in itertools.count())
@@ -234,6 +234,19 @@ def test_asyncio_opens_a_new_mapping_as_a_strong_table(cluster, open_client):
                 assert await view.get("job") == "ann"
 
     asyncio.run(lock(next(NAMES)))
+
+
+async def test_a_new_mapping_is_opened_as_a_strong_table_on_the_nodes_own_loop():
+    async with LocalCluster(1) as cluster, dynamo_client.connect(cluster.seeds) as db:
+        view = db.mapping("jobs")
+        assert await view.get("job") is None
+        table = db.strong("jobs")
+        lock = table.lock("job", holder="ann")
+        async with lock:
+            assert lock.token == (await table.get("job")).version
+            assert await view.get("job") == "ann"
+        await table.put("key", 1)
+        assert [entry.value async for entry in table.query("key")] == [1]
 
 
 def test_a_key_that_cannot_be_stored_is_missing(view):
