@@ -390,6 +390,7 @@ class Database:
             config = self.view().table(self._find_strong_name(name))
         if not config.is_strong:
             raise InvalidRequest(f"{name} is not a strong table; open it with db.table")
+        self._deferred.discard(name)
         assert self._operations is not None, "the database is open"
         return StrongTable(
             self._operations,
@@ -408,9 +409,14 @@ class Database:
         `name`: the table's name.
         `codec`: converts values to and from bytes, as for `strong`.
         """
+        self._defer(name)
+        return self._open_mapping(name, codec)
+
+    def _open_mapping(
+        self, name: str, codec: Codec[V, MaybeV] | None
+    ) -> "lazy.TableMapping[V, MaybeV]":
         from dynamo_client.mapping import TableMapping
 
-        self._defer(name)
         return TableMapping(
             name,
             lambda: self._open_or_create_strong(name, codec),
@@ -768,7 +774,6 @@ class Database:
                 self._creations[name] = task = asyncio.create_task(self._create_strong(name))
                 task.add_done_callback(lambda _: self._creations.pop(name))
             await asyncio.shield(self._creations[name])
-        self._deferred.discard(name)
         return self._open_strong(name, codec)
 
     async def _create_strong(self, name: str) -> None:
@@ -784,9 +789,7 @@ class Database:
             await self._lookup.refresh_from_majority(self._timeout_ms)
             self._require_mappable(name)
         if self._lacks_mapping(name):
-            self._defer(name)
             return None
-        self._deferred.discard(name)
         return self._open_strong(name, codec)
 
     def _has_transactional(self, name: str) -> bool:

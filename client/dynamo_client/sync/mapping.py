@@ -42,7 +42,7 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
 
     def __init__(self, connector: Connector, name: str, codec: Codec[V, MaybeV] | None) -> None:
         def create(connection: LoopThread) -> asynchronous.TableMapping[V, MaybeV]:
-            mapping = connection.database.mapping(name, codec)
+            mapping = connection.database._open_mapping(name, codec)
             connection.wait(mapping._find)
             return mapping
 

@@ -184,6 +184,21 @@ def test_a_dropped_table_is_empty_until_a_write_creates_it_again(db, view):
         assert view.name not in db.tables()
 
 
+def test_reads_do_not_undo_an_operators_drop(cluster):
+    name, lazy = next(NAMES), dynamo_client.Client(cluster.seeds, **TIMEOUTS)
+    with sync.Client(cluster.seeds, **TIMEOUTS) as db, sync.connect(cluster.seeds) as operator:
+        view, lazy_view = db.mapping(name), lazy.mapping(name)
+        view["key"] = 1
+        assert asyncio.run(lazy_view.get("key")) == 1
+        operator.drop_table(name)
+        assert view.get("key") is asyncio.run(lazy_view.get("key")) is None
+        with pytest.raises(sync.UnknownTable):
+            db.strong(name).get("key")
+        with pytest.raises(sync.UnknownTable):
+            asyncio.run(lazy.strong(name).get("key"))
+        assert name not in operator.tables()
+
+
 def assert_missing(view, key):
     assert key not in view
     assert view.get(key, 7) == view.pop(key, 7) == 7
@@ -217,7 +232,7 @@ def test_a_new_mapping_can_be_altered_or_dropped(db, view):
     for call in db.drop_table, lambda name: db.strong(name).get("key"):
         with pytest.raises(sync.UnknownTable):
             call(view.name)
-    assert "key" not in view
+    assert "key" not in db.mapping(view.name)
     db.alter_table(view.name, ttl="1h")
     view["key"] = 1
     assert view.expires_at("key")
