@@ -60,7 +60,13 @@ from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.codec_checks import check_codec, name_format
 from dynamo_client._requests.contention.turn_call import TurnCall
 from dynamo_client._requests.item_operations import ItemOperations
-from dynamo_client._requests.mapping_names import choose_mapping_name, find_strong_name
+from dynamo_client._requests.mapping_names import (
+    SHORT_NAMES,
+    build_ambiguity_error,
+    choose_dropped_name,
+    choose_mapping_name,
+    find_strong_name,
+)
 from dynamo_client._requests.operations import READS, Reads
 from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
 from dynamo_client._requests.single import DirectCall
@@ -390,7 +396,7 @@ class Database:
             config = self.view().table(self._find_strong_name(name))
         if not config.is_strong:
             raise InvalidRequest(f"{name} is not a strong table; open it with db.table")
-        self._deferred.discard(name)
+        self._deferred -= {name, SHORT_NAMES.get(config.name, name)}
         assert self._operations is not None, "the database is open"
         return StrongTable(
             self._operations,
@@ -657,6 +663,11 @@ class Database:
         `fields`: the settings to change, as for `create_table`, except `conflict_rule`.
         """
         _refuse_transactional("alter_table", fields)
+        if isinstance(name, str) and (
+            self._find_strong_name(name) != name
+            or (name in self._deferred and self._choose_mapping_name(name) != name)
+        ):
+            raise build_ambiguity_error(name)
         await self._create_deferred(name)
         if isinstance(name, str) and name not in self.view().by_name:
             name = find_store_name(name, await self.tables())
@@ -680,13 +691,15 @@ class Database:
         `name`: the table's name.
         `timeout_ms`: how long to wait for the cluster's decision.
         """
+        if isinstance(name, str):
+            name = choose_dropped_name(name, self.view().by_name)
         if not await self._is_only_transactional(name):
             try:
                 await self._change_table("drop", name, {}, timeout_ms)
             except UnknownTable:
-                if name not in self._deferred:
+                if self._find_mapping_name(name) not in self._deferred:
                     raise
-            self._deferred.discard(name)
+            self._deferred.discard(self._find_mapping_name(name))
             invalidate_table(name)
             return
         self._deferred.discard(name)
@@ -747,6 +760,13 @@ class Database:
         is_embedded = self._embedded is not None
         return choose_mapping_name(name, self.view().by_name, is_embedded=is_embedded)
 
+    def _find_mapping_name(self, name: str) -> str:
+        """Return the name under which this client has opened the mapping of this table."""
+        short = SHORT_NAMES.get(name, name)
+        return (
+            short if short in self._deferred and self._choose_mapping_name(short) == name else name
+        )
+
     def _lacks_mapping(self, name: str) -> bool:
         return self._choose_mapping_name(name) not in self.view().by_name
 
@@ -756,7 +776,9 @@ class Database:
             self._deferred.add(name)
 
     def _is_deferred(self, name: object) -> bool:
-        return isinstance(name, str) and name in self._deferred and self._lacks_mapping(name)
+        if not (self._deferred and isinstance(name, str)):
+            return False
+        return self._find_mapping_name(name) in self._deferred and self._lacks_mapping(name)
 
     async def _create_deferred(self, name: str) -> None:
         """Create the missing table of a mapping that this client has opened."""

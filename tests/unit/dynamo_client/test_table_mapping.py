@@ -154,7 +154,11 @@ def test_only_an_embedded_stores_example_tables_share_their_names(cluster, tmp_p
         assert db.table("session").get("key").value == "example"
         db.strong("cart").put("key", 1)
         assert db.mapping("cart")["key"] == db.strong("mapping.cart").get("key").value == 1
-        db.drop_table("session")
+        for call in db.alter_table, db.drop_table:
+            with pytest.raises(sync.InvalidRequest, match=r"mapping\.session"):
+                call("session")
+        db.drop_table("table.session")
+        assert "session" not in db.tables()
         assert db.mapping("session")["key"] == db.strong("session").get("key").value == "mapped"
         db.drop_table("catalog")
         db.create_table("catalog")
@@ -162,6 +166,19 @@ def test_only_an_embedded_stores_example_tables_share_their_names(cluster, tmp_p
             db.mapping("catalog")
     with sync.connect(cluster.seeds, **TIMEOUTS) as db, pytest.raises(sync.InvalidRequest):
         db.mapping("cart")
+
+
+def test_a_new_mapping_named_like_an_example_is_altered_by_its_full_name(tmp_path):
+    with sync.connect(Embedded(tmp_path, initial_partitions=4), **TIMEOUTS) as db:
+        examples, view = db.tables(), db.mapping("session")
+        with pytest.raises(sync.InvalidRequest, match=r"mapping\.session"):
+            db.alter_table("session", ttl="2h")
+        db.mapping("cart")
+        db.drop_table("mapping.cart")
+        assert db.tables() == examples
+        db.alter_table("mapping.session", ttl="2h")
+        view["key"] = 1
+        assert view.expires_at("key")
 
 
 def test_writes_invalidate_the_cache_of_a_mapping_named_like_an_example(tmp_path):
