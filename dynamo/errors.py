@@ -362,3 +362,5 @@ class CannotDecode(_BadData):
     """A stored value was not written with the table's codec."""
 
     kind = "cannot decode"
+    payload: bytes | None = None
+    """The encoded value, if a mapping's `pop` has deleted it."""

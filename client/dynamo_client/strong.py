@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
-from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, Overloaded
+from dynamo.errors import CannotDecode, Code, DynamoError, Failure, InvalidRequest, Overloaded
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import (
     AS_FIELD,
@@ -1068,7 +1068,12 @@ class StrongTable(Generic[V, MaybeV]):
         response = await send_receipted(operations, place, STRONG_POP, fields, deadline_ms)
         if response is None or response.verdict == CONFLICT:  # a lookup has fenced the id
             return None
-        return read if response.version == read.version else self._parse_item(response)
+        try:
+            return read if response.version == read.version else self._parse_item(response)
+        except CannotDecode as error:  # another writer replaced the value after the read
+            error.payload = response.payload
+            error.add_note("the key was deleted; the error's `payload` has its encoded value")
+            raise
 
     async def _expire(self, key: Key, ttl: Ttl, expire: Expire) -> bool | None:
         """Give an item a new expiry, and return whether it exists.

@@ -281,6 +281,22 @@ async def test_a_new_mapping_is_opened_as_a_strong_table_on_the_nodes_own_loop()
         assert [entry.value async for entry in table.query("key")] == [1]
 
 
+async def test_pop_does_not_lose_a_value_that_it_cannot_decode(monkeypatch):
+    async with LocalCluster(1) as cluster, dynamo_client.connect(cluster.seeds) as db:
+        view, pop = db.mapping("ledger", sync.JSON), dynamo_client.StrongTable._pop
+
+        async def replace_and_pop(table, *arguments):
+            await table.with_codec(sync.RAW).put("key", b"\xff")
+            return await pop(table, *arguments)
+
+        await view.set("key", 1)
+        monkeypatch.setattr(dynamo_client.StrongTable, "_pop", replace_and_pop)
+        with pytest.raises(sync.CannotDecode) as raised:
+            await view.pop("key")
+        assert raised.value.payload == b"\xff"
+        assert not await view.contains("key")
+
+
 def test_a_key_that_cannot_be_stored_is_missing(view):
     longest = "é" * 512
     view[longest] = 1
