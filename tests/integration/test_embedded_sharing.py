@@ -268,6 +268,15 @@ def test_an_asyncio_client_keeps_the_node_between_event_loops(tmp_path: Path) ->
     wait_for(lambda: not is_running(node))
 
 
+def test_an_exclusive_opening_ends_the_lease_of_an_idle_client(tmp_path: Path) -> None:
+    db = Client(share(tmp_path))
+    asyncio.run(db.strong("ledger").put("k", 1))
+    with sync.connect(Embedded(tmp_path / "data"), timeout_ms=30_000) as exclusive:
+        assert exclusive.strong("ledger").increment("k") == 2
+    assert asyncio.run(db.strong("ledger").get("k")).value == 2
+    asyncio.run(db.close())
+
+
 async def test_opening_races_with_other_openings_and_the_last_close(tmp_path: Path) -> None:
     async def count(after: asyncio.Event | None, closing: asyncio.Event) -> int:
         if after is not None:

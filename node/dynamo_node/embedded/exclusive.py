@@ -8,6 +8,7 @@ from threading import RLock
 from dynamo.storage.files import DirectoryInUse
 from dynamo.wire.in_process import Attachment
 from dynamo_node.embedded.node_thread import NodeThread
+from dynamo_node.embedded.shared.exiting import release_leases
 
 
 class _Registry:
@@ -75,6 +76,7 @@ class ExclusiveAttachment:
 
     async def __aenter__(self) -> Attachment:
         _require_not_inherited(self._directory)
+        release_leases(self._directory)
         self._node = _REGISTRY.acquire(self._directory, self._partitions)
         try:
             await asyncio.wrap_future(self._node.started)

@@ -53,7 +53,7 @@ class SharedAttachment(Lease):
         self._control: ControlConnection | None = None
         self._dialed, self._has_left = asyncio.Event(), False
         self._failure: DynamoError | None = None
-        self._is_lease = False
+        self.is_lease = False
 
     async def __aenter__(self) -> Attachment:
         self._loop = asyncio.get_running_loop()
@@ -69,7 +69,7 @@ class SharedAttachment(Lease):
         except BaseException:
             self.release()
             raise
-        if not self._is_lease:
+        if not self.is_lease:
             await self.close()
 
     async def close(self) -> None:
@@ -96,7 +96,7 @@ class SharedAttachment(Lease):
             connection.leave()
 
     def _take_lease(self) -> Lease:
-        self._is_lease = True
+        self.is_lease = True
         return self
 
     def _disconnect(self) -> None:

@@ -20,6 +20,7 @@ AFTER_OTHER_FINALIZERS = -1000
 
 class StoreUser(Protocol):
     directory: Path
+    is_lease: bool
 
     def leave(self) -> None:
         """Let the node stop, unless it is a parent process that uses it."""
@@ -33,6 +34,13 @@ def leave_at_exit(user: StoreUser) -> None:
         Finalize(None, _leave_in_worker, exitpriority=AFTER_OTHER_FINALIZERS)
     _DIRECTORIES.setdefault(os.getpid(), set()).add(user.directory)
     _USERS.add(user)
+
+
+def release_leases(directory: Path) -> None:
+    """Let the node stop if this process only keeps it running between event loops."""
+    for user in list(_USERS):
+        if user.is_lease and user.directory == directory:
+            user.leave()
 
 
 def _leave() -> None:
