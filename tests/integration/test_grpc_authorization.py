@@ -22,6 +22,8 @@ from dynamo_node.api.operation_ids import OperationIds
 from dynamo_node.api.servers import run_servers
 from dynamo_node.api.service import ApiService
 from dynamo_protos import kv_pb2, kv_pb2_grpc, pipeline_pb2, pipeline_pb2_grpc
+from dynamo_protos import transactions_pb2 as tx
+from dynamo_protos.transactions_pb2_grpc import TransactionsStub
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("grpc_library")]
 
@@ -335,6 +337,40 @@ async def test_a_delete_takes_one_token(table: str) -> None:
         with pytest.raises(grpc.aio.AioRpcError) as raised:
             await stub.Delete(delete, **bearer(key))
         assert raised.value.code() is StatusCode.RESOURCE_EXHAUSTED
+
+
+async def test_a_transactional_caller_is_admitted_once_and_before_conversion() -> None:
+    async with serving() as (cluster, channel):
+        await cluster.root.transactions.create_table("accounts")
+        alice = await cluster.add_user("alice", ("write", "*", ""))
+        bob = await cluster.add_user("bob", ("read", "cart", ""))
+        stub: Any = TransactionsStub(channel)
+        guard, tokens = cluster.node("n1").guard, 2
+
+        def charge(costs: Any, now_ms: float) -> Failure | None:
+            nonlocal tokens
+            if tokens < 1:
+                return Failure(Code.RATE_LIMITED, "no token", retry_after_ms=50)
+            tokens -= sum(count for _, count in costs)
+            return None
+
+        def list_calls(value: Any) -> list[tuple[Any, Any]]:
+            action = {"item": {"table": "accounts", "key": b"k"}, "put": value}
+            key, bounds = {"string_value": "k"}, {"ge": value}
+            return [
+                (stub.Write, tx.TxWriteRequest(actions=[action])),
+                (stub.Query, tx.TxQueryRequest(table="accounts", key=key, bounds=bounds)),
+            ]
+
+        await cluster.root.security.limit_table("accounts", 1)
+        guard.charge = charge
+        for method, request in list_calls({"string_value": "v"}):
+            await method(request, **bearer(alice))
+        assert tokens == 0
+        for method, request in list_calls({"decimal_value": "invalid"}):
+            for user, status in (alice, "RESOURCE_EXHAUSTED"), (bob, "PERMISSION_DENIED"):
+                with pytest.raises(grpc.aio.AioRpcError, match=status):
+                    await method(request, **bearer(user))
 
 
 async def test_counts_are_checked_before_the_elements() -> None:

@@ -14,6 +14,7 @@ from dynamo.transactions.service.requests import Row
 from dynamo.transactions.storage.envelope import pack, unpack
 from dynamo_client import Database, connect
 from dynamo_node import LocalCluster
+from dynamo_node.api.grpc.transactions import servicer
 from dynamo_node.api.servers import run_servers
 from dynamo_node.transactions.store import NodeStore
 from dynamo_protos import kv_pb2
@@ -251,6 +252,21 @@ async def test_limits_are_checked_before_values_are_converted(both: tuple[Any, D
         (stub.CreateTable(create(table="t", spec={"expiry": {"path": path}})), "129"),
     ):
         assert text in (await refusal(call))[1]
+
+
+async def test_the_elements_of_all_values_are_counted_first(
+    both: tuple[Any, Database], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stub, _ = both
+    monkeypatch.setattr(servicer, "REQUEST_BYTES_MAX", 100)
+    nulls = {"list_value": {"values": [{}] * 10}}
+    for value in nulls, {"map_value": {"fields": {"nested": nulls}}}:
+        operands = [{"decimal_value": "x"}, *[value] * 12]
+        comparisons = [{"operator": 1, "value": each} for each in operands]
+        action = {"item": name("a"), "check": True, "comparisons": comparisons}
+        assert "limit is 100" in (await refusal(stub.Write(write(action))))[1]
+    large = {"list_value": {"values": [{"double_value": 0.5}] * 50}}
+    assert (await stub.Write(write({"item": name("a"), "put": large}))).committed
 
 
 async def test_a_page_token_continues_only_its_own_request(both: tuple[Any, Database]) -> None:

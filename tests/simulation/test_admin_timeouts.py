@@ -178,7 +178,7 @@ def test_the_drop_of_a_transactional_table_uses_its_timeout() -> None:
 def test_grpc_changes_a_transactional_table_until_its_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(servicer, "GuardedCaller", lambda *_: Administrator())
+    monkeypatch.setattr(servicer, "SingleRequestCaller", lambda *_: Administrator())
 
     async def scenario(simulation: Simulation, db: Database) -> None:
         first, *others = simulation.cluster.machines.values()

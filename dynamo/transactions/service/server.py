@@ -226,19 +226,7 @@ class _Call:
 
     async def _write(self, request: requests.Write) -> Outcome:
         changes, token = request.changes, request.token
-        check_count(len(changes), "actions")
-        if len(token) not in (0, 16) or len(request.fingerprint) not in (0, 16):
-            raise InvalidRequest("token and fingerprint must be digests of 16 bytes")
-        targets = [_parse_item(each.item, f"actions[{at}].item") for at, each in enumerate(changes)]
-        # A token is stored, so it takes a write grant even if every action is a check.
-        checks_write = bool(token) and requests.is_only_checks(changes)
-        needs = [
-            Need(Access.READ, each.item.table, each.item.key)
-            if each.action == "check" and not checks_write
-            else Need(Access.WRITE, each.item.table, each.item.key)
-            for each in changes
-        ]
-        self._caller.admit("write items", needs)
+        targets = admit_write(self._caller, request)
         check_size(sum(map(measure, changes)))
         check_old_values(sum(each.returns_old for each in changes))
         updates = []
@@ -264,9 +252,7 @@ class _Call:
         return Outcome(await offload.compute(_encode_old_values, wanted))
 
     async def _select(self, request: requests.Select) -> requests.Rows:
-        selection, after = _parse_selection(request), None
-        key = selection.key if isinstance(selection, Query) and selection.index is None else b""
-        self._admit_table("select items", Access.READ, request.table, key, cost=1)
+        selection, after = admit_select(self._caller, request), None
         if (last := request.after) is not None:
             keys = _parse_keys(last.key, last.sort_key, "after")
             after = Record(*keys, parse_value(last.value, "after"))
@@ -365,6 +351,34 @@ class _Call:
         if needs_backfill(info):
             await tables.fill(info, wait=False)
         return info
+
+
+def admit_write(caller: Caller, request: requests.Write) -> list[Target]:
+    """Admit the caller and return the write's items. It needs none of the values."""
+    changes, token = request.changes, request.token
+    check_count(len(changes), "actions")
+    if len(token) not in (0, 16) or len(request.fingerprint) not in (0, 16):
+        raise InvalidRequest("token and fingerprint must be digests of 16 bytes")
+    targets = [_parse_item(each.item, f"actions[{at}].item") for at, each in enumerate(changes)]
+    # A token is stored, so it takes a write grant even if every action is a check.
+    checks_write = bool(token) and requests.is_only_checks(changes)
+    needs = [
+        Need(Access.READ, each.item.table, each.item.key)
+        if each.action == "check" and not checks_write
+        else Need(Access.WRITE, each.item.table, each.item.key)
+        for each in changes
+    ]
+    caller.admit("write items", needs)
+    return targets
+
+
+def admit_select(caller: Caller, request: requests.Select) -> Query | Scan:
+    """Admit the caller and return the selection. Admission needs a key only without an index."""
+    selection = _parse_selection(request)
+    key = selection.key if isinstance(selection, Query) and selection.index is None else b""
+    check_name(request.table)
+    caller.admit("select items", [Need(Access.READ, request.table, key, 1)])
+    return selection
 
 
 def check_count(count: int, field: str) -> None:

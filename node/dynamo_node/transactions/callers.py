@@ -47,3 +47,14 @@ class GuardedCaller:
     def _has_direct(self, table: str, key: str, access: Access) -> bool:
         prefixes = self._principal.prefixes(table, access) if self._principal else ()
         return key.encode().startswith(prefixes)
+
+
+class SingleRequestCaller(GuardedCaller):
+    """May be admitted before its request is converted; the service's admission is then free."""
+
+    _admitted: tuple[str, Sequence[Need]] | None = None
+
+    def admit(self, action: str, needs: Sequence[Need]) -> None:
+        if self._admitted != (action, needs):
+            super().admit(action, needs)
+            self._admitted = action, needs

@@ -18,11 +18,13 @@ from dynamo.transactions.service import requests
 from dynamo.transactions.service.conditions import COMPARISONS_MAX
 from dynamo.transactions.service.server import (
     PAGE_ITEMS_MAX,
+    REQUEST_BYTES_MAX,
     TransactionService,
+    admit_select,
+    admit_write,
     check_count,
     check_old_values,
     check_size,
-    measure,
 )
 from dynamo.transactions.service.wire import build_error
 from dynamo.transactions.storage.bounds import BOUNDS
@@ -34,7 +36,7 @@ from dynamo_node.api.grpc.transactions.definitions import parse_spec, render_log
 from dynamo_node.api.grpc.transactions.page_tokens import encode_token, parse_token
 from dynamo_node.api.grpc.transactions.values import ValueConverter, check_path
 from dynamo_node.api.service import ApiService, start_countdown
-from dynamo_node.transactions.callers import GuardedCaller
+from dynamo_node.transactions.callers import SingleRequestCaller
 from dynamo_protos import transactions_pb2 as pb
 from dynamo_protos import transactions_pb2_grpc
 
@@ -76,11 +78,13 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
 
     @unary(is_write=True, default_ms=TIMEOUT_MS)
     async def Write(self, request: pb.TxWriteRequest, timeout_ms: int) -> pb.TxWriteResponse:
-        values = ValueConverter()
-        changes = await _parse_actions(values, request.actions)
-        digests = map(compute_digest, (request.token.encode(), pack(changes)))
-        write = requests.Write(changes, *digests) if request.token else requests.Write(changes)
-        outcome: requests.Outcome = await self._serve(write, timeout_ms)
+        values, caller = ValueConverter(), self._open_caller()
+        outline = _outline_actions(request.actions)
+        token = compute_digest(request.token.encode()) if request.token else b""
+        admit_write(caller, requests.Write(outline, token))
+        changes = await _parse_values(values, request.actions, outline)
+        write = requests.Write(changes, token, compute_digest(pack(changes)) if token else b"")
+        outcome: requests.Outcome = await self._serve(write, timeout_ms, caller)
         response = pb.TxWriteResponse(committed=not outcome.reasons, replayed=outcome.is_replay)
         for at, reason in enumerate(outcome.reasons):
             if reason is not None and reason.kind not in _REASONS:
@@ -92,14 +96,17 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
 
     @unary(default_ms=TIMEOUT_MS)
     async def Query(self, request: pb.TxQueryRequest, timeout_ms: int) -> pb.TxPage:
-        values = ValueConverter()
+        values, caller, key = ValueConverter(), self._open_caller(), None
+        if not request.index:  # a grant may cover only some keys
+            key = await values.parse(request.key, "key", KEY_BYTES_MAX)
+        admit_select(caller, requests.Select(request.table, PAGE_ITEMS_MAX, key=key))
+        key = key or await values.parse(request.key, "key", KEY_BYTES_MAX)
         bounds = {
             name: await values.parse(getattr(request.bounds, name), f"bounds.{name}", KEY_BYTES_MAX)
             for name in BOUNDS
         }
-        key = await values.parse(request.key, "key", KEY_BYTES_MAX)
         return await self._select(
-            request, timeout_ms, key=key, bounds=bounds, reverse=request.reverse
+            request, timeout_ms, caller, key=key, bounds=bounds, reverse=request.reverse
         )
 
     @unary(default_ms=TIMEOUT_MS)
@@ -186,13 +193,17 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
         return table
 
     async def _select(
-        self, request: pb.TxQueryRequest | pb.TxScanRequest, timeout_ms: int, **fields: Any
+        self,
+        request: pb.TxQueryRequest | pb.TxScanRequest,
+        timeout_ms: int,
+        caller: SingleRequestCaller | None = None,
+        **fields: Any,
     ) -> pb.TxPage:
         limit, index = request.limit or PAGE_ITEMS_MAX, request.index or None
         select = requests.Select(request.table, limit, index=index, **fields)
         if request.page_token:
             select = replace(select, after=parse_token(request.page_token, select))
-        page, values = await self._serve(select, timeout_ms), ValueConverter()
+        page, values = await self._serve(select, timeout_ms, caller), ValueConverter()
         items = [
             await self._render_item(values, request.table, row, row.value, timeout_ms)
             for row in page.rows
@@ -215,12 +226,20 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
         await values.render(payload, item.value)
         return item
 
-    async def _serve(self, request: requests.Request, timeout_ms: int) -> Any:
+    def _open_caller(self) -> SingleRequestCaller:
         self.api.check_accepting()
         guard = self.api.guard
         if self._service is None or guard is None:
             raise Failure(Code.NOT_SERVING, "this server has no transaction service").error()
-        caller = GuardedCaller(guard, CURRENT_SESSION.get() or guard.open_session(Credentials()))
+        session = CURRENT_SESSION.get() or guard.open_session(Credentials())
+        return SingleRequestCaller(guard, session)
+
+    async def _serve(
+        self, request: requests.Request, timeout_ms: int, caller: SingleRequestCaller | None = None
+    ) -> Any:
+        self.api.check_accepting()
+        caller = caller or self._open_caller()
+        assert self._service is not None, "a caller was opened"
         try:
             if not isinstance(request, requests.TableChange):
                 return await self._service.serve(caller, request, timeout_ms)
@@ -246,42 +265,53 @@ def _parse_key(item: pb.TxKey) -> requests.Item:
     return requests.Item(item.table, item.key, item.sort_key)
 
 
-async def _parse_actions(
-    values: ValueConverter, actions: Sequence[pb.TxAction]
-) -> tuple[requests.Change, ...]:
-    """Check all counts before converting a value, and stop once the values are too large."""
+def _outline_actions(actions: Sequence[pb.TxAction]) -> tuple[requests.Change, ...]:
+    """Check all counts, and return the changes without their values and comparisons."""
     check_count(len(actions), "actions")
     check_old_values(sum(action.return_old for action in actions))
-    for at, action in enumerate(actions):
-        if len(action.comparisons) > COMPARISONS_MAX:
-            raise InvalidRequest(f"actions[{at}].comparisons can have {COMPARISONS_MAX} elements")
-        for number, each in enumerate(action.comparisons):
-            check_path(each.path, f"actions[{at}].comparisons[{number}].path")
-    changes, size = [], 0
-    for at, action in enumerate(actions):
-        changes.append(await _parse_action(values, action, f"actions[{at}]"))
-        check_size(size := size + measure(changes[-1]))
-    return tuple(changes)
+    return tuple(_outline_action(action, f"actions[{at}]") for at, action in enumerate(actions))
 
 
-async def _parse_action(values: ValueConverter, action: pb.TxAction, field: str) -> requests.Change:
+def _outline_action(action: pb.TxAction, field: str) -> requests.Change:
+    if len(action.comparisons) > COMPARISONS_MAX:
+        raise InvalidRequest(f"{field}.comparisons can have {COMPARISONS_MAX} elements")
     kind = action.WhichOneof("action")
     if kind is None or getattr(action, kind) is False:
         raise InvalidRequest(f"{field} needs a put, or delete or check set to true")
-    comparisons = []
     for at, each in enumerate(action.comparisons):
+        check_path(each.path, f"{field}.comparisons[{at}].path")
         if each.operator not in _OPERATORS:
             raise InvalidRequest(f"{field}.comparisons[{at}].operator is missing or unknown")
-        operand = await values.parse(each.value, f"{field}.comparisons[{at}].value")
-        comparisons.append(
-            requests.Comparison(tuple(each.path), _OPERATORS[each.operator], operand)
-        )
     return requests.Change(
         _parse_key(action.item),
         kind,
-        await values.parse(action.put, f"{field}.put") if kind == "put" else None,
-        get_optional(action, "if_etag"),
-        get_optional(action, "if_exists"),
-        tuple(comparisons),
-        action.return_old,
+        etag=get_optional(action, "if_etag"),
+        exists=get_optional(action, "if_exists"),
+        returns_old=action.return_old,
     )
+
+
+async def _parse_values(
+    values: ValueConverter, actions: Sequence[pb.TxAction], outline: Sequence[requests.Change]
+) -> tuple[requests.Change, ...]:
+    """Count the elements of all values before converting one, and stop once they are too large."""
+    operands = [each.value for action in actions for each in action.comparisons]
+    await values.check_elements([action.put for action in actions] + operands, REQUEST_BYTES_MAX)
+    changes, size = [], 0
+
+    async def parse(message: pb.TxValue, field: str) -> bytes:
+        nonlocal size
+        payload = await values.parse(message, field)
+        size += len(payload)
+        check_size(size)
+        return payload
+
+    for at, (action, change) in enumerate(zip(actions, outline, strict=True)):
+        comparisons = []
+        for number, each in enumerate(action.comparisons):
+            operand = await parse(each.value, f"actions[{at}].comparisons[{number}].value")
+            operator = _OPERATORS[each.operator]
+            comparisons.append(requests.Comparison(tuple(each.path), operator, operand))
+        value = await parse(action.put, f"actions[{at}].put") if change.action == "put" else None
+        changes.append(replace(change, value=value, comparisons=tuple(comparisons)))
+    return tuple(changes)

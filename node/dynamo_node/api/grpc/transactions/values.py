@@ -1,7 +1,8 @@
 """Converts between `TxValue` messages and the default codec, in steps that let other work run."""
 
 import asyncio
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Collection, Sequence
 from decimal import Decimal
 from typing import Any
 
@@ -66,6 +67,27 @@ class ValueConverter:
                 parent[place] = _parse_scalar(part, kind, field)
                 await self._step()
         return encode_value(MSGPACK, root[0])
+
+    async def check_elements(self, messages: Sequence[TxValue], bytes_max: int) -> None:
+        """Raise ValueTooLarge if the values together have more than `bytes_max` elements.
+
+        It counts level by level, so the lengths of outer lists suffice to refuse a request.
+        """
+        if sum(each.ByteSize() for each in messages) <= 2 * bytes_max:
+            return  # An element takes at least two bytes of a message.
+        elements, pending = 0, deque[Collection[TxValue]]([messages])
+        while pending:
+            for part in pending.popleft():
+                children: Collection[TxValue] = ()
+                if (kind := part.WhichOneof("kind")) == "list_value":
+                    children = part.list_value.values
+                elif kind == "map_value":
+                    children = part.map_value.fields.values()
+                if (elements := elements + len(children)) > bytes_max:
+                    raise ValueTooLarge(f"the values are too large; the limit is {bytes_max} bytes")
+                if children:
+                    pending.append(children)
+                await self._step()
 
     async def render(self, payload: bytes | None, message: TxValue) -> None:
         """Set `message` to an encoded value, or leave it absent for None."""
