@@ -44,6 +44,8 @@ class TableLoad:
         """Whether the current event replaces the table, so that its handles may stay invalid."""
         self.counts = Counter[str]()
         self._failed: Callable[[], Awaitable[Problem]] | None = None
+        self._last_writes: dict[str, tuple[TableClient, float]] = {}
+        """By key, the client and the time at which its write ended."""
 
     async def run(self) -> None:
         """Send random requests until cancelled."""
@@ -121,11 +123,19 @@ class TableLoad:
         return await self._read_all(client, "an index query", client.read_index)
 
     async def put(self, client: TableClient, key: str, ttl_s: int | None = None) -> Problem:
+        await self._follow_last_write(client, key)
         write = self.model.begin_put(key, time.time(), ttl_s)
         return await self._write(client, write, client.put(key, str(write.value), ttl_s), ttl_s)
 
     async def delete(self, client: TableClient, key: str) -> Problem:
+        await self._follow_last_write(client, key)
         return await self._write(client, self.model.begin_delete(key), client.delete(key), None)
+
+    async def _follow_last_write(self, client: TableClient, key: str) -> None:
+        """Wait until the next write is certain to win, as the model assumes."""
+        writer, ended_s = self._last_writes.get(key, (client, 0.0))
+        if writer is not client and client.unordered_s:
+            await asyncio.sleep(ended_s + client.unordered_s - time.monotonic())
 
     async def _send_random(self, client: TableClient) -> None:
         rng, keys = self._rng, list(self.model.contents)
@@ -176,6 +186,8 @@ class TableLoad:
                 self.model.reject(write)
             what = "put" if write.value else "delete"
             return self._tolerate(client, f"a {what} of {write.key}", error)
+        finally:
+            self._last_writes[write.key] = client, time.monotonic()
         self.model.acknowledge(write, time.time(), ttl_s)
         self.counts["writes"] += 1
         return None

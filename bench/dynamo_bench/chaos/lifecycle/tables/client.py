@@ -48,6 +48,8 @@ class TableClient(ABC):
     delivery: ClassVar[Delivery] = "latest"
     keeps_siblings: ClassVar[bool] = False
     is_transactional: ClassVar[bool] = False
+    unordered_s: ClassVar[float] = 0.0
+    """Either of two clients' writes of an item may win if they are closer together than this."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections, self._db = connections, connections.db

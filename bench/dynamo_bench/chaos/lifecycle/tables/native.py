@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from dynamo.config import Timing
 from dynamo_bench.chaos.lifecycle.deployment import TABLE_CHANGE_TIMEOUT_MS
 from dynamo_bench.chaos.lifecycle.tables.client import (
     Change,
@@ -84,7 +85,7 @@ class SiblingsClient(NativeClient):
 
 
 class LwwClient(NativeClient):
-    name = "lww"
+    name, unordered_s = "lww", Timing().skew_ms_max / 1000
 
 
 class CrdtClient(NativeClient):
