@@ -58,7 +58,7 @@ def test_hung_disk_fails_no_request_through_any_interface(tmp_path: Path) -> Non
     assert [miss for miss in fault["misses"] if "p99" not in miss] == []
     assert all(fault["adapted"][interface]["requests"] for interface in INTERFACES)
     assert done.returncode == (0 if report["holds"] else 1)
-    assert not list(tmp_path.iterdir())
+    assert any(tmp_path.iterdir()) != report["holds"]  # the logs are kept after any miss
 
 
 @pytest.mark.external
