@@ -30,7 +30,8 @@ from dynamo_bench.chaos.checks.audit import Auditor
 from dynamo_bench.chaos.checks.history import DISRUPTION_MARGIN_S
 from dynamo_bench.chaos.operator import CommandFailed, Operator
 from dynamo_bench.chaos.schedule import Fault
-from dynamo_bench.harness.nodes import NodeGroup
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.nodes import HAS_LEFT, NodeGroup
 
 JOINT, FINAL = 1, 2
 """Epoch offsets of the two phases of a change."""
@@ -174,7 +175,11 @@ class MembershipChanger:
         self._disruptions.append(time.monotonic())
         await monitor.note_kill(name)
         await asyncio.sleep(DEAD_S)
-        await self._nodes.by_name[name].start()
+        try:
+            await self._nodes.by_name[name].start()
+        except CannotMeasure:
+            if await self._nodes.by_name[name].stop() != HAS_LEFT:  # A leave can end without it.
+                raise
         self._disruptions.append(time.monotonic())
 
     async def _wait_healthy(self) -> None:
