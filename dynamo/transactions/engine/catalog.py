@@ -33,7 +33,7 @@ RENEWAL_MS = LEASE_MS / 2
 IDLE_MS = 30_000.0
 """How long after a table's last use its renewals go on. Raising it adds catalog reads."""
 PAGE_ITEMS = 256
-MEND_POLL_MS = 100.0
+RESET_POLL_MS = 100.0
 _TORN = Failure(
     Code.NOT_SERVING,
     "the cluster has returned to an earlier state, and the nodes have yet to reset this table's "
@@ -198,7 +198,9 @@ class Catalog:
             if await self._store.is_cluster_restoring():
                 raise Failure(Code.NOT_SERVING, "the cluster is being restored; retry").error()
             return None
-        stored = await self._read_mended(Slot(catalog, layout.build_shared_key(name)), deadline_ms)
+        stored = await self._read_once_reset(
+            Slot(catalog, layout.build_shared_key(name)), deadline_ms
+        )
         return _decode(stored.payload)
 
     def is_torn(self, entry: Stored) -> bool:
@@ -206,11 +208,11 @@ class Catalog:
         rewinds = self._store.rewinds
         return rewinds.is_torn and entry.version == rewinds.floor
 
-    async def _read_mended(self, slot: Slot, deadline_ms: float) -> Stored:
+    async def _read_once_reset(self, slot: Slot, deadline_ms: float) -> Stored:
         while self.is_torn(stored := await self._store.read(slot, deadline_ms)):
-            if self._store.now_ms() + 2 * MEND_POLL_MS >= deadline_ms:
+            if self._store.now_ms() + 2 * RESET_POLL_MS >= deadline_ms:
                 raise _TORN.error()
-            await asyncio.sleep(MEND_POLL_MS / 1000)
+            await asyncio.sleep(RESET_POLL_MS / 1000)
         return stored
 
     async def read_entries(self, segment: Segment, deadline_ms: float) -> list[tuple[Slot, Stored]]:
@@ -238,7 +240,7 @@ class Catalog:
     ) -> Definition | None:
         """Atomically replace an entry with `edit(entry)`, and return that."""
         slot = Slot(await self.find_shared(layout.CATALOG), layout.build_shared_key(name))
-        stored = await self._read_mended(slot, deadline_ms)
+        stored = await self._read_once_reset(slot, deadline_ms)
         try:
             while True:
                 before = _decode(stored.payload)
@@ -252,7 +254,7 @@ class Catalog:
                 if is_applied:
                     return after
                 if self.is_torn(stored):
-                    stored = await self._read_mended(slot, deadline_ms)
+                    stored = await self._read_once_reset(slot, deadline_ms)
         finally:
             self.expire_unless(name, None)
 

@@ -24,7 +24,7 @@ from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.observer import ReplicaObserver
 from dynamo.transactions.upkeep.pacing import LOCAL_SCAN, GarbagePacer, Pacer
 from dynamo.transactions.upkeep.replicas import LocalReplicas
-from dynamo.transactions.upkeep.rewind import mend_tables
+from dynamo.transactions.upkeep.rewind import reset_tables
 from dynamo.transactions.upkeep.sweep import sweep_items, sweep_rows
 
 REFRESH_MS, REFRESH_MS_PER_NODE = 1000.0, 50.0
@@ -111,7 +111,7 @@ class NodeUpkeep:
             )
             tasks = [group.create_task(self._run_job(job)) for job in jobs]
             tasks.append(group.create_task(self._follow_catalog()))
-            tasks.append(group.create_task(mend_tables(self._engine, self._failures)))
+            tasks.append(group.create_task(reset_tables(self._engine, self._failures)))
             while self._replicas.find_table(layout.CATALOG) and not self._store.is_superseded():
                 await asyncio.sleep(POLL_S)
             for task in tasks:

@@ -27,20 +27,20 @@ RETRY_S, RECHECK_S = 1.0, 120.0
 """The pauses between scans. An entry that only a minority had accepted can appear late."""
 
 
-async def mend_tables(engine: Engine, failures: FailureLog) -> None:
+async def reset_tables(engine: Engine, failures: FailureLog) -> None:
     """Run until cancelled, if the latest rewind was torn."""
     store = engine.store
     while store.rewinds.is_torn:
-        is_done = await _mend_segment(engine, Segment(), failures)
+        is_done = await _reset_segment(engine, Segment(), failures)
         if is_done is None:  # a partition without a quorum must not hold up the others
             segments = [Segment(at, store.partitions) for at in range(store.partitions)]
             for start in range(0, len(segments), SEGMENTS_AT_ONCE):
                 some = segments[start : start + SEGMENTS_AT_ONCE]
-                await run_all(_mend_segment(engine, each, failures) for each in some)
+                await run_all(_reset_segment(engine, each, failures) for each in some)
         await asyncio.sleep(RECHECK_S if is_done else RETRY_S)
 
 
-async def _mend_segment(engine: Engine, segment: Segment, failures: FailureLog) -> bool | None:
+async def _reset_segment(engine: Engine, segment: Segment, failures: FailureLog) -> bool | None:
     """Return whether no entry was torn; None if they could not be read."""
     with failures.catch("the catalog"):
         entries = await engine.catalog.read_entries(segment, engine.store.now_ms() + SCAN_MS)
@@ -48,12 +48,12 @@ async def _mend_segment(engine: Engine, segment: Segment, failures: FailureLog) 
         engine.store.random.shuffle(torn)  # the nodes thus share the work
         for slot, entry in torn:
             with failures.catch(slot.key[:-1].decode(errors="replace")):
-                await _mend(engine, slot, entry)
+                await _reset_table(engine, slot, entry)
         return not torn
     return None
 
 
-async def _mend(engine: Engine, slot: Slot, entry: Stored) -> None:
+async def _reset_table(engine: Engine, slot: Slot, entry: Stored) -> None:
     """Restart a table's logs, and have a backfill build its indexes under new ids."""
     store, name = engine.store, slot.key[:-1].decode()
     definition, floor = unpack(entry.payload or b"", Definition), entry.version
@@ -63,8 +63,8 @@ async def _mend(engine: Engine, slot: Slot, entry: Stored) -> None:
         for shard in range(log.shards)
     )
     logs = tuple(replace(log, first=floor) for log in definition.logs)
-    mended = replace(_renumber(definition), logs=logs)
-    await store.swap(slot, pack(mended), entry.version, store.now_ms() + TIMEOUT_MS)
+    reset = replace(_renumber(definition), logs=logs)
+    await store.swap(slot, pack(reset), entry.version, store.now_ms() + TIMEOUT_MS)
 
 
 def _renumber(definition: Definition) -> Definition:
