@@ -8,7 +8,8 @@ from dynamo.model.types import Actor, NodeId, PartitionId
 from dynamo.util.tuples import new_tuple
 
 SEQUENCE_BITS: Final = 32
-"""A counter is boot count << 32 | sequence number, so a restart never reuses a dot."""
+"""A counter is boot count << 32 | sequence number, so a restart never reuses a dot. After a rewind,
+the boots that it skips are added to the boot count."""
 
 _SLOT_MASK: Final = (1 << 30) - 1
 
@@ -30,6 +31,7 @@ class Identity:
         "_forgotten",
         "_hinted",
         "_renewals",
+        "_skipped",
         "_unclean",
         "actor",
         "boot_count",
@@ -58,11 +60,21 @@ class Identity:
         self._hinted: dict[PartitionId, int] = {}
         """The latest counter issued as a non-owner, by partition."""
         self._counters = [boot_count << SEQUENCE_BITS] * partitions
-        self._renewals = 0
+        self._renewals = self._skipped = 0
 
     def is_unclean_start(self) -> bool:
         """Return whether this run began after a crash, or from an image of a running node."""
-        return self.boot_count > 1 and self._unclean == self.boot_count << SEQUENCE_BITS
+        return 1 < self.boot_count == (self._unclean >> SEQUENCE_BITS) - self._skipped
+
+    def skip_boots(self, count: int) -> None:
+        """Issue dots as if the disk had been through `count` more boots, in all.
+
+        A lost history may have issued the dots of those boots, so none of them counts as seen.
+        """
+        if count > self._skipped:
+            self._unclean += (count - self._skipped) << SEQUENCE_BITS
+            self._counters = [(self.boot_count + count) << SEQUENCE_BITS] * len(self._counters)
+            self._skipped = count
 
     def next_dot(self, partition: PartitionId, above: int = 0) -> Dot:
         """Issue a new dot.

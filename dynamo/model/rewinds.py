@@ -35,6 +35,12 @@ class Rewinds(NamedTuple):
         """The lowest version of any strong item."""
         return self.time_ms * CHANGES_PER_MS_MAX
 
+    @property
+    def skipped_boots(self) -> int:
+        """What each node adds to the boot count in its dots. A lost history has fewer boots,
+        unless a node restarted in it more often than every STEP_MS_MIN."""
+        return self.time_ms // STEP_MS_MIN
+
     def find_floor(self, table: int) -> int:
         """Return the lowest version of a table's items."""
         for id, time_ms in self.tables:

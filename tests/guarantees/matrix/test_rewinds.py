@@ -6,6 +6,7 @@ Each way is a context manager. It saves a state, and returns to it when the bloc
 import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from itertools import count
 
 import pytest
@@ -19,6 +20,7 @@ from transaction_simulation.upkeep import run_upkeep
 from dynamo.config import TableConfig
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import TableId
+from dynamo.model.workers import node_of
 from dynamo.transactions.storage.layout import CATALOG, build_shared_key
 from dynamo_client import (
     Conflict,
@@ -93,7 +95,7 @@ async def point_in_time(table, directory):
 @asynccontextmanager
 async def volumes_in_turn(table, directory):
     images = {}
-    for node in table.machines:
+    for node in sorted({*map(node_of, table.machines)}):
         await add_orders(table.client.db)
         await table.simulation.passing(2500)
         images |= take_images(table, node)
@@ -169,10 +171,11 @@ async def check_derived_data(table, log, lost_positions):
             await db.transactions.read_log(log, shard, after=position)
 
 
-@pytest.mark.parametrize(
-    "way", [backup, point_in_time, volumes_in_turn, volumes_at_once, survivors]
-)
-def test_the_cluster_goes_back(way, tmp_path):
+WAYS = backup, point_in_time, volumes_in_turn, volumes_at_once, survivors
+
+
+@pytest.mark.parametrize(("way", "workers"), [*((way, 1) for way in WAYS), (volumes_in_turn, 2)])
+def test_the_cluster_goes_back(way, workers, tmp_path):
     async def run(table):
         db = table.client.db
         await db.create_table("ledger", conflict_rule="strong", timeout_ms=5000)
@@ -214,6 +217,30 @@ def test_the_cluster_goes_back(way, tmp_path):
         async with run_upkeep(table.simulation, Counter()):
             await run(table)
 
+    run_on_table(Sibling, scenario, nodes=5, workers=workers)
+
+
+def test_a_context_from_a_lost_boot_replaces_no_later_write(tmp_path):
+    async def scenario(table):
+        carts, keys = table.client.db.table(TABLE), [f"cart{number}" for number in range(10)]
+
+        async def replace_all(value):
+            for key in keys:
+                item = await insist(partial(carts.get, key))
+                await carts.put(key, value, item.context, timeout_ms=5000)
+
+        await replace_all("saved")
+        async with volumes_at_once(table, tmp_path):
+            await restart_on(table, take_images(table, *table.machines))
+            await replace_all("lost")
+            contexts = {key: (await carts.get(key)).context for key in keys}
+        for value in "later", "latest":
+            await replace_all(value)
+            for key in keys:
+                await carts.put(key, "stale", contexts[key], timeout_ms=5000)
+                assert value in (await carts.get(key)).values
+            await restart_on(table, take_images(table, *table.machines))
+
     run_on_table(Sibling, scenario, nodes=5)
 
 
@@ -245,7 +272,7 @@ def test_forcing_out_a_node_that_has_no_only_copy_is_no_rewind():
     run_on_table(Strong, scenario, nodes=5)
 
 
-def test_a_table_is_mended_although_a_part_of_the_catalog_has_no_quorum():
+def test_a_table_is_reset_although_a_part_of_the_catalog_has_no_quorum():
     async def scenario(table):
         db, names = table.client.db, [f"table{number}" for number in range(6)]
 
