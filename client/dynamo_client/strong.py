@@ -840,7 +840,7 @@ class StrongTable(Generic[V, MaybeV]):
 
     def _bind_blocking_get(self) -> Callable[..., StrongItem[V, MaybeV]] | None:
         """Return a function for `Dispatcher.try_round`, if `get` adds nothing to a direct read."""
-        if self._has_local_gets or not self._operations.has_blocking_reads():
+        if self._cached is not None or not self._operations.has_blocking_reads():
             return None
         build = partial(_decode_item, self.codec)
         return partial(self._operations.get_register_blocking, self._id, build, self._timeout_ms)

@@ -787,7 +787,7 @@ class Table(Generic[V, Current]):
     def _bind_blocking_get(self) -> Callable[..., Item[V]] | None:
         """Return a function for `Dispatcher.try_round`, if `get` adds nothing to a direct read."""
         operations = self._operations
-        if self._has_local_gets or self._documents or self._merge is not None:
+        if self._cached is not None or self._documents or self._merge is not None:
             return None
         if not (isinstance(operations, Operations) and operations.has_blocking_reads()):
             return None

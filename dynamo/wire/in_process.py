@@ -30,8 +30,13 @@ class LocalReader(ABC):
         """Return an item's encoded record."""
 
     @abstractmethod
-    def read_register(self, key: ItemKey, epoch: int) -> tuple[bytes | None, int, int]:
-        """Return a strong item's payload, count of changes and `expires_ms`."""
+    def read_register(
+        self, key: ItemKey, epoch: int, estimate_ms: Callable[[], int]
+    ) -> tuple[bytes | None, int, int]:
+        """Return a strong item's payload, count of changes and `expires_ms`.
+
+        `estimate_ms` returns the client's estimate of the cluster time.
+        """
 
 
 class Lease(ABC):
@@ -51,7 +56,7 @@ class Attachment(NamedTuple):
 
     open_socket: SocketSource
     find_reader: Callable[[], LocalReader | None] | None = None
-    """For a node in this process. It returns None unless the node is running."""
+    """It returns None unless the node is running, and can be read without a message."""
     is_shared: bool = False
     """Whether a new node takes over when this one ends. Dials raise ConnectionError until then,
     and another OSError for a lasting problem."""

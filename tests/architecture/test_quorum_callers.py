@@ -42,6 +42,8 @@ NOT_READ_PATHS = {
     "dynamo_client._requests.expiry": "returns no value; has its own test of the situations",
     "dynamo_client.transfer.expiries": "runs a single read unchanged, for an export",
     "dynamo_node.api.console.data.items": "shows each replica separately",
+    "dynamo_node.embedded.shared.answers": "has one copy; test_shared_reads.py drops its tables",
+    "dynamo_node.embedded.shared.publisher": "returns nothing to a caller",
 }
 
 

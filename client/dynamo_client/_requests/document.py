@@ -89,10 +89,13 @@ class Document:
     def read_blocking(self) -> Any:
         """Like `read`, for `Dispatcher.try_round`. None means that nothing was sent."""
         operations = self._operations
-        if not isinstance(operations, Operations) or operations.local_reads is not None:
+        if not isinstance(operations, Operations) or not operations.has_blocking_reads():
             return None
-        if not operations.has_blocking_reads():
-            return None
+        if operations.local_reads is not None and self._r is None:
+            id, codec = self._handle.table, self._handle.codec
+            item = operations.get_locally(id, codec, self._key, self._sort_key, self._timeout_ms)
+            if item is not None:
+                return item
         return operations.get_blocking(
             self._handle, self._timeout_ms, self._key, self._sort_key, self._r
         )

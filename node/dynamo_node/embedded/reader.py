@@ -8,6 +8,7 @@ anywhere. Whatever is unusual is declined, and the client then sends an ordinary
 import asyncio
 import os
 from collections import defaultdict
+from collections.abc import Callable
 from typing import Self, cast
 
 from dynamo.errors import DynamoError
@@ -34,7 +35,6 @@ class NodeReader(LocalReader):
         assert isinstance(node.engine, LogEngine), "an embedded store is durable"
         self._node, self._engine = node, node.engine
         self._durable = cast(RecordStore, _DurableRecords(node.engine))
-        self._caller = build_caller("", f"python {os.getpid()}")
         self._uncounted: list[ItemKey] = []
         self._is_open = False
 
@@ -55,7 +55,9 @@ class NodeReader(LocalReader):
         self._confirm(key, epoch)
         return record
 
-    def read_register(self, key: ItemKey, epoch: int) -> tuple[bytes | None, int, int]:
+    def read_register(
+        self, key: ItemKey, epoch: int, estimate_ms: Callable[[], int]
+    ) -> tuple[bytes | None, int, int]:
         node, request = self._node, RegisterGets(REGISTER_GETS, 0, VALUES, (key,), epoch)
         votes = node.kernel.components.direct_reads.read_votes(
             request, self._durable, node.wall_ms, []
@@ -81,16 +83,22 @@ class NodeReader(LocalReader):
 
     def _count_reads(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(COUNT_S, self._count_reads)
-        keys, by_table = self._uncounted.copy(), defaultdict[bytes, list[ItemKey]](list)
+        keys = self._uncounted.copy()
         del self._uncounted[: len(keys)]
-        for key in keys:
-            by_table[key[2:6]].append(key)
-        kernel, now_ms = self._node.kernel, time.monotonic() * 1000
-        for group in by_table.values():
-            request = REPLICA_GETS, 0, 0, group
-            kernel.state.metrics.replica_get_ok.observe(0.0, len(group))
-            kernel.state.load.count(self._caller, [request], kernel.state.tables, 0.0, now_ms)
-            kernel.sample_hot_keys(request, now_ms)
+        count_reads(self._node, os.getpid(), keys)
+
+
+def count_reads(node: Node, pid: int, keys: list[ItemKey]) -> None:
+    """Add a process's reads without a message to the metrics, the load report and the hot keys."""
+    caller, by_table = build_caller("", f"python {pid}"), defaultdict[bytes, list[ItemKey]](list)
+    for key in keys:
+        by_table[key[2:6]].append(key)
+    kernel, now_ms = node.kernel, time.monotonic() * 1000
+    for group in by_table.values():
+        request = REPLICA_GETS, 0, 0, group
+        kernel.state.metrics.replica_get_ok.observe(0.0, len(group))
+        kernel.state.load.count(caller, [request], kernel.state.tables, 0.0, now_ms)
+        kernel.sample_hot_keys(request, now_ms)
 
 
 class _DurableRecords:

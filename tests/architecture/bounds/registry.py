@@ -29,6 +29,8 @@ _NODE, _ENGINE = "dynamo.limits:NodeLimits", "dynamo.storage.port:EngineOptions"
 _KERNEL_TEST = "unit/dynamo/kernel/test_kernel_bounds.py"
 _QUERIES_TEST = "unit/dynamo/coordination/test_queries.py"
 _EXCHANGE_TEST = "unit/dynamo/repair/test_anti_entropy_service.py"
+_ANSWERS = "dynamo_node.embedded.shared.answers"
+_ANSWERS_TEST = "unit/dynamo_node/test_shared_answers.py"
 _ENGINE_TEST = "unit/dynamo/storage/test_engine_contract.py"
 
 OPERATIONS: tuple[Bound, ...] = (
@@ -45,6 +47,20 @@ OPERATIONS: tuple[Bound, ...] = (
         "further reads are sent to the node",
         "",
         "integration/test_embedded_reads.py::test_reads_are_counted",
+    ),
+    Bound(
+        "answers in a shared store's memory",
+        (f"{_ANSWERS}:ANSWERS_BYTES_MAX", f"{_ANSWERS}:ANSWER_BYTES_MAX"),
+        "the memory is emptied; a larger item is read from the node",
+        "",
+        f"{_ANSWERS_TEST}::test_a_small_memory_has_the_latest_answer_or_none",
+    ),
+    Bound(
+        "keys that a client has read from that memory and not yet reported",
+        (f"{_ANSWERS}:UNREPORTED_BYTES_MAX",),
+        "they are reported; while the node's socket is full, reads are sent to the node",
+        "",
+        f"{_ANSWERS_TEST}::test_reads_wait_for_room_in_the_nodes_socket",
     ),
     Bound(
         "client operations in flight at a node",

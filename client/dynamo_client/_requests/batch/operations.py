@@ -146,6 +146,8 @@ class BatchOperations(Operations):
         if self._reads == "server" or handle.blocking_repair is not False:
             repair = as_flag("blocking_repair", handle.blocking_repair)
             await self._read_via_coordinators(batch, 0 if r is None else quorum, repair)
+        elif self._read_locally(batch):
+            await self._calls.pass_turn()
         else:
             bulk, read = self._bulk, partial(self._read_slice, batch)
             await bulk.read_batch(
@@ -199,16 +201,36 @@ class BatchOperations(Operations):
         places = self._locate_all(TableHandle(id, RAW), keys)
         if self._reads == "server":
             return [None] * len(keys)
-        router, id = self._router, places.table.id
+        router, id, stored_keys = self._router, places.table.id, places.item_keys()
         if allow_stale:
-            return await self._decided.read(router, id, places.item_keys(), deadline_ms)
-        return await read_in_slices(router, id, places.item_keys(), deadline_ms)
+            return await self._decided.read(router, id, stored_keys, deadline_ms)
+        found: dict[int, Any] = {}
+        if self.local_reads is not None:
+            found = self.local_reads.read_batch(stored_keys, router.view.ring.epoch, True)
+        if not found:
+            return await read_in_slices(router, id, stored_keys, deadline_ms)
+        if unread := [at for at in range(len(keys)) if at not in found]:
+            rest = await read_in_slices(router, id, [stored_keys[at] for at in unread], deadline_ms)
+            found.update(zip(unread, rest, strict=True))
+        else:
+            await self._calls.pass_turn()
+        return [found[at] for at in range(len(keys))]
 
     # reading
 
+    def _read_locally(self, batch: BatchRead) -> bool:
+        """Resolve the items that a shared store has published; return whether that was all."""
+        if self.local_reads is None:
+            return False
+        records = self.local_reads.read_batch(batch.keys, self._router.view.ring.epoch, False)
+        for index, record in records.items():
+            batch.records[index] = record
+        self._resolve_items(batch, [*records], self._clock.wall_ms(self._calls.now_ms()))
+        return len(records) == len(batch.keys)
+
     async def _read_slice(self, batch: BatchRead, start: int, end: int) -> list[bytes | None]:
         """Return the records received. Items may still be unread after FAILED_ROUNDS."""
-        pending = [*range(start, end)]
+        pending = [at for at in range(start, end) if batch.found[at] is None]
         while pending and batch.failures < FAILED_ROUNDS:
             pending = await self._read_replicas(batch, pending)
         return batch.records[start:end]

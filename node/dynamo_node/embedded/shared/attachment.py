@@ -18,11 +18,16 @@ from dynamo.wire.in_process import Attachment, Lease
 from dynamo_node.embedded.directory import make_private
 from dynamo_node.embedded.logs import send_to_application
 from dynamo_node.embedded.shared import control
-from dynamo_node.embedded.shared.connection import ControlConnection, drop_at_fork
+from dynamo_node.embedded.shared.answers import FORMAT, AnswerReader
+from dynamo_node.embedded.shared.connection import (
+    ControlConnection,
+    close_descriptors,
+    drop_at_fork,
+)
 from dynamo_node.embedded.shared.exiting import leave_at_exit
 from dynamo_node.embedded.shared.launch import launch_node
 from dynamo_node.embedded.shared.sockets import CONTROL_SOCKET, SOCKET, connect_to, is_suspended
-from dynamo_node.local.cluster_directory import ClusterDirectory
+from dynamo_node.local.cluster_directory import LOCK, ClusterDirectory
 
 POLL_S = 0.01
 OPEN_WAIT_S = 120.0
@@ -53,6 +58,8 @@ class SharedAttachment(Lease):
         self._control: ControlConnection | None = None
         self._dialed, self._has_left = asyncio.Event(), False
         self._failure: DynamoError | None = None
+        self._answers: AnswerReader | None = None
+        self._store_id: str | None = None
         self.is_lease = False
 
     async def __aenter__(self) -> Attachment:
@@ -60,7 +67,9 @@ class SharedAttachment(Lease):
         await self._join(may_create=True)
         self._keeper = self._loop.create_task(self._keep_joined(), name="shared store")
         leave_at_exit(self)
-        return Attachment(self._open_socket, is_shared=True, take_lease=self._take_lease)
+        return Attachment(
+            self._open_socket, lambda: self._answers, is_shared=True, take_lease=self._take_lease
+        )
 
     async def __aexit__(self, *_: object) -> None:
         self._keeper.cancel()
@@ -93,6 +102,8 @@ class SharedAttachment(Lease):
         """Let the node stop, and start no other. Any thread may call it."""
         self._has_left = True
         if (connection := self._control) is not None and self.pid == os.getpid():
+            if (answers := self._answers) is not None:
+                answers.report()
             connection.leave()
 
     def _take_lease(self) -> Lease:
@@ -100,6 +111,7 @@ class SharedAttachment(Lease):
         return self
 
     def _disconnect(self) -> None:
+        self._answers = None
         if (connection := self._control) is not None:
             self._control = None
             connection.close()
@@ -108,6 +120,8 @@ class SharedAttachment(Lease):
         with suppress(RuntimeError):  # The loop has closed.
             self._loop.call_soon_threadsafe(self._dialed.set)
         if (connected := connect_to(self.directory / SOCKET)) is not None:
+            if (answers := self._answers) is not None:
+                answers.expire_check()
             return connected
         if self._has_left:
             raise OSError("the embedded store was closed; open it again")
@@ -180,8 +194,20 @@ class SharedAttachment(Lease):
         self._control = ControlConnection(connected)
         while (notice := await self._control.receive()) is not None:
             if notice["kind"] == control.READY:
+                self._open_answers(notice, self._control.descriptors)
                 return True
         return False
+
+    def _open_answers(self, ready: control.Notice, descriptors: list[int]) -> None:
+        """Without the node's answers, every read is a request."""
+        if ready.get("format") == FORMAT and len(descriptors) == 2:
+            self._store_id = self._store_id or ready["store"]
+            if self._store_id == ready["store"]:  # Another store has other tables for the same ids.
+                memory, reports = descriptors
+                with suppress(OSError):
+                    lock_file = self.directory / LOCK
+                    self._answers = AnswerReader(memory, reports, lock_file, ready["lock"])
+        close_descriptors(descriptors)
 
     async def _start_node(self) -> bool:
         ours, theirs = socket.socketpair()
@@ -194,6 +220,7 @@ class SharedAttachment(Lease):
             while (notice := await self._control.receive()) is not None:
                 match notice["kind"]:
                     case control.READY:
+                        self._open_answers(notice, self._control.descriptors)
                         return True
                     case control.REDUNDANT | control.STOPPING:
                         return False

@@ -4,12 +4,16 @@ import asyncio
 import os
 import socket
 import weakref
+from array import array
 from contextlib import suppress
+from functools import partial
 
 from dynamo.wire.sigpipe import NO_SIGNAL
 from dynamo_node.embedded.logs import send_to_application
 from dynamo_node.embedded.shared.control import LOG, READ_BYTES, Notice, parse_notice
 from dynamo_node.embedded.shared.launch import IDENTITY
+
+_CLOSE_ON_EXEC: int = getattr(socket, "MSG_CMSG_CLOEXEC", 0)
 
 
 class ControlConnection:
@@ -17,8 +21,10 @@ class ControlConnection:
 
     def __init__(self, connected: socket.socket) -> None:
         self._socket, self._unread = connected, b""
-        self.close = connected.close
-        weakref.finalize(self, connected.close).atexit = False
+        self.descriptors: list[int] = []
+        """Those that the node has sent, until `close_descriptors`."""
+        self.close = partial(_close, connected, self.descriptors)
+        weakref.finalize(self, self.close).atexit = False
         drop_at_fork(connected)
         connected.setblocking(False)
         with suppress(OSError):  # `receive` reports a node that has ended.
@@ -29,7 +35,7 @@ class ControlConnection:
         while True:
             while b"\n" not in self._unread:
                 try:
-                    data = await asyncio.get_running_loop().sock_recv(self._socket, READ_BYTES)
+                    data = await self._read()
                 except OSError:
                     return None
                 if not data:
@@ -46,6 +52,36 @@ class ControlConnection:
         """Tell the node, even if a forked child has the socket too. Any thread may call it."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_WR)
+
+    async def _read(self) -> bytes:
+        """Like the loop's `sock_recv`, which would discard descriptors. Raises OSError."""
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        while True:
+            with suppress(BlockingIOError):
+                space = socket.CMSG_SPACE(2 * array("i").itemsize)
+                data, extras, _, _ = self._socket.recvmsg(READ_BYTES, space, _CLOSE_ON_EXEC)
+                for level, kind, content in extras:
+                    if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
+                        self.descriptors += array("i", content)
+                return data
+            loop.add_reader(number := self._socket.fileno(), readable.set)
+            try:
+                await readable.wait()
+            finally:
+                loop.remove_reader(number)
+            readable.clear()
+
+
+def close_descriptors(descriptors: list[int]) -> None:
+    """Close and remove each one."""
+    while descriptors:
+        with suppress(OSError):
+            os.close(descriptors.pop())
+
+
+def _close(connected: socket.socket, descriptors: list[int]) -> None:
+    connected.close()
+    close_descriptors(descriptors)
 
 
 def drop_at_fork(connected: socket.socket) -> None:

@@ -3,10 +3,12 @@
 A client sends one line, its identity, and leaves by ending its half of the connection. The node
 then closes the other half: at once, or after unlocking the directory if it stops. Until then it
 sends notices, each a JSON object on a line. Releases meet here, so unknown notices are ignored.
+READY may carry the descriptors of the node's answers, which the kernel drops for an older client.
 """
 
 import json
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -27,9 +29,22 @@ Notice = dict[str, Any]
 
 def send_notice(connected: socket.socket, kind: str, **fields: object) -> None:
     """Never blocks: a client that is busy or stopped misses what its socket cannot buffer."""
-    line = json.dumps({"kind": kind, **fields}, default=repr, skipkeys=True)
-    with suppress(OSError):  # The first newline ends a notice that was sent in part.
-        connected.send(f"\n{line}\n".encode(), socket.MSG_DONTWAIT)
+    with suppress(OSError):
+        connected.send(_encode_notice({"kind": kind, **fields}), socket.MSG_DONTWAIT)
+
+
+def send_ready(connected: socket.socket, descriptors: Sequence[int], offer: Notice) -> None:
+    """Send READY on a non-blocking socket, with the descriptors and their description if it can."""
+    if descriptors:
+        with suppress(OSError):
+            socket.send_fds(connected, [_encode_notice({"kind": READY, **offer})], descriptors)
+            return
+    send_notice(connected, READY)
+
+
+def _encode_notice(notice: Notice) -> bytes:
+    """The first newline ends a notice that was sent in part."""
+    return f"\n{json.dumps(notice, default=repr, skipkeys=True)}\n".encode()
 
 
 def send_failure(connected: socket.socket, error: BaseException) -> None:

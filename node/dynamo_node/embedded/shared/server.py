@@ -9,7 +9,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -23,14 +23,17 @@ from dynamo.process.signals import stop_signal
 from dynamo.storage.files import require_in_place
 from dynamo_node.embedded.logs import parse_level
 from dynamo_node.embedded.node import EmbeddedNode, translate_error
+from dynamo_node.embedded.shared.answers import FORMAT
 from dynamo_node.embedded.shared.control import (
     LOG,
     READ_BYTES,
-    READY,
     STOPPING,
+    Notice,
     send_failure,
     send_notice,
+    send_ready,
 )
+from dynamo_node.embedded.shared.publisher import AnswerPublisher
 from dynamo_node.embedded.shared.sockets import CONTROL_SOCKET, SOCKET, listen_again
 from dynamo_node.local.cluster_directory import LOCK
 from dynamo_node.runtime.node import Node
@@ -66,6 +69,8 @@ class SharedNode:
         self._lock_status = (directory / LOCK).stat()
         self._clients = {starter: b""}
         """Each control connection, oldest first, and its identity once that has arrived."""
+        self._descriptors: tuple[int, ...] = ()
+        self._offer: Notice = {}
 
     def run(self) -> None:
         """Serve, and report any failure to the clients."""
@@ -86,14 +91,27 @@ class SharedNode:
 
     async def _serve(self, node: Node) -> None:
         self._loop, self._stop = asyncio.get_running_loop(), stop_signal()
-        self._add_client(self._starter)
-        self._watch_listeners()
-        await self._keep_reachable([self._stop, node.failed])
+        with ExitStack() as stack:
+            try:
+                self._offer_answers(node, stack.enter_context(AnswerPublisher(node)))
+            except OSError as error:
+                log.info("every read is a request, for lack of shared memory", reason=str(error))
+            self._add_client(self._starter)
+            self._watch_listeners()
+            await self._keep_reachable([self._stop, node.failed])
         for each in (*self._listeners, *self._clients):
             self._loop.remove_reader(each)
         self._listeners.clear()
         for client in self._clients:
             send_notice(client, STOPPING)
+
+    def _offer_answers(self, node: Node, publisher: AnswerPublisher) -> None:
+        # The memory's lock ends with any of its descriptors. With the lowest one too, a killed
+        # node loses that lock before the directory's, in whichever order they are closed.
+        os.dup2(publisher.descriptors[0], 0, inheritable=False)
+        lock = self._lock_status.st_dev, self._lock_status.st_ino
+        self._offer = {"format": FORMAT, "store": str(node.config.id), "lock": lock}
+        self._descriptors = publisher.descriptors
 
     async def _keep_reachable(self, endings: list[asyncio.Future[None]]) -> None:
         """Restore deleted sockets until one of the futures completes.
@@ -158,7 +176,7 @@ class SharedNode:
             self._remove_client(client)
         elif not self._clients[client]:
             self._clients[client] = received
-            send_notice(client, READY)
+            send_ready(client, self._descriptors, self._offer)
 
     def _remove_client(self, client: socket.socket) -> None:
         self._clients[client] = b""
