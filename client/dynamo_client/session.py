@@ -261,6 +261,36 @@ class SessionOperations:
             self._state.touched(self._state_key(handle, key, sort_key))
         return found
 
+    async def get_and_touch(
+        self,
+        handle: TableHandle,
+        key: object,
+        sort_key: object,
+        r: Any,
+        w: object,
+        timeout: TimeLimit,
+    ) -> Item:
+        """Extend an item's TTL and return it; repeat that until it is fresh enough, as in `get`."""
+        deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
+        left_ms, timeout = partial(self.left_ms, deadline_ms), TimeLimit(0.0, deadline_ms)
+
+        async def touch_in(moves: int, r: int) -> Item:
+            table = self._find_table(handle)
+            item = await self._operations.get_and_touch(handle, key, sort_key, r, w, timeout)
+            if item.found:
+                self._record_write(handle, moves, table)
+            if moves != self._moves():
+                raise _RegionChanged
+            return item
+
+        while True:
+            check = self._build_check(handle, key, sort_key, r)
+            read = partial(touch_in, self._moves())
+            try:
+                return await catch_up(_SCHEDULER, await read(check.r), check, read, left_ms)
+            except _RegionChanged:
+                continue
+
     async def _read_in(
         self,
         moves: int,

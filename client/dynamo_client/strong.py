@@ -364,19 +364,52 @@ class StrongTable(Generic[V, MaybeV]):
         """
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
+        response = await self._touch(*self._prepare(key, sort_key, timeout_ms), ttl, if_version)
+        return response.verdict == APPLIED
+
+    async def get_and_touch(
+        self,
+        /,
+        key: Key,
+        *,
+        ttl: Ttl = None,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> StrongItem[V, MaybeV]:
+        """Extend an item's expiry like `touch`, and return the item, in one atomic step.
+
+        The result never comes from a cache. After Unavailable, the expiry may or may not have been
+        extended.
+
+        `key`: the partition key, as str or bytes.
+        `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        """
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
+        response = await self._touch(place, deadline_ms, ttl, None)
+        if response.verdict == APPLIED and response.payload is None:  # before protocol 15
+            return self._item(*await self._operations.get_register(place, deadline_ms))
+        return self._parse_item(response)
+
+    async def _touch(
+        self, place: ItemLocation, deadline_ms: float, ttl: Ttl, if_version: int | None
+    ) -> StrongResponse:
         body = (_expected_version(False, if_version), parse_ttl_ms(ttl))
         try:
-            response = await self._operations.call_coordinator(
+            response: StrongResponse | Failure = await self._operations.call_coordinator(
                 STRONG_TOUCH, place, body, deadline_ms
             )
         finally:
             record_write(self.name, place.key, place.sort_key)
-        if type(response) is Failure:
+        if isinstance(response, Failure):
             raise response._replace(unknown=True).error()
         if response.verdict == CONFLICT and if_version is not None:
             raise Conflict(self._parse_item(response))
-        return bool(response.verdict == APPLIED)
+        return response
 
     async def prepare(self, key: Key, *, sort_key: Key = b"") -> None:
         """Announce a write of an item, so that it takes one round trip between regions, not two.

@@ -255,6 +255,47 @@ class Table(Generic[V, Current]):
         handle, time_limit = self._handle._replace(ttl=ttl), self._time_limit(timeout_ms)
         return await self._operations.touch(handle, key, sort_key, w, time_limit)
 
+    async def get_and_touch(
+        self,
+        /,
+        key: Key,
+        *,
+        ttl: Ttl = None,
+        sort_key: Key = b"",
+        w: int | None = None,
+        timeout_ms: float | None = None,
+        session: SessionArgument | None = None,
+        **unsupported: Never,
+    ) -> Item[V]:
+        """Extend an item's expiry like `touch`, and return the item, in one request.
+
+        The result is at least as fresh as that of `get`, and never comes from a cache. An item that
+        cannot be extended is reported as missing.
+
+        `key`: the partition key, as str or bytes.
+        `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `session`: a session from `db.session`. The result is then no older than what that session
+          has read or written.
+
+        Raises InvalidRequest, CannotDecode, or Unavailable, after which the expiry may or may not
+        have been extended.
+        """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
+        handle, time_limit = self._handle._replace(ttl=ttl), self._time_limit(timeout_ms)
+        operations = self._operations if session is None else session.instead_of(self._operations)
+        found = operations.get_and_touch(handle, key, sort_key, None, w, time_limit)
+        if self._merge is not None:
+            return await read_merged(found, self._merge)
+        if not self._documents:
+            return await found
+        from dynamo_client.documents import as_plain
+
+        return await as_plain(found, self.codec)
+
     async def delete(
         self,
         /,
@@ -811,7 +852,7 @@ class InternalTable(Table):
     async def _refuse(self, *arguments: Any, **options: Any) -> Any:
         raise InvalidRequest(describe_direct_write(self.name))
 
-    put = touch = delete = update = batch_put = batch_delete = _refuse
+    put = touch = get_and_touch = delete = update = batch_put = batch_delete = _refuse
 
 
 def check_watch_cursor(cursor: object, existing: bool) -> None:

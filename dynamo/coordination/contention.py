@@ -24,7 +24,7 @@ from dynamo.messages.strong import (
     STRONG_PUTS,
     STRONG_TOUCH,
 )
-from dynamo.messages.ttl import TOUCH
+from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH
 
 RECENT_MS: Final = 250.0
 """How long a request counts. Raising it protects rarer requests; lowering it lets bulk work return
@@ -38,6 +38,7 @@ _SINGLES: Final = frozenset(
         GET,
         REPLICA_GET,
         TOUCH,
+        GET_AND_TOUCH,
         STRONG_GET,
         STRONG_COUNT,
         STRONG_TOUCH,

@@ -22,7 +22,7 @@ from dynamo.messages.strong import (
     STRONG_PUTS,
     STRONG_TOUCH,
 )
-from dynamo.messages.ttl import TOUCH
+from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH
 from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import cut_to_partition_key
 from dynamo.model.types import ItemKey, TableId
@@ -48,7 +48,7 @@ REQUESTS: Final = 7
 
 LAYOUTS: Final[dict[int, int]] = {
     **dict.fromkeys((GET, PUT, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_PUT, STRONG_TOUCH), ITEM),
-    **dict.fromkeys((STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE), ITEM),
+    **dict.fromkeys((GET_AND_TOUCH, STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE), ITEM),
     **dict.fromkeys((BATCH_GET, BATCH_PUT, STRONG_PUTS), BATCH),
     **dict.fromkeys((REPLICA_GET, REPLICA_PUT, ACCEPTOR_STATE_REQUEST, ACCEPT_REQUEST), STORED_KEY),
     **dict.fromkeys((QUERY, QUERY_KEYS), RANGE),

@@ -45,7 +45,7 @@ from dynamo.messages.strong import (
     STRONG_PUTS,
     STRONG_TOUCH,
 )
-from dynamo.messages.ttl import TOUCH
+from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH
 from dynamo.model.keys import escape_key, parse_item_key, table_of_key
 from dynamo.model.load import (
     QUERY,
@@ -94,7 +94,7 @@ _PACKED_ENTRY_BYTES: Final = 24
 _OPERATIONS: Final[dict[int, str]] = {
     **dict.fromkeys((GET, BATCH_GET, STRONG_GET, STRONG_COUNT), READ),
     **dict.fromkeys((PUT, BATCH_PUT, TOUCH, STRONG_PUT, STRONG_PUTS, STRONG_TOUCH), WRITE),
-    **dict.fromkeys((STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE), WRITE),
+    **dict.fromkeys((GET_AND_TOUCH, STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE), WRITE),
     **dict.fromkeys((QUERY_KIND, QUERY_KEYS), QUERY),
     **dict.fromkeys(
         (REPLICA_GET, REPLICA_GETS, REGISTER_GETS, ACCEPTOR_STATE_REQUEST), REPLICA_READ

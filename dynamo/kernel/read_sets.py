@@ -175,6 +175,7 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     kv.Get: _read_item,
     kv.OutcomeRequest: _read_item,
     ttl.Touch: _read_item,
+    ttl.GetAndTouch: _read_item,
     strong.StrongPut: _read_item,
     strong.StrongGet: _read_item,
     strong.StrongCount: _read_item,

@@ -297,7 +297,10 @@ STRONG_PREPARE = declare(StrongPrepare, 315, from_clients=True, permission=WRITE
 
 
 class StrongResponse(NamedTuple):
-    """A `dynamo.strong.register.Verdict`, with the current value for a get or a conflict."""
+    """A `dynamo.strong.register.Verdict`, with the current value for a get or a conflict.
+
+    An applied touch has it too, unless its proposer is older than protocol 15.
+    """
 
     kind: int
     id: int

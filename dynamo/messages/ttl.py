@@ -36,6 +36,32 @@ class Touch(NamedTuple):
 TOUCH = declare(Touch, 120, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.REFUSE)
 
 
+class GetAndTouch(NamedTuple):
+    """A Touch that reads at least `r` owners (0: the table's R) and is answered by a GetResponse.
+
+    That has no payload if a Touch would have found none. Needs protocol 15 on the client's link.
+    """
+
+    kind: int
+    id: int
+    deadline_ms: int
+    epoch: int
+    table: TableId
+    key: bytes
+    sort_key: bytes
+    ttl_ms: int
+    w: int
+    r: int
+
+
+# Write access includes read access.
+GET_AND_TOUCH = declare(
+    GetAndTouch, 122, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.REFUSE
+)
+NO_GET_AND_TOUCH = Failure(Code.INVALID_REQUEST, "get_and_touch needs a node with protocol 15")
+"""Not sent by nodes. The client reacts to it with a touch and a get."""
+
+
 class TouchResponse(NamedTuple):
     """If `found`, the extension is durable on W owners. Otherwise the item is absent or expires
     within the clock skew."""

@@ -142,7 +142,7 @@ class ChangeOutcome(NamedTuple):
     version: int
     """The version created or, in a conflict, the current one. FORGOTTEN: the newest stamp."""
     payload: bytes | None = None
-    """The current value, in a conflict or read."""
+    """The current value, in a conflict, a read or a touch."""
     final: bool = True
     """Whether no other attempt of the operation can come to another verdict."""
     expires_ms: int = 0
@@ -152,7 +152,7 @@ class ChangeOutcome(NamedTuple):
 def report_current(
     register: Register, verdict: Verdict, version: int, final: bool = True
 ) -> ChangeOutcome:
-    """Return the outcome of a read or a conflict, which carries the current value."""
+    """Return the outcome of a read, a touch or a conflict, which carries the current value."""
     payload = register.payload
     expires_ms = 0 if payload is None else register.expires_ms
     return new_tuple(ChangeOutcome, (verdict, version, payload, final, expires_ms))
@@ -265,7 +265,8 @@ def _apply_touch(register: Register, change: RegisterChange) -> tuple[Register, 
     if version == NO_VALUE or change.expected not in (ANY_VERSION, version):
         return register, report_current(register, Verdict.CONFLICT, version)
     later = max(current, requested) if current and requested else 0
-    return register._replace(expires_ms=later), ChangeOutcome(Verdict.APPLIED, version)
+    touched = register._replace(expires_ms=later)
+    return touched, report_current(touched, Verdict.APPLIED, version)
 
 
 def _recorded_outcome(register: Register, version: int) -> ChangeOutcome:

@@ -48,6 +48,7 @@ TRACED_KINDS: Final = frozenset(
         strong.STRONG_EXPIRE,
         strong.STRONG_TOUCH,
         ttl.TOUCH,
+        ttl.GET_AND_TOUCH,
         strong.PREPARE_REQUEST,
         strong.ACCEPT_REQUEST,
         strong.RESERVE_PREPARE,

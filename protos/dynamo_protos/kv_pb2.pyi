@@ -1360,6 +1360,7 @@ class TouchRequest(_message.Message):
     TTL_MS_FIELD_NUMBER: _builtins.int
     W_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    RETURN_ITEM_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     key: _builtins.bytes
@@ -1372,6 +1373,8 @@ class TouchRequest(_message.Message):
     """How many owners must store the new expiry durably, 1 to N; not set: the table's W."""
     session: _builtins.bytes
     """As in GetRequest."""
+    return_item: _builtins.bool
+    """Also return the item, at least as fresh as a Get would. That is faster than a Get and a Touch."""
     def __init__(
         self,
         *,
@@ -1381,10 +1384,11 @@ class TouchRequest(_message.Message):
         ttl_ms: _builtins.int | None = ...,
         w: _builtins.int | None = ...,
         session: _builtins.bytes | None = ...,
+        return_item: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "session", b"session", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "key", b"key", "session", b"session", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "key", b"key", "return_item", b"return_item", "session", b"session", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
     _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
@@ -1407,21 +1411,29 @@ class TouchResponse(_message.Message):
 
     FOUND_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    ITEM_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     """Whether the item had a value. A value that expires within the allowed clock skew counts as
     expired.
     """
     session: _builtins.bytes
     """As in GetResponse."""
+    @_builtins.property
+    def item(self) -> Global___GetResponse:
+        """With `return_item`, the item and its new expiry; its own `session` is empty. A node before
+        0.7.0 does not set this field: call Get then.
+        """
+
     def __init__(
         self,
         *,
         found: _builtins.bool = ...,
         session: _builtins.bytes = ...,
+        item: Global___GetResponse | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["found", b"found", "session", b"session"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["found", b"found", "item", b"item", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -177,6 +177,7 @@ class StrongTouchRequest(_message.Message):
     SORT_KEY_FIELD_NUMBER: _builtins.int
     IF_VERSION_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
+    RETURN_ITEM_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     key: _builtins.bytes
@@ -187,6 +188,8 @@ class StrongTouchRequest(_message.Message):
     """Extend the TTL only if the item has this version; not set: unconditionally."""
     ttl_ms: _builtins.int
     """The minimum remaining TTL; values as in PutRequest."""
+    return_item: _builtins.bool
+    """Also return the item if its TTL was extended."""
     def __init__(
         self,
         *,
@@ -195,10 +198,11 @@ class StrongTouchRequest(_message.Message):
         sort_key: _builtins.bytes = ...,
         if_version: _builtins.int | None = ...,
         ttl_ms: _builtins.int | None = ...,
+        return_item: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_ttl_ms", b"_ttl_ms", "if_version", b"if_version", "ttl_ms", b"ttl_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_ttl_ms", b"_ttl_ms", "if_version", b"if_version", "key", b"key", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_ttl_ms", b"_ttl_ms", "if_version", b"if_version", "key", b"key", "return_item", b"return_item", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_version: _TypeAlias = _typing.Literal["if_version"]  # noqa: Y015
     _WhichOneofArgType__if_version: _TypeAlias = _typing.Literal["_if_version", b"_if_version"]  # noqa: Y015
@@ -221,7 +225,9 @@ class StrongTouchResponse(_message.Message):
     """False if the item has no value or has another version."""
     @_builtins.property
     def there(self) -> Global___StrongItem:
-        """The current item, if `applied` is false."""
+        """The current item, if `applied` is false or `return_item` is set. A node before 0.7.0 ignores
+        `return_item`: call Get then.
+        """
 
     def __init__(
         self,

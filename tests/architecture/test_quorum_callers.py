@@ -38,7 +38,7 @@ NOT_READ_PATHS = {
     "dynamo.coordination.reads.sampler": "returns nothing to a caller",
     "dynamo.coordination.writes.keyed_puts": "reads for a write",
     "dynamo.coordination.writes.outcomes": "reads for a write",
-    "dynamo.coordination.writes.touch": "reads for a write",
+    "dynamo.coordination.writes.touch": "reads for a write; test_get_and_touch.py has its cases",
     "dynamo_client._requests.expiry": "returns no value; has its own test of the situations",
     "dynamo_client.transfer.expiries": "runs a single read unchanged, for an export",
     "dynamo_node.api.console.data.items": "shows each replica separately",

@@ -52,12 +52,14 @@ def item_operations(db: Database, key: str) -> list[Callable[[], Awaitable[Any]]
         lambda: cart.get(key),
         lambda: cart.get(key, blocking_repair=True),
         lambda: cart.touch(key, ttl="1h"),
+        lambda: cart.get_and_touch(key, ttl="1h"),
         lambda: query(cart),
         lambda: cart.delete(key),
         lambda: db.session().table("cart").get(key),
         lambda: db.table("document").counter(key).add(1),
         lambda: ledger.put(key, 1),
         lambda: ledger.get(key),
+        lambda: ledger.get_and_touch(key, ttl="1h"),
         lambda: query(ledger),
     ]
 

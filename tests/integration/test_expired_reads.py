@@ -114,6 +114,8 @@ async def read_with_python(table: Any, cursor: bytes, call: str, key: bytes) -> 
             return None
         case "touch":
             return await table.touch(key, ttl="1h")
+        case "get_and_touch":
+            return await table.get_and_touch(key, ttl="1h")
         case "query" | "reverse":
             return await collect(table.query(key, reverse=call == "reverse"))
         case "scan":
@@ -169,7 +171,9 @@ async def test_no_read_returns_an_expired_item(site: Site, kind: str) -> None:
             for name, db in clients.items()
         }
         reads = [
-            (name, call) for name in readers for call in ("concurrent gets", "expires_at", "touch")
+            (name, call)
+            for name in readers
+            for call in ("concurrent gets", "expires_at", "touch", "get_and_touch")
         ]
         readers["grpc"] = partial(read_with_grpc, site, kind, changes.cursor)
         reads += [(name, call) for call in (*common, "scan") for name in readers]

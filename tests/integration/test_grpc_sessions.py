@@ -81,6 +81,18 @@ async def test_read_fails_rather_than_regress(node: LaggingNode) -> None:
         await node.kv.Get(kv_pb2.GetRequest(**ITEM, session=got.session), timeout=0.1)
 
 
+async def test_touch_returns_the_item_if_asked(node: LaggingNode) -> None:
+    touch = kv_pb2.TouchRequest(**ITEM, ttl_ms=7_200_000, return_item=True)
+    missing = await node.kv.Touch(touch)
+    assert (missing.found, missing.HasField("item")) == (False, True)
+    put = await node.kv.Put(kv_pb2.PutRequest(**ITEM, value=b"v", ttl_ms=60_000, session=b""))
+    before = await node.kv.Get(kv_pb2.GetRequest(**ITEM))
+    touch.session = put.session
+    done = await node.kv.Touch(touch)
+    assert (done.found, done.item.values, bool(done.session)) == (True, [b"v"], True)
+    assert done.item.expires_ms > before.expires_ms + 3_600_000
+
+
 async def test_every_call_carries_the_session(node: LaggingNode) -> None:
     kv, items = node.kv, [{"key": b"k"}, {"key": b"stays"}]
     last = await kv.BatchPut(kv_pb2.BatchPutRequest(table="cart", writes=items, session=b""))

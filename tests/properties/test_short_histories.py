@@ -5,7 +5,7 @@ from short_histories import registers
 from short_histories.records import Bounds, RecordHistories
 from short_histories.search import search
 
-from dynamo.coordination.writes import record_builder
+from dynamo.coordination.writes import record_builder, touch
 from dynamo.records import expiry, reaping, record
 from dynamo.strong import receipts, register
 
@@ -109,6 +109,7 @@ BUGS = {
     "a context omits stripped values": (record, "reader_context", name_only_whole_values),
     "a fence loses the watermark": (record_builder, "_may_be_collected", lambda *_: False),
     "a beaten attempt stays": (record, "_is_later_write", lambda *_: False),
+    "any acknowledgement confirms a copy": (touch, "confirms_copy", lambda *_: True),
 }
 
 
@@ -121,6 +122,7 @@ BUGS = {
         ("a context omits stripped values", "siblings", "two writes"),
         ("a fence loses the watermark", "siblings", "fences"),
         ("a beaten attempt stays", "lww", "two keys"),
+        ("any acknowledgement confirms a copy", "lww", "two writes"),
     ],
 )
 def test_the_small_bounds_find_a_planted_bug(bug, kind, name, monkeypatch):

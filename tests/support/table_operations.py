@@ -266,6 +266,15 @@ async def _touch(case: Case) -> Any:
     return await settle(case.table.touch(case.key, ttl="1h"))
 
 
+@operation("get_and_touch(key, ttl=)", "Item", "Item", "StrongItem", _UPDATE)
+async def _get_and_touch(case: Case) -> Any:
+    assert not await settle(case.table.get_and_touch(case.key, ttl="1h"))
+    await case.seed(VALUE)
+    item = await settle(case.table.get_and_touch(case.key, ttl="1h"))
+    assert item.value == (await settle(case.table.get(case.key))).value
+    return item
+
+
 @operation("expires_at(key)", "yes", "yes", "yes", "yes")
 async def _expires_at(case: Case) -> Any:
     with pytest.raises(NotFound):

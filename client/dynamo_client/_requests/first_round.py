@@ -27,7 +27,7 @@ from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.slow_nodes import shows_fitness
-from dynamo_client._requests.coordinated import CoordinatedCall, rank_readers, record_success
+from dynamo_client._requests.coordinated import GATES, CoordinatedCall, rank_readers, record_success
 from dynamo_client._requests.quorum_read import SILENT_MS, ReplicaRead, rank_owners
 from dynamo_client._requests.register_read import RegisterRead, compare_ballots
 
@@ -186,6 +186,8 @@ class FirstRound:
         owners = rank_readers(router.owners(partition, table.serving), kind, table, needed, False)
         peer = pick_available(owners, (), now_ms, to_write=False)
         if peer is None or peer.link is None:
+            return NOT_SENT
+        if kind in GATES and peer.link.version < GATES[kind].protocol:
             return NOT_SENT
         self._id, self._sent_ms, self._reads_left = calls.reserve_id(), now_ms, 0
         self._peers, self._links = [peer], [peer.link]

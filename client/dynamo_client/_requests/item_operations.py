@@ -66,6 +66,17 @@ class ItemOperations(Protocol):
     ) -> Coroutine[Any, Any, bool]:
         """Extend an item's expiry and return whether it exists."""
 
+    def get_and_touch(
+        self,
+        handle: TableHandle,
+        key: object,
+        sort_key: object,
+        r: object,
+        w: object,
+        time_limit: TimeLimit,
+    ) -> Coroutine[Any, Any, Item]:
+        """Extend an item's expiry and return the item."""
+
     def build_scan(self, handle: TableHandle, selection: RangeSelection) -> RangeScan:
         """Return the starting position of a query or scan."""
 

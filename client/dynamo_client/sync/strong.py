@@ -241,6 +241,33 @@ class StrongTable(Generic[V, MaybeV]):
             )
         )
 
+    def get_and_touch(
+        self,
+        /,
+        key: Key,
+        *,
+        ttl: Ttl = None,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> StrongItem[V, MaybeV]:
+        """Extend an item's expiry like `touch`, and return the item, in one atomic step.
+
+        The result never comes from a cache. After Unavailable, the expiry may or may not have been
+        extended.
+
+        `key`: the partition key, as str or bytes.
+        `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        """
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.get_and_touch(
+                key, ttl=ttl, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported
+            )
+        )
+
     def prepare(self, key: Key, *, sort_key: Key = b"") -> None:
         """Announce a write of an item, so that it takes one round trip between regions, not two.
 

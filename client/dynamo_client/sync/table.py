@@ -326,6 +326,47 @@ class Table(Generic[V, Current]):
             table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms, **unsupported)
         )
 
+    def get_and_touch(
+        self,
+        /,
+        key: Key,
+        *,
+        ttl: Ttl = None,
+        sort_key: Key = b"",
+        w: int | None = None,
+        timeout_ms: float | None = None,
+        session: Session | None = None,
+        **unsupported: Never,
+    ) -> Item[V]:
+        """Extend an item's expiry like `touch`, and return the item, in one request.
+
+        The result is at least as fresh as that of `get`, and never comes from a cache. An item that
+        cannot be extended is reported as missing.
+
+        `key`: the partition key, as str or bytes.
+        `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
+        `sort_key`: selects one of the items that share the key; empty by default.
+        `w`: how many replicas must store the write; by default the table's W.
+        `timeout_ms`: the time limit, including retries; by default the connection's.
+        `session`: a session from `db.session`. The result is then no older than what that session
+          has read or written.
+
+        Raises InvalidRequest, CannotDecode, or Unavailable, after which the expiry may or may not
+        have been extended.
+        """
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.get_and_touch(
+                key,
+                ttl=ttl,
+                sort_key=sort_key,
+                w=w,
+                timeout_ms=timeout_ms,
+                session=None if session is None else session._session,
+                **unsupported,
+            )
+        )
+
     def delete(
         self,
         /,

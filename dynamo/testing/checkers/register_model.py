@@ -13,7 +13,7 @@ class RegisterRequest(NamedTuple):
     expected: int = ANY_VERSION
     is_read: bool = False
     is_touch: bool = False
-    """Whether the call only extends the TTL."""
+    """Whether the call extends the TTL. It returns what a read would."""
     is_expiry: bool = False
     """Marks a pseudo-call: the payload's TTL may expire at any moment, or never."""
 
@@ -47,10 +47,8 @@ def step(state: RegisterState, call: RegisterCall) -> RegisterState | None:
     current = (state.version, state.payload)
     if request.is_expiry:
         return RegisterState(state.changes + 1, None) if state.payload == request.payload else None
-    if request.is_read:
+    if request.is_read or request.is_touch:
         return state if result is None or result[1:] == current else None
-    if request.is_touch:
-        return state if result is None or result.version == state.version else None
     if request.expected not in (ANY_VERSION, state.version):
         return state if result is None or result == (Verdict.CONFLICT, *current) else None
     after = RegisterState(state.changes + 1, request.payload)

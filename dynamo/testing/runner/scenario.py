@@ -36,6 +36,7 @@ from dynamo.testing.workloads.document_ttl import DOCUMENT_TTL_TABLE, DocumentTt
 from dynamo.testing.workloads.documents import DocumentWorkload
 from dynamo.testing.workloads.queries import QUERY_ITEMS, QueryClient
 from dynamo.testing.workloads.replays import Replays
+from dynamo.testing.workloads.touching_reads import TouchingReadClient
 from dynamo.testing.workloads.ttl import TTL_TABLE, TtlClient, TtlWorkload
 from dynamo.testing.workloads.watch import Watcher
 from dynamo.testing.workloads.weak_touches import WEAK_TOUCH_TABLES, WeakTouchClient
@@ -100,6 +101,8 @@ class ScenarioConfig(NamedTuple):
     """Clients that each write and touch one expiring item."""
     expiries: int = 2
     """Expiries that each TTL client waits for."""
+    touching_read_clients: int = 0
+    """Like `ttl_clients`, with `GetAndTouch` and deletes."""
     weak_touch_clients: int = 0
     crossed_clients: int = 0
     """Clients that draw every option of each write, on `expiries` partition keys each."""
@@ -398,6 +401,10 @@ def _build_ttl_clients(
     cluster: Cluster, config: ScenarioConfig, counts: "Counter[str]"
 ) -> list[TtlClient]:
     values = [TtlClient(i, cluster, counts, config.expiries) for i in range(config.ttl_clients)]
+    values += [
+        TouchingReadClient(i, cluster, counts, config.expiries)
+        for i in range(config.touching_read_clients)
+    ]
     crdts = [
         DocumentTtlClient(i, cluster, counts, config.expiries)
         for i in range(config.document_ttl_clients)
@@ -437,7 +444,7 @@ def build_cluster_config(config: ScenarioConfig, nodes: int) -> ClusterConfig:
         for i in range(nodes)
     )
     tables = config.tables if not config.documents else (*config.tables, *documents.TABLES)
-    tables += ((TTL_TABLE,) if config.ttl_clients else ()) + (
+    tables += ((TTL_TABLE,) if config.ttl_clients or config.touching_read_clients else ()) + (
         (DOCUMENT_TTL_TABLE,) if config.document_ttl_clients else ()
     )
     tables += WEAK_TOUCH_TABLES if config.weak_touch_clients else ()

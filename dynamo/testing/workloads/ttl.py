@@ -14,7 +14,7 @@ from typing import Any
 from dynamo.config import TableConfig
 from dynamo.coordination.deadlines import AGE_CHECK_MIN_MS
 from dynamo.messages.kv import FAILED, GET, PUT, Get, Put
-from dynamo.messages.ttl import TOUCH, Touch
+from dynamo.messages.ttl import TOUCH, GetAndTouch, Touch
 from dynamo.model.types import OperationId, TableId
 from dynamo.records.record import operation_id
 from dynamo.testing.checkers.history import KeyHistory
@@ -173,14 +173,14 @@ class TtlClient(Client):
             self._expiry_max_ms,
             max(self._expiry_max_ms, self._latest_ms(began_ms)),
         )
-        touch = Touch._make((TOUCH, *self._head(), self._ttl_ms, 0))
+        touch = self._build_touch()
 
         def on_response(response: Any) -> None:
             if not self._record_response(response, "ttl touch"):
                 self.next()
                 return
             self._all_answered, now_ms = was_answered, self.world.now
-            if response.found:
+            if self._is_found(response):
                 if began_ms > expiry_max_ms or (
                     was_answered and began_ms > gone_ms + 2 * OFFSET_MS
                 ):
@@ -193,6 +193,12 @@ class TtlClient(Client):
             self.next()
 
         self._send(touch, on_response)
+
+    def _build_touch(self) -> Touch | GetAndTouch:
+        return Touch._make((TOUCH, *self._head(), self._ttl_ms, 0))
+
+    def _is_found(self, response: Any) -> bool:
+        return bool(response.found)
 
     def _read(self) -> None:
         began_ms, gone_ms = self.world.now, self._gone_ms

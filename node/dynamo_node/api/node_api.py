@@ -26,7 +26,7 @@ from dynamo.messages.strong import (
     StrongResponse,
     StrongTouch,
 )
-from dynamo.messages.ttl import Touch, TouchResponse
+from dynamo.messages.ttl import GetAndTouch, Touch, TouchResponse
 from dynamo.messages.versions import StrongVersions, VersionsResponse
 from dynamo.security.guard import Guard
 from dynamo.transactions.service.server import TransactionService
@@ -40,6 +40,7 @@ Request: TypeAlias = (
     | Query
     | QueryKeys
     | Touch
+    | GetAndTouch
     | Watch
     | StrongPut
     | StrongGet

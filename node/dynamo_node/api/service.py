@@ -31,7 +31,7 @@ from dynamo.messages.kv import (
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import StrongGet, StrongIncrement, StrongPut
-from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch, TouchResponse
+from dynamo.messages.ttl import FOREVER_MS, GET_AND_TOUCH, TOUCH, GetAndTouch, Touch, TouchResponse
 from dynamo.model.keys import item_key
 from dynamo.model.system_tables import CATALOG, describe_direct_write, holds_rows
 from dynamo.model.table_effects import KnownTables
@@ -396,6 +396,34 @@ class ApiService:
             options.session.used(table, is_write=True)
             options.session.touched(item)
         return response.found
+
+    @charged_once
+    async def get_and_touch(
+        self,
+        table: TableConfig,
+        key: bytes,
+        sort_key: bytes,
+        ttl_ms: int | None,
+        options: WriteOptions,
+        timeout_ms: int,
+    ) -> StoredItem:
+        """Extend an item's TTL and return it; with a session, nothing older than that has seen."""
+        item, session = (table.id, key, sort_key), options.session
+        w, left_ms = encode_quorum("w", options.w, table), start_countdown(timeout_ms)
+
+        async def touch(r: int | None, timeout_ms: int) -> StoredItem:
+            fields = *item, encode_ttl(ttl_ms), w, r or 0
+            message = GetAndTouch(GET_AND_TOUCH, 0, timeout_ms, 0, *fields)
+            response = await self.send(message, GetResponse, timeout_ms)
+            if response.payloads and session is not None:
+                session.used(table, is_write=True)
+            return StoredItem(response.payloads, response.context, response.expires_ms)
+
+        if session is None:
+            return await touch(None, timeout_ms)
+        check = SessionReadCheck(session, item, table, None)
+        found = await touch(check.r, timeout_ms)
+        return await catch_up(ASYNCIO, found, check, lambda r: touch(r, left_ms()), left_ms)
 
     def locate_write(
         self, text: str, table_name: str, key: bytes, sort_key: bytes

@@ -61,8 +61,8 @@ def test_touch_extends_the_ttl_and_keeps_the_version() -> None:
     ledger = Ledger()
     put(ledger, "n1", b"alice")
     ledger.pass_ms(1000)
-    assert result_of(touch(ledger, "n2", 1)) == (Verdict.APPLIED, 1, None)
-    assert result_of(touch(ledger, "n3", 1, ttl=1000)) == (Verdict.APPLIED, 1, None), (
+    assert result_of(touch(ledger, "n2", 1)) == (Verdict.APPLIED, 1, b"alice")
+    assert result_of(touch(ledger, "n3", 1, ttl=1000)) == (Verdict.APPLIED, 1, b"alice"), (
         "must not shorten the TTL"
     )
     ledger.pass_ms(TTL_MS - 1000)
@@ -120,7 +120,7 @@ def test_put_ttl_overrides_the_table_default(ttl: int, is_there: bool) -> None:
     ledger = Ledger(config=replace(config, tables=tuple(tables)))
     put(ledger, "n1", b"v", ttl=ttl)
     ledger.pass_ms(500)
-    assert result_of(touch(ledger, "n2", ttl=0)) == (Verdict.APPLIED, 1, None)
+    assert result_of(touch(ledger, "n2", ttl=0)) == (Verdict.APPLIED, 1, b"v")
     ledger.pass_ms(1001)
     assert (result_of(ledger.get_item("n3", KEY))[2] == b"v") == is_there
 

@@ -72,6 +72,12 @@ _DOCUMENTS = _VALUES._replace(ttl_clients=0, document_ttl_clients=8)
 WEAK_TOUCHES = _MISSED_TOUCHES._replace(
     nodes=5, ttl_clients=0, weak_touch_clients=45, expiries=3, timing=_VALUES.timing
 )
+TOUCHING_READS = _MISSED_TOUCHES._replace(
+    ttl_clients=0,
+    touching_read_clients=20,
+    expiries=3,
+    timing=replace(_MISSED_TOUCHES.timing, exchange_interval_ms=1000),
+)
 CROSSED = _VALUES._replace(
     operations=0,
     ttl_clients=0,

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from dynamo.config import TableConfig, builtin
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.writes import touch
 from dynamo.coordination.writes.record_builder import build_record
 from dynamo.crdt.entries import Entry, Kind, Removal, decode_entry, encode_change
 from dynamo.errors import Failure
@@ -114,10 +115,14 @@ class Nodes:
 
     def receive(self, node, data):
         """Return the node after a replica write, a repair or a hint."""
-        tables, vectors = {1: self._config.tables[0]}, self._load_vectors(node)
-        replica = Replica(Store(node.data), tables, self.window, (), self._metrics, None, vectors)
-        joined, _ = replica.joined(self._key, data)
+        joined, _ = self._open_replica(node).joined(self._key, data)
         return node if joined is None else node._replace(data=_encode(self.decode(joined)))
+
+    def confirms(self, node, sent, local):
+        """Return whether the node's acknowledgement of a touch confirms the `local` copy."""
+        base = local[: codec.DIGEST_BYTES]
+        joined, is_identical = self._open_replica(node).joined(self._key, sent, base)
+        return touch.confirms_copy(None if is_identical else joined, True)
 
     def merge(self, one, other):
         return _encode(records.merge(self.decode(one), self.decode(other), self.rule, self.window))
@@ -154,6 +159,10 @@ class Nodes:
         """Return the node after an outcome lookup that read `merged` and found nothing."""
         record = records.add_fence(self.decode(merged), operation, *_next_dot(node), self.window)
         return self.receive(node._replace(issued=node.issued + 1), _encode(record))
+
+    def _open_replica(self, node):
+        tables, vectors = {1: self._config.tables[0]}, self._load_vectors(node)
+        return Replica(Store(node.data), tables, self.window, (), self._metrics, None, vectors)
 
     def _load_vectors(self, node):
         names = [self._tree]

@@ -4,7 +4,7 @@ Each step runs at one node, as with `w=1`. Larger quorums are those steps with m
 """
 
 from functools import cache, reduce
-from itertools import combinations, product
+from itertools import combinations, permutations, product
 from typing import NamedTuple
 
 from dynamo.model.hlc import LOGICAL_BITS
@@ -62,6 +62,7 @@ class RecordHistories:
         nodes = tuple(Node(f"n{at + 1}") for at in range(bounds.owners + bounds.fallback))
         self.start = State(nodes, (frozenset(),) * len(nodes))
         self._check_join = cache(self._check_join)
+        self._check_one_round = cache(self._check_one_round)
 
     def check(self, before, state):
         """Return what is wrong with the state, or with merges of its records and the previous."""
@@ -73,8 +74,27 @@ class RecordHistories:
                 return f"{problem}: {read} at {now_ms - START_MS} ms"
         if any(write.is_retry_forgotten(watermark) for write in state.writes):
             return None
+        owners = () if self.is_document else enumerate(state.nodes[: self.bounds.owners])
+        for (at, node), (_, other) in permutations(owners, 2):
+            now_ms = self._read_clock(state, at)
+            if problem := self._check_one_round(node.data, other, merged, now_ms):
+                return f"{problem}, at {node.name}"
         copies = [node.data for node in before.nodes + state.nodes]
         return self._check_join(frozenset(filter(None, copies)))
+
+    def _check_one_round(self, local, other, merged, now_ms):
+        """Check a get and touch that sends its extended `local` copy without reading `other`."""
+        code, ttl_ms = self.code, 2 * TTL_MS
+        if not (sent := code.touch(local, now_ms, ttl_ms)):
+            return None
+        if not {*code.read(code.merge(merged, sent), now_ms)} <= {*code.read(merged, now_ms)}:
+            return "an unconfirmed touch revives a value"
+        if code.confirms(other, sent, local):
+            after_read = code.touch(code.merge(local, other.data), now_ms, ttl_ms)
+            for time_ms in now_ms, now_ms + ttl_ms - 1:
+                if code.read(sent, time_ms) != code.read(after_read, time_ms):
+                    return "a touch of one round differs from one of two"
+        return None
 
     def _check_join(self, copies):
         join = self.code.merge

@@ -98,6 +98,7 @@ def test_every_write_of_the_process_is_seen(
         before = table.get(key).expires_at
         writer.touch(key, ttl="2h")
         assert table.get(key).expires_at > before
+        assert writer.get_and_touch(key, ttl="3h").expires_at == table.get(key).expires_at
         writer.update(key, lambda _: 2)
         assert table.get(key).value == 2
         writer.batch_put([(key, 3), (key * 2, 4)])

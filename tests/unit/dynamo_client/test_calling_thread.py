@@ -62,6 +62,7 @@ TABLE_CALLS: dict[str, Callable[[Any], object]] = {
     "compare_and_set": lambda it: it.compare_and_set("a", 1, 1),
     "increment": lambda it: it.increment("number"),
     "touch": lambda it: it.touch("a", ttl="1h"),
+    "get_and_touch": lambda it: it.get_and_touch("a", ttl="1h"),
     "expires_at": lambda it: it.expires_at("a"),
     "prepare": lambda it: it.prepare("a"),
     "batch_get": lambda it: it.batch_get(KEYS),

@@ -83,6 +83,11 @@ class Replicas:
         context: bytes = self.script.pop(0)
         return context
 
+    async def get_and_touch(
+        self, handle: TableHandle, key: Any, sort_key: Any, r: Any, w: Any, timeout: TimeLimit
+    ) -> Item:
+        return await self.get(handle, key, sort_key, r, timeout)
+
     async def touch(self, *arguments: Any) -> bool:
         return True
 
@@ -273,6 +278,14 @@ async def test_touched_item_is_found_despite_a_stale_replica(
     assert await session.touch(HANDLE, b"alice", b"", None, TIMEOUT)
     assert (await read(session)).found
     assert replicas.quorums[-2:] == [None, 2]
+
+
+async def test_get_and_touch_is_repeated_until_it_is_fresh() -> None:
+    replicas = Replicas(context(5), context(4), context(4), context(5))
+    session = open_session(replicas, SessionState(time.time))
+    await read(session)
+    item = await session.get_and_touch(HANDLE, b"alice", b"", None, None, TIMEOUT)
+    assert (item.context, replicas.quorums) == (context(5), [None, None, 2, 3])
 
 
 async def test_expiry_is_accepted_from_a_quorum() -> None:

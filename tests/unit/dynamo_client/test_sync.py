@@ -40,6 +40,7 @@ def test_put_get_delete(db: Database) -> None:
     assert not cart.touch("nobody", ttl="2h")
     cart.update("alice", sum, ttl="30m")
     assert cart.touch("alice", ttl="2h")
+    assert cart.get_and_touch("alice", ttl="2h", session=db.session()).value == 2
     cart.delete("alice")
     assert not cart.get("alice").found
     db.table("cart", codec=RAW).put("alice", b"\xff")

@@ -99,6 +99,19 @@ async def test_touch_fields_reach_the_node(node: ScriptedNode, stub: Any) -> Non
     assert (done.applied, done.there.version, done.there.value) == (False, 4, b"there")
 
 
+@pytest.mark.parametrize(("value", "requests"), [(b"v", 1), (None, 2)], ids=["new", "old proposer"])
+async def test_touch_returns_the_item_if_asked(
+    node: ScriptedNode, stub: Any, value: bytes | None, requests: int
+) -> None:
+    node.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.APPLIED, 4, value, True)
+    request = strong_pb2.StrongTouchRequest(table="ledger", key=b"k", return_item=True)
+    done = await stub.Touch(request)
+    assert (done.applied, done.there.version, done.there.value) == (True, 4, value or b"")
+    assert len(node.requests) == requests
+    request.return_item = False
+    assert not (await stub.Touch(request)).HasField("there")
+
+
 async def test_outcome_lookup_fences_the_write(node: ScriptedNode, stub: Any) -> None:
     put = strong_pb2.StrongPutRequest(table="ledger", key=b"k", value=b"v")
     token = (await stub.Put(put)).operation_id

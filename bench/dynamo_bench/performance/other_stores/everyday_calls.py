@@ -106,7 +106,7 @@ class EverydayCalls:
         customer, ttl = partial(self._rng.choice, self._customers), f"{TTL_S}s"
         return {
             "get and touch a session": Pair(
-                lambda: (sessions.get(key := self._draw_key()).value, sessions.touch(key, ttl=ttl)),
+                lambda: sessions.get_and_touch(self._draw_key(), ttl=ttl).value,
                 lambda: msgpack.unpackb(self._write("GETEX", self._draw_key(), "EX", TTL_S)),
             ),
             f"batch_get of {PAGE}": Pair(

@@ -64,11 +64,19 @@ class KvServicer(kv_pb2_grpc.KVServicer):
 
     @unary()
     async def Touch(self, request: kv_pb2.TouchRequest, timeout_ms: int) -> kv_pb2.TouchResponse:
-        """Extend an item's TTL."""
+        """Extend an item's TTL, and return the item if asked to."""
         options = WriteOptions(
             get_optional(request, "w"), session=_parse_session(self.api, request)
         )
         ttl_ms = get_optional(request, "ttl_ms")
+        if request.return_item:
+            table = self.api.find_writable_table(request.table)
+            item = await self.api.get_and_touch(
+                table, request.key, request.sort_key, ttl_ms, options, timeout_ms
+            )
+            return kv_pb2.TouchResponse(
+                found=item.found, session=_render_session(options), item=render_item(table, item)
+            )
         found = await self.api.touch(
             request.table, request.key, request.sort_key, ttl_ms, options, timeout_ms
         )

@@ -7,7 +7,7 @@ from dynamo_node.api.batches import check_item_count
 from dynamo_node.api.grpc.calls import get_optional, unary
 from dynamo_node.api.grpc.errors import render_failure
 from dynamo_node.api.grpc.kv import OUTCOMES
-from dynamo_node.api.service import ApiService
+from dynamo_node.api.service import ApiService, start_countdown
 from dynamo_node.api.strong import ItemName, StrongService, StrongWrite
 from dynamo_protos import kv_pb2, strong_pb2, strong_pb2_grpc
 
@@ -70,15 +70,17 @@ class StrongServicer(strong_pb2_grpc.StrongKVServicer):
         self, request: strong_pb2.StrongTouchRequest, timeout_ms: int
     ) -> strong_pb2.StrongTouchResponse:
         """Extend an item's TTL if it has the expected version."""
+        name = ItemName(request.table, request.key, request.sort_key)
+        left_ms = start_countdown(timeout_ms)
         response = await self._strong.touch(
-            ItemName(request.table, request.key, request.sort_key),
-            get_optional(request, "if_version"),
-            get_optional(request, "ttl_ms"),
-            timeout_ms,
+            name, get_optional(request, "if_version"), get_optional(request, "ttl_ms"), timeout_ms
         )
-        if response.verdict == Verdict.APPLIED:
+        applied = response.verdict == Verdict.APPLIED
+        if applied and not request.return_item:
             return strong_pb2.StrongTouchResponse(applied=True)
-        return strong_pb2.StrongTouchResponse(there=_render_item(response))
+        if applied and response.payload is None:  # relayed from a proposer before protocol 15
+            response = await self._strong.get(name, left_ms())
+        return strong_pb2.StrongTouchResponse(applied=applied, there=_render_item(response))
 
     @unary(is_write=True)
     async def Increment(

@@ -37,6 +37,7 @@ ALLOWED: dict[str, set[str]] = {
     "Put": WRITERS,
     "BatchPut": WRITERS,
     "Touch": WRITERS,
+    "GetAndTouch": WRITERS,
     "StrongPut": WRITERS,
     "StrongPuts": WRITERS,
     "StrongIncrement": WRITERS,

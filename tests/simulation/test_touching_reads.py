@@ -1,0 +1,83 @@
+"""`get_and_touch` under faults, in sessions and against older nodes."""
+
+from collections import Counter
+
+import pytest
+from mutations.mutation import Mutation, apply_mutation
+from mutations.ttl import TOUCHING_READS
+from older_protocols import Releases
+from request_simulation.scenario import CLUSTER
+from simulated_loop import Simulation
+from simulated_regions import RegionSimulation
+
+from dynamo.coordination.writes import touch
+from dynamo.strong import register
+from dynamo.testing.runner.scenario import Scenario
+
+pytestmark = pytest.mark.slow
+
+FAULTS = TOUCHING_READS._replace(
+    nodes=5,
+    spares=1,
+    tracks=3,
+    kinds=("partition", "one-way", "loss", "crash", "pause", "join", "leave", "duplication"),
+)
+SEEDS = [0, 1, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8)]]
+HOUR_S = 3600
+
+
+@pytest.mark.rotating
+@pytest.mark.parametrize("seed", SEEDS)
+def test_nothing_expired_or_deleted_is_returned(seed):
+    scenario = Scenario(seed, FAULTS)
+    assert not scenario.run().violation
+    assert scenario.counts["ttl touch ok"]
+    assert scenario.counts["ttl touch of deleted ok"]
+
+
+def test_trusting_the_local_copy_is_detected():
+    patch = touch, "confirms_copy", lambda *_: True
+    with apply_mutation(Mutation("A stale coordinator undoes a logout.", (patch,))):
+        violations = (Scenario(seed, TOUCHING_READS).run().violation for seed in range(20))
+        assert " touched " in next(filter(None, violations), "")
+
+
+async def use_table(db, table):
+    assert not await table.get_and_touch("k", ttl=HOUR_S)
+    await table.put("k", 1, ttl=HOUR_S)
+    for asked, expected in (3, 3), (2, 3):
+        item = await table.get_and_touch("k", ttl=asked * HOUR_S)
+        assert item.value == 1
+        assert round((item.expires_at.timestamp() - db.time_ms() / 1000) / HOUR_S) == expected
+        assert await table.expires_at("k") == item.expires_at
+    await table.delete("k")
+    assert not await table.get_and_touch("k", ttl=HOUR_S)
+
+
+@pytest.mark.parametrize(
+    "old_nodes", [("n1", "n2", "n3"), ("n2",), ("n9",)], ids=["old", "mixed", "not finalized"]
+)
+def test_an_older_cluster_gives_the_same_results(old_nodes, monkeypatch):
+    async def scenario(simulation, db):
+        for table in db.table("siblings"), db.table("lww"), db.strong("strong"):
+            await use_table(db, table)
+
+    def touch_without_the_value(*arguments):
+        after, outcome = apply_touch(*arguments)
+        return after, outcome._replace(payload=None, expires_ms=0)
+
+    apply_touch, releases = register._apply_touch, Releases(14, old_nodes)
+    monkeypatch.setattr(register, "_apply_touch", touch_without_the_value)
+    monkeypatch.delattr(touch, "confirms_copy")  # no touch may skip its read
+    with releases.apply(Counter()):
+        simulation = Simulation(0, CLUSTER)
+        simulation.get_protocol = releases.get_protocol
+        simulation.run(scenario)
+
+
+def test_tables_in_several_regions():
+    async def scenario(simulation, db):
+        for table in db.table("cart"), db.strong("stock"):
+            await use_table(db, table)
+
+    RegionSimulation().run(scenario)
