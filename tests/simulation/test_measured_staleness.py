@@ -58,7 +58,10 @@ def measure(
         await simulation.passing(1100)
         return truth, sum_samples(simulation)
 
-    return build_simulation(replace(CATALOG, r=r), seed=seed).run(scenario)
+    # One sample in twenty misses its interval, so the writer's hedges must not redraw the samples.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dynamo_client._cluster.hedging.WRITE_DELAY_MS_MIN", 1e6)
+        return build_simulation(replace(CATALOG, r=r), seed=seed).run(scenario)
 
 
 def assert_covered(truth: Truth, counts: StaleCounts, stale: list[float]) -> None:

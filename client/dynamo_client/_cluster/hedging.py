@@ -1,6 +1,7 @@
-"""Hedged reads (Dean and Barroso, "The Tail at Scale", 2013).
+"""Hedged requests (Dean and Barroso, "The Tail at Scale", 2013).
 
-A read goes to one more replica after the 95th percentile of latency, for at most 5 % of reads.
+A read goes to one more replica after the 95th percentile of latency, for at most 5 % of reads. A
+put goes to a second coordinator after several times the median, for at most 5 % of puts.
 """
 
 from dynamo_client._cluster.budget import TokenBucket
@@ -16,14 +17,21 @@ STEP = 0.05
 SHARE = 0.05
 BURST = 32.0
 
+WRITE_DELAY_MS_MIN = 25.0
+WRITE_DELAY_MEDIANS = 8.0
+"""A put is hedged after the longer of these. Raising them lets a frozen node delay it longer;
+lowering them duplicates puts that only wait for a slow sync."""
+
 
 class Hedging:
-    """The adaptive hedge delay and the hedge budget."""
+    """The adaptive hedge delay of reads, and the hedge budgets."""
 
-    __slots__ = ("_quantile_ms", "budget", "delay_ms", "hedges")
+    __slots__ = ("_quantile_ms", "budget", "delay_ms", "hedges", "write_budget")
 
     def __init__(self) -> None:
         self.budget = TokenBucket(SHARE, BURST)
+        self.write_budget = TokenBucket(SHARE, BURST)
+        """Separate, because the delay of reads is chosen so that they use up their budget."""
         self.hedges = 0
         """The number of hedged requests sent."""
         self._quantile_ms = self.delay_ms = DELAY_MS_MIN
@@ -37,3 +45,9 @@ class Hedging:
             estimate -= STEP * (1 - QUANTILE) * estimate
         self._quantile_ms = estimate
         self.delay_ms = DELAY_MS_MIN if estimate < DELAY_MS_MIN else min(estimate, DELAY_MS_MAX)
+
+
+def compute_write_delay_ms(median_ms: float) -> float:
+    """Return how long a put waits for its first coordinator alone."""
+    delay_ms = WRITE_DELAY_MEDIANS * median_ms
+    return delay_ms if delay_ms > WRITE_DELAY_MS_MIN else WRITE_DELAY_MS_MIN

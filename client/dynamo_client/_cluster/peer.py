@@ -54,6 +54,7 @@ class Peer:
         "linked_since_s",
         "node",
         "on_slow",
+        "overtaken_wait_ms",
         "reason",
         "refusal_ms",
         "refuses_until_ms",
@@ -83,6 +84,8 @@ class Peer:
         self.latency_ms = self.score = LATENCY_MS_MIN
         self.has_new_sample = False
         self.waiting_since_ms = 0.0
+        self.overtaken_wait_ms = 0.0
+        """The `waiting_since_ms` of the last silence in which a hedged write overtook the node."""
         self.refusal_ms = self.refuses_until_ms = 0.0
         self.rtt_ms = 0.0
         """The round trip to its region; 0 for a nearby one, and without regions."""
@@ -164,6 +167,11 @@ class Peer:
     def record_write_success(self) -> None:
         self.refusal_ms = self.refuses_until_ms = 0.0
 
+    def record_overtaken(self, sent_ms: float) -> None:
+        """A hedge has won. If the node has been silent since `sent_ms`, avoid it while it is."""
+        if self.waiting_since_ms <= sent_ms:
+            self.overtaken_wait_ms = self.waiting_since_ms
+
     def record_fitness(self, now_ms: float) -> None:
         """Note that the node has just shown that it can complete a write."""
         self.fit_until_ms = now_ms + FIT_FOR_MS
@@ -190,7 +198,9 @@ class Peer:
     def is_silent(self, now_ms: float) -> bool:
         """Return whether the node has been silent too long with requests pending."""
         since = self.waiting_since_ms
-        return since > 0 and now_ms - since > self.suspect_after_ms
+        return since > 0 and (
+            now_ms - since > self.suspect_after_ms or since == self.overtaken_wait_ms
+        )
 
     @property
     def is_undecided(self) -> bool:

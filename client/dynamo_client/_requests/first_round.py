@@ -24,6 +24,7 @@ from dynamo.protocol import PROTOCOL_12
 from dynamo.util.outliers import SLOW_MS_MIN, compute_slow_ms
 from dynamo.wire import Link, Message
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
+from dynamo_client._cluster.hedging import compute_write_delay_ms
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.slow_nodes import shows_fitness
@@ -140,9 +141,8 @@ class FirstRound:
         self._peers, self._links = [peer], [peer.link]
         peer.record_write_attempt(now_ms)
         head = kind, self._id, int(left_ms - MARGIN_MS), router.view.ring.epoch
-        wait_ms = (
-            compute_slow_ms(calls.median_ms, 0.0) if once else calls.limit_failover_ms(left_ms)
-        )
+        median_ms = calls.median_ms
+        wait_ms = compute_slow_ms(median_ms, 0.0) if once else compute_write_delay_ms(median_ms)
         until_ms = now_ms + min(wait_ms, left_ms)
         response = _parse(self._exchange((*head, *body, False, *trailer), (), until_ms))
         if response is not None and response[0] != FAILED:

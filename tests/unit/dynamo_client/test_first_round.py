@@ -12,7 +12,17 @@ from typing import Any
 import pytest
 from cluster_process import until
 from cluster_thread import ClusterThread, cluster_thread
-from fake_cluster import FakeCluster, FakeNode, hang_up, lost_answer, refuse, reply, silent
+from fake_cluster import (
+    FakeCluster,
+    FakeNode,
+    hang_up,
+    linked,
+    lost_answer,
+    refuse,
+    reply,
+    silent,
+)
+from generous_timeouts import delay_failover
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received
@@ -31,6 +41,7 @@ from dynamo.messages.strong import STRONG_PUT
 from dynamo.util.build import BUILD
 from dynamo.wire import Link
 from dynamo.wire.link import KIND_PING
+from dynamo_client._cluster import hedging
 from dynamo_client._cluster.calls import Calls
 from dynamo_client.sync import RAW, Database, InvalidRequest, PermissionDenied, connect
 from dynamo_node import ThreadedCluster
@@ -230,6 +241,41 @@ def test_a_get_without_a_coroutine_equals_one_with_it(
             table.delete("deleted", sort_key="s")
             for key in ("live", "deleted", "missing"):
                 run_until_short(counts, partial(compare, table, key))
+
+
+@pytest.mark.slow
+def test_a_put_that_outlasts_its_first_round_is_hedged(
+    cluster: ClusterThread, counts: Counter[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delay_failover(monkeypatch)
+    flags: list[bool] = []
+
+    def ignore_first_attempts(nodes: FakeCluster) -> None:
+        def ignore(node: FakeNode, link: Link, message: Any) -> None:
+            flags.append(message[-2])
+            if message[-2]:
+                node.feed(Received(node.number(link), (message,)))
+
+        for node in nodes.nodes.values():
+            node.rule(PUT, ignore)
+
+    with connect(cluster.seeds) as db:
+        table = db.table("cart")
+        db.wait(partial(linked, db._database))
+        run_until_short(counts, partial(table.get, "k"))
+        monkeypatch.setattr(hedging, "WRITE_DELAY_MS_MIN", 25.0)
+        cluster.do(ignore_first_attempts)
+        context = None
+        for number in range(20):  # the loop's thread may be busy, and then takes the put
+            counts.clear()
+            flags.clear()
+            context = table.put("k", number, context)
+            assert flags.count(True) == 1
+            if has_continued := counts["adopt"] == 1:
+                break
+        assert has_continued
+        assert table.get("k").values == [number]
+        db.wait(partial(assert_no_slot_is_held, db._database._router))
 
 
 def test_a_get_checks_the_connections_timeout(cluster: ClusterThread) -> None:

@@ -1,0 +1,193 @@
+"""A slow put goes to a second owner, within a budget, and still takes effect once."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+
+import pytest
+from simulated_loop import CLIENT, Simulation
+
+from dynamo.config import TableConfig
+from dynamo.limits import LARGE_WRITE_BYTES
+from dynamo.model.types import NodeId, TableId
+from dynamo.protocol import PROTOCOL_14, PROTOCOL_MAX
+from dynamo.records.codec import decode_record
+from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
+from dynamo_client import MSGPACK, Database
+from dynamo_client._cluster.hedging import BURST, SHARE
+from dynamo_client._requests.coordinated import CoordinatedCall
+
+pytestmark = pytest.mark.slow
+
+DOCUMENT = TableConfig("document", TableId(5), 3, 2, 2, "crdt")
+LEDGER = TableConfig("ledger", TableId(6), conflict_rule="strong")
+CONFIG = ScenarioConfig(nodes=5, spares=0, tables=(*TABLES, DOCUMENT, LEDGER))
+SHORT_MEMORY = CONFIG._replace(limits=replace(CONFIG.limits, operations_max=8))
+
+
+def list_owners(db: Database, table: str, key: bytes = b"k") -> list[NodeId]:
+    router, config = db._router, db.view().by_name[table]
+    partition = db._operations.place(config.id, key, b"").partition
+    return [peer.node for peer in router.owners(partition, config.n)]
+
+
+def count_hedges(db: Database) -> int:
+    return db._router.calls.hedging.hedges
+
+
+@pytest.mark.parametrize("name", ["cart", "visit"])
+def test_a_frozen_coordinator_costs_one_hedge_delay(name: str) -> None:
+    """More puts follow than the budget could hedge, so they have to avoid the node."""
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        table = db.table(name)
+        await simulation.passing(50)
+        frozen = simulation.cluster.machines[list_owners(db, name)[0]]
+        frozen.pause()
+
+        async def write(sort_key: str) -> float:
+            context, slowest_ms = None, 0.0
+            for number in range(6):
+                started_ms = simulation.world.now
+                context = await table.put("k", number, context, sort_key=sort_key, ttl="1h")
+                slowest_ms = max(slowest_ms, simulation.world.now - started_ms)
+            return slowest_ms
+
+        sort_keys = [str(number) for number in range(12)]
+        assert 25 < max(await asyncio.gather(*map(write, sort_keys))) <= 60
+        assert count_hedges(db) == len(sort_keys)
+        await table.delete("k", sort_key="0")
+        frozen.resume()
+        await simulation.healed()
+        found = [(await table.get("k", sort_key=each, r=3)).values for each in sort_keys]
+        assert found == [[]] + [[5]] * 11
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+async def overwrite_before_the_hedge_returns(simulation: Simulation, db: Database) -> set[int]:
+    """The second owner applies the hedge while cut off, and the first one acknowledges.
+
+    Return the values on all replicas, because a quorum read would hide a sibling on some of them.
+    """
+    table, network = db.table("cart"), simulation.cluster.network
+    await simulation.passing(50)
+    first, second, _ = list_owners(db, "cart")
+    routes = [(second, node) for node in simulation.cluster.machines if node != second]
+    routes += [(node, second) for _, node in routes]
+    for route in (*routes, (CLIENT, first)):
+        network.silence(*route)
+    put = asyncio.create_task(table.put("k", 0))
+    await simulation.passing(35)
+    assert count_hedges(db) == 1
+    network.unsilence(CLIENT, first)
+    context = await put
+    for number in range(1, 30):
+        context = await table.put("k", number, context)
+    await simulation.passing(1000)  # the links time out, and lose what they have buffered
+    for route in routes:
+        network.unsilence(*route)
+    await simulation.healed()
+    key, machines = simulation.cluster.item(TABLES[0].id, b"k"), simulation.cluster.machines
+    stored = [machines[at].process.kernel.state.store.get(key) for at in list_owners(db, "cart")]
+    return {MSGPACK.decode(at.payload) for data in stored for at in decode_record(data).values}
+
+
+def test_a_late_hedge_does_not_revive_an_overwritten_value() -> None:
+    assert Simulation(0, SHORT_MEMORY).run(overwrite_before_the_hedge_returns) == {29}
+
+
+def test_it_would_without_the_mark(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(CoordinatedCall, "_settle_hedge", lambda *_: None)
+    assert Simulation(0, SHORT_MEMORY).run(overwrite_before_the_hedge_returns) == {0, 29}
+
+
+def test_an_overload_hedges_only_the_budgets_share() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        """In each round, requests queue before every node for longer than the hedge delay."""
+        table, network, puts = db.table("visit"), simulation.cluster.network, 0
+        for _ in range(8):
+            for number in range(40):  # keeps the median, and so the delay, low
+                await table.put(b"%d" % number, 0)
+            for node in simulation.cluster.machines:
+                network.silence(CLIENT, node)
+            stalled = asyncio.gather(*[table.put(b"%d" % number, 1) for number in range(40)])
+            await simulation.passing(80)
+            for node in simulation.cluster.machines:
+                network.unsilence(CLIENT, node)
+            await stalled
+            puts += 80
+        assert BURST < count_hedges(db) <= BURST + SHARE * puts
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_other_writes_are_not_hedged() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        cart, document = db.table("cart"), db.table("document")
+        peers = db._router.links.peers
+        requests: list[tuple[str, Callable[[], Awaitable[object]], int]] = [
+            ("document", lambda: document.counter("k").add(1), 0),
+            ("document", lambda: document.set("k", sort_key="s").add(1), 0),
+            ("ledger", lambda: db.strong("ledger").put("k", 1), 0),
+            ("cart", lambda: cart.put("k", bytes(LARGE_WRITE_BYTES)), 0),
+            ("cart", lambda: cart.put("k", 1, ttl="1s", timeout_ms=2000), 0),
+            ("cart", lambda: cart.put("k", 1, w=3), 0),
+            ("cart", lambda: cart.put("k", 1), 1),
+        ]
+        for name, request, hedges in requests:
+            await simulation.until(lambda: not any(at.is_ejected for at in peers.values()))
+            route = simulation.cluster.network.route(CLIENT, list_owners(db, name)[0])
+            route.wan_ms = 60.0
+            await request()
+            route.wan_ms = 0.0
+            assert count_hedges(db) == hedges, name
+        assert await document.counter("k").get() == 1
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_an_owner_of_an_earlier_release_prevents_hedging() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await simulation.passing(50)
+        simulation.cluster.network.route(CLIENT, list_owners(db, "cart")[0]).wan_ms = 60.0
+        await db.table("cart").put("k", 1)
+        assert count_hedges(db) == 0
+
+    simulation = Simulation(0, CONFIG._replace(nodes=3))
+    simulation.get_protocol = lambda node: PROTOCOL_14 if node == "n3" else PROTOCOL_MAX
+    simulation.run(scenario)
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *[pytest.param(at, marks=pytest.mark.long) for at in range(1, 8)]]
+)
+def test_a_sole_writer_sees_only_its_last_value_while_nodes_stutter(seed: int) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        rng, machines = simulation.world.rng("stutter"), list(simulation.cluster.machines.values())
+
+        async def write(name: str, ttl: str | None) -> None:
+            table, key, context = db.table(name), str(ttl), None
+            for number in range(30):
+                if rng.random() < 0.1:
+                    context, expected = await table.delete(key, context, timeout_ms=5000), []
+                else:
+                    context = await table.put(key, number, context, ttl=ttl, timeout_ms=5000)
+                    expected = [number]
+                assert (await table.get(key, timeout_ms=5000)).values == expected
+                await simulation.passing(rng.uniform(0, 30))
+            await simulation.until(simulation.cluster.is_quiet)
+            assert (await table.get(key, r=3, timeout_ms=5000)).values == expected
+
+        async def stutter() -> None:
+            for _ in range(12):
+                (machine := rng.choice(machines)).pause()
+                await simulation.passing(rng.uniform(20, 70))
+                machine.resume()
+                await simulation.passing(rng.uniform(0, 20))
+
+        writers = [write(name, ttl) for name in ("cart", "session") for ttl in (None, "1h")]
+        await asyncio.gather(stutter(), *writers)
+        assert count_hedges(db) > 0
+
+    Simulation(seed, CONFIG).run(scenario)
