@@ -4,6 +4,8 @@ A read goes to one more replica after the 95th percentile of latency, for at mos
 put goes to a second coordinator after several times the median, for at most 5 % of puts.
 """
 
+from typing import Final
+
 from dynamo_client._cluster.budget import TokenBucket
 
 QUANTILE = 0.95
@@ -13,6 +15,8 @@ QUANTILE_MS_MIN = 0.1
 """A floor for the estimate, so that it can rise again quickly."""
 STEP = 0.05
 """The estimate's relative step per sample."""
+_STEP_UP: Final = STEP * QUANTILE
+_STEP_DOWN: Final = STEP * (1 - QUANTILE)
 
 SHARE = 0.05
 BURST = 32.0
@@ -40,9 +44,9 @@ class Hedging:
         """Update the quantile with the latency of the response that completed a read."""
         estimate = self._quantile_ms
         if took_ms > estimate:
-            estimate += STEP * QUANTILE * estimate
+            estimate += _STEP_UP * estimate
         elif estimate > QUANTILE_MS_MIN:
-            estimate -= STEP * (1 - QUANTILE) * estimate
+            estimate -= _STEP_DOWN * estimate
         self._quantile_ms = estimate
         self.delay_ms = DELAY_MS_MIN if estimate < DELAY_MS_MIN else min(estimate, DELAY_MS_MAX)
 

@@ -34,15 +34,11 @@ def as_quorum(letter: str, value: object, table: TableConfig) -> int:
     return value
 
 
-def as_timeout_ms(value: object, name: str = "timeout_ms") -> float:
-    if type(value) is float and 0.0 < value <= TIMEOUT_MS_MAX:
-        return value
-    is_number = isinstance(value, _NUMBER_TYPES) and type(value) is not bool
-    if not is_number or not 0 < value <= TIMEOUT_MS_MAX:  # type: ignore[operator]
-        raise InvalidRequest(
-            f"{name} must be above 0 and at most {TIMEOUT_MS_MAX:.0f}, not {value!r}"
-        )
-    return float(value)  # type: ignore[arg-type]
+def as_timeout_ms(value: Any, name: str = "timeout_ms") -> float:
+    is_number = isinstance(value, _NUMBER_TYPES) and value is not True
+    if is_number and 0 < value <= TIMEOUT_MS_MAX:
+        return float(value)
+    raise InvalidRequest(f"{name} must be above 0 and at most {TIMEOUT_MS_MAX:.0f}, not {value!r}")
 
 
 def as_list(name: str, values: Any) -> list[Any]:

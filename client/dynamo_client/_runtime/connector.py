@@ -106,7 +106,7 @@ class PerConnection(Generic[T]):
 
     def __init__(self, connector: Connector, create: Callable[[LoopThread], T]) -> None:
         self._connector, self._create = connector, create
-        self._cached: tuple[LoopThread, int, T] | None = None
+        self._cached: tuple[LoopThread | None, int, Any] = None, 0, None
         if not connector.is_lazy:
             self.get()
 
@@ -116,18 +116,19 @@ class PerConnection(Generic[T]):
 
     def resolve(self) -> tuple[LoopThread, T]:
         """Return the caller's connection and its object."""
-        cached = self._cached
-        connection = cached[0] if cached and cached[0].is_ready() else self._connector.connection()
+        bound, bound_epoch, value = self._cached
+        connection = bound if bound and bound.is_ready() else self._connector.connection()
         router = connection.database._router
         # A module-level table must outlive being dropped and created again.
         epoch = router.view.ring.epoch if router and self._connector.is_lazy else 0
-        if cached is None or cached[0] is not connection or cached[1] != epoch:
-            cached = self._cached = connection, epoch, self._create(connection)
-        return connection, cached[2]
+        if connection is not bound or epoch != bound_epoch:
+            value = self._create(connection)
+            self._cached = connection, epoch, value
+        return connection, value
 
     def peek(self) -> T | None:
         """Return the object created last, if any, without connecting."""
-        return None if self._cached is None else self._cached[2]
+        return cast("T | None", self._cached[2])
 
 
 def find_codec(connector: Connector, table: PerConnection[Any], requested: Codec) -> Codec:
