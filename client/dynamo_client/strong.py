@@ -272,10 +272,10 @@ class StrongTable(Generic[V, MaybeV]):
             _expected_version(if_absent, if_version),
             encode_value(self.codec, value),
         )
-        place = self._prepare(key, sort_key, timeout_ms)
+        place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         if condition is not None:
-            return await self._put_if(*place, payload, condition, expected, ttl)
-        return await self._put(*place, payload, expected, ttl)
+            return await self._put_if(place, deadline_ms, payload, condition, expected, ttl)
+        return (await self._write(place, deadline_ms, payload, expected, ttl)).version
 
     async def delete(
         self,
@@ -924,7 +924,8 @@ class StrongTable(Generic[V, MaybeV]):
         may_group: bool = True,
     ) -> StrongResponse:
         """A write that a batch has left over may not join a group, and may have a `first`."""
-        operations, ahead_ms, trailer = self._operations, 0, (_encode_ttl(ttl),)
+        operations, ahead_ms = self._operations, 0
+        trailer = (0 if ttl is None else _encode_ttl(ttl),)
         if first is None:
             operations.check(place, payload)
             operations.reject_if_overloaded(deadline_ms)

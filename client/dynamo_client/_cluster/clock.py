@@ -44,7 +44,6 @@ class ClusterClock:
     """Stamps and operation ids of one client."""
 
     __slots__ = (
-        "_ahead",
         "_check_at_ms",
         "_clock",
         "_confirmed",
@@ -56,6 +55,7 @@ class ClusterClock:
         "_suspended_s",
         "_wall_offset_ms",
         "is_in_doubt",
+        "items_ahead",
         "jumped_ms",
         "written_ms",
     )
@@ -64,7 +64,8 @@ class ClusterClock:
         self._clock = HybridClock(AHEAD_MS_MAX)
         self.written_ms: dict[int, float] = {}
         """By table, the monotonic time of this client's latest acknowledged write."""
-        self._ahead: dict[ItemId, int] = {}
+        self.items_ahead: dict[ItemId, int] = {}
+        """The stamps that are too far ahead. While it is empty, no item has a `future_stamp`."""
         self._offset_ms = 0.0
         self._offsets: dict[NodeId, float] = {}
         self._confirmed: set[NodeId] = set()
@@ -149,22 +150,18 @@ class ClusterClock:
         wall_ms = int(now_ms + self._offset_ms)
         self.written_ms[item[0]] = now_ms
         self._clock.observe(stamp, wall_ms)
-        if self._ahead:
-            self._ahead.pop(item, None)
+        if self.items_ahead:
+            self.items_ahead.pop(item, None)
         if stamp > wall_ms + AHEAD_MS_MAX << LOGICAL_BITS:
-            self._ahead[item] = stamp
-            if len(self._ahead) > ITEMS_AHEAD_MAX:
-                del self._ahead[next(iter(self._ahead))]
+            self.items_ahead[item] = stamp
+            if len(self.items_ahead) > ITEMS_AHEAD_MAX:
+                del self.items_ahead[next(iter(self.items_ahead))]
 
     def future_stamp(self, item: ItemId, now_ms: float) -> int:
         """Return the item's stamp after this client's last write if it is too far ahead for an
         operation id, otherwise 0."""
-        stamp = self._ahead.get(item, 0)
+        stamp = self.items_ahead.get(item, 0)
         return stamp if stamp > int(now_ms + self._offset_ms) + FUTURE_MS << LOGICAL_BITS else 0
-
-    def has_items_ahead(self) -> bool:
-        """Whether `future_stamp` can return anything but 0."""
-        return bool(self._ahead)
 
     def operation(
         self, now_ms: float, ahead_ms: int = 0, item: ItemId | None = None
@@ -175,8 +172,8 @@ class ClusterClock:
             self._check_system_clocks(now_ms)
         wall_ms = int(now_ms + self._offset_ms)
         above = (wall_ms + ahead_ms << LOGICAL_BITS) if ahead_ms else 0
-        if self._ahead and item is not None and not self.future_stamp(item, now_ms):
-            above = max(above, self._ahead.get(item, 0))
+        if self.items_ahead and item is not None and not self.future_stamp(item, now_ms):
+            above = max(above, self.items_ahead.get(item, 0))
         stamp = self._clock.next(wall_ms, above)
         self._sequence = sequence = (self._sequence + 1) & 0xFFFFFFFF
         return operation_id(stamp, self._session, sequence)

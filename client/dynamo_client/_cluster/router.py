@@ -521,9 +521,9 @@ def pick_available(
     ejected = silent = rejecting = None
     for peer in peers:
         if peer.link is not None and peer.in_flight < IN_FLIGHT_MAX and peer.node not in tried:
-            if to_write and peer.rejects_writes(now_ms):
+            if peer.refusal_ms and to_write and peer.rejects_writes(now_ms):
                 rejecting = rejecting or peer
-            elif peer.is_silent(now_ms):
+            elif peer.waiting_since_ms and peer.is_silent(now_ms):
                 silent = silent or peer
             elif peer.is_ejected and not peer.has_turn(partition, now_ms):
                 ejected = ejected or peer

@@ -29,15 +29,18 @@ class BlockingRequest:
     `asyncio.TaskGroup` use.
     """
 
+    is_done = False
+    _is_waiting = True
+    _awaited: Any = None
+    _value: Any = None
+    _error: BaseException | None = None
+    _cancellations = 0
+    _must_cancel = False
+
     def __init__(self, coroutine: Coroutine[Any, Any, Any]) -> None:
         self._coroutine, self._context = coroutine, copy_context()
-        self._awaited: Any = None
-        self._value: Any = None
-        self._error: BaseException | None = None
         self._wakeup = threading.Lock()  # looked up now, because gevent may have patched it
         self._wakeup.acquire()
-        self.is_done, self._is_waiting = False, True
-        self._cancellations, self._must_cancel = 0, False
 
     def can_advance(self) -> bool:
         return self._awaited is None or bool(self._awaited.done())

@@ -29,7 +29,7 @@ def test_far_ahead_timestamp_affects_only_its_item() -> None:
 def test_slightly_ahead_timestamp_advances_the_whole_clock() -> None:
     clock = ClusterClock()
     clock.wrote(item(1), ahead(AHEAD_MS_MAX), NOW_MS)
-    assert not clock._ahead
+    assert not clock.items_ahead
     assert stamp(clock.operation(NOW_MS, 0, item(2))) == ahead(AHEAD_MS_MAX) + 1
 
 
@@ -37,15 +37,15 @@ def test_item_is_forgotten_once_time_catches_up() -> None:
     clock = ClusterClock()
     clock.wrote(item(1), ahead(400), NOW_MS)
     clock.wrote(item(1), ahead(1000), NOW_MS + 1000)
-    assert not clock._ahead
+    assert not clock.items_ahead
 
 
 def test_tracked_items_are_bounded() -> None:
     clock = ClusterClock()
     for number in range(ITEMS_AHEAD_MAX + 5):
         clock.wrote(item(number), ahead(400), NOW_MS)
-    assert len(clock._ahead) == ITEMS_AHEAD_MAX
-    assert item(4) not in clock._ahead
+    assert len(clock.items_ahead) == ITEMS_AHEAD_MAX
+    assert item(4) not in clock.items_ahead
 
 
 def test_one_node_with_a_wrong_clock_is_outvoted_by_two_others() -> None:

@@ -450,7 +450,7 @@ class BatchOperations(Operations):
                 key, sort_key = places.pairs[at]
                 clock.wrote((id, key, sort_key), response[3], now_ms)
                 results[at] = response[2]
-                if clock.has_items_ahead():
+                if clock.items_ahead:
                     _, _, covered, _, operation, _, _ = puts.items[at]
                     if self._lost_to_future(places.at(at), operation, covered):
                         results[at] = _LOST_TO_FUTURE
