@@ -196,10 +196,16 @@ class ReadCoalescer:
         deadline_ms: float,
     ) -> Future | None:
         """Return the get's future, or None if it should be sent alone."""
+        calls = self._calls
+        if not self._count:
+            is_idle = not (self._was_busy or calls.in_flight)
+            # A blocked caller runs no further iteration, and a span belongs to one caller.
+            if is_idle or calls.is_caller_blocked or calls.tracer is not None:
+                return None
         if self._router.view.rings.quorum(partition, table, table.serving, quorum).sides:
             return None  # moving partitions with the same owners can have different quorums
-        if not self._count and not self._begin_iteration():
-            return None
+        if not self._count:
+            calls.call_soon(self.flush)
         name = table.id, quorum, self._router.owner_set(partition, table.serving)
         group = self._groups.get(name)
         if group is None:
@@ -223,13 +229,3 @@ class ReadCoalescer:
         self._was_busy, self._count = self._count >= GROUP_ITEMS_MIN, 0
         for group in groups.values():
             group.begin(now_ms)
-
-    def _begin_iteration(self) -> bool:
-        """Schedule `flush`, unless the client is idle or a blocked caller runs the loop."""
-        calls = self._calls
-        if not (self._was_busy or calls.in_flight) or calls.is_caller_blocked:
-            return False
-        if calls.tracer is not None:  # a span belongs to one caller's trace
-            return False
-        calls.call_soon(self.flush)
-        return True

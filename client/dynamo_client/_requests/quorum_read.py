@@ -161,7 +161,7 @@ class ReplicaRead:
         data = message[2]
         if data is not None and type(data) is not bytes:
             raise ProtocolViolation("a record is not bytes")
-        if peer not in self._sent_ms or self._replace_if_behind(peer, now_ms):
+        if peer not in self._sent_ms or (peer.behind and self._replace_if_behind(peer, now_ms)):
             return
         if kind == REPLICA_DIGEST and peer not in self._digest_peers:
             raise ProtocolViolation("expected a record, got a digest")
