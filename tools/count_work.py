@@ -29,7 +29,8 @@ import numpy
 
 TOOL = __file__
 KEYS = [f"user{number}" for number in range(64)]
-"""Each is used once in a count. A store indexes its changes once in 64 log groups."""
+"""Each is used once in a count. The stores batch some work by 32 writes of a partition or by 64
+log groups, so a count in one partition includes exactly its share."""
 VALUE = bytes(1024)
 SIDES = ("client", "nodes")
 SYSTEM_CALLS = re.compile(r"p?(read|write)v?|recv(_into)?|send(msg)?|f(data)?sync|modify|getpid")
@@ -235,7 +236,7 @@ def start_cluster(loop: NodesLoop, directory: str) -> Iterator[Any]:
     from dynamo.config import PRESETS, builtin
     from dynamo_node.local.cluster import LocalCluster
 
-    config = replace(builtin(3), partitions=8, timing=PRESETS["wan"])
+    config = replace(builtin(3), partitions=1, timing=PRESETS["wan"])
     cluster = loop.run_until_complete(LocalCluster(path=directory, config=config).__aenter__())
     try:
         yield cluster
