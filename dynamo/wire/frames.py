@@ -158,15 +158,13 @@ class FrameDecoder:
                 return []
             self._rest = bytearray()
             return self._decode_frames(rest)
-        if HEADER_BYTES < len(data) <= _COPIED_BYTES_MAX:
+        size = len(data)
+        if HEADER_BYTES < size <= _COPIED_BYTES_MAX:
             length, form, stamp = _read_header(data)
-            if length + 4 == len(data) and form == FRAME_FORMAT and length <= self._length_max:
+            if length + 4 == size and form == FRAME_FORMAT and length <= self._length_max:
                 # Below saturation, nearly every read is one small frame.
-                batch = _unpack(data[HEADER_BYTES:])
-                self.has_control = not _is_all_application(batch) and _validate_control(batch)
                 self.stamp = stamp
-                self.frames += 1
-                return list(batch)
+                return [*self._decode_body(data[HEADER_BYTES:])]
         return self._decode_frames(data)
 
     def _decode_frames(self, data: bytes | bytearray) -> list[Message]:
@@ -181,19 +179,39 @@ class FrameDecoder:
             if stop > end:
                 self._needed = stop - offset
                 break
-            batch = _unpack(view[offset + HEADER_BYTES : stop])
-            if not _is_all_application(batch):
-                self.has_control = _validate_control(batch) or self.has_control
+            batch = self._decode_body(view[offset + HEADER_BYTES : stop])
             if messages:
                 self.cuts.append((len(messages), stamp))
             else:
                 self.stamp = stamp
             messages += batch
-            self.frames += 1
             offset = stop
         if offset < end:
             self._rest += view[offset:]
         return messages
+
+    def _decode_body(self, body: bytes | memoryview) -> tuple[Any, ...]:
+        try:
+            batch = _unpackb(
+                body,
+                use_list=False,
+                strict_map_key=False,
+                max_array_len=ELEMENTS_MAX,
+                max_map_len=ELEMENTS_MAX,
+                max_ext_len=0,
+                ext_hook=_refuse_extension,
+            )
+        except _UNPACK_ERRORS as error:
+            raise ProtocolViolation(f"a frame's body is not msgpack: {_describe(error)}") from error
+        if type(batch) is not tuple:
+            raise ProtocolViolation(f"a frame's body is not an array but {type(batch).__name__}")
+        for message in batch:
+            if type(message) is not tuple or not message or type(message[0]) is not int:
+                raise ProtocolViolation("a message is not an array that begins with its kind")
+            if message[0] < KIND_APPLICATION_MIN:
+                self.has_control = True
+        self.frames += 1
+        return batch
 
     def _header_error(self, length: int, form: int) -> ProtocolViolation:
         if form != FRAME_FORMAT:
@@ -216,42 +234,6 @@ def _array_header(count: int) -> bytes:
     if count < 1 << 16:
         return b"\xdc" + count.to_bytes(2, "big")
     return b"\xdd" + count.to_bytes(4, "big")
-
-
-def _unpack(body: bytes | memoryview) -> tuple[Any, ...]:
-    try:
-        batch = _unpackb(
-            body,
-            use_list=False,
-            strict_map_key=False,
-            max_array_len=ELEMENTS_MAX,
-            max_map_len=ELEMENTS_MAX,
-            max_ext_len=0,
-            ext_hook=_refuse_extension,
-        )
-    except _UNPACK_ERRORS as error:
-        raise ProtocolViolation(f"a frame's body is not msgpack: {_describe(error)}") from error
-    if type(batch) is not tuple:
-        raise ProtocolViolation(f"a frame's body is not an array but {type(batch).__name__}")
-    return batch
-
-
-def _is_all_application(batch: tuple[Any, ...]) -> bool:
-    """Return whether all are well-formed application messages (40 ns each)."""
-    for message in batch:
-        if type(message) is not tuple or not message:
-            return False
-        kind = message[0]
-        if type(kind) is not int or kind < KIND_APPLICATION_MIN:
-            return False
-    return True
-
-
-def _validate_control(batch: tuple[Any, ...]) -> bool:
-    for message in batch:
-        if type(message) is not tuple or not message or type(message[0]) is not int:
-            raise ProtocolViolation("a message is not an array that begins with its kind")
-    return True
 
 
 def _refuse_extension(code: int, _data: bytes) -> object:
