@@ -273,20 +273,21 @@ class Link(Sender):
             if self._state == GREETING:
                 self._receive_handshake(data)
             return
+        decoder = self._decoder
         try:
-            messages = self._decoder.feed(data)
+            messages = decoder.feed(data)
         except ProtocolViolation as error:
             self._refuse(error)
             return
         if not messages:
             return
         self.messages_in += len(messages)
-        if self.collected is not None and not self._decoder.has_control:
+        if self.collected is not None and not decoder.has_control:
             self.collected += messages
             return
         now_ms, is_backlog = time.monotonic() * 1000, len(data) >= BACKLOG_READ_BYTES
-        self.age_ms = self._transit_times.age_ms(self._decoder.stamp, now_ms, is_backlog)
-        if self.journeys is not None and not self._decoder.frames % MEASURED_ONE_IN:
+        self.age_ms = self._transit_times.age_ms(decoder.stamp, now_ms, is_backlog)
+        if self.journeys is not None and not decoder.frames % MEASURED_ONE_IN:
             self._sample_transit_times(self.journeys, now_ms)
         # Responses to this read leave when it has been handled, which saves a turn of the loop.
         is_scheduled, self._flushing = self._flushing, True
@@ -294,9 +295,9 @@ class Link(Sender):
             reported_ms = self._reported_ms
             if reported_ms is not None and abs(time.time() - self._time_checked_s) >= TIME_CHECK_S:
                 self._report_time(reported_ms)
-            if self.age_ms >= OLD_MS and self._decoder.cuts:
-                self._receive_per_frame(messages, self._decoder.cuts, now_ms, is_backlog)
-            elif self._decoder.has_control:
+            if decoder.cuts and self.age_ms >= OLD_MS:
+                self._receive_per_frame(messages, decoder.cuts, now_ms, is_backlog)
+            elif decoder.has_control:
                 self._receive_control(messages)
             else:
                 self._callbacks.on_messages(self, messages)

@@ -36,11 +36,11 @@ def stamp_of(now_ms: float) -> int:
 class TransitTimes:
     """The delay estimator for the incoming frames of one link."""
 
-    __slots__ = ("_minimum", "_previous_minimum", "_window_start_ms", "back_us")
+    __slots__ = ("_least", "_minimum", "_window_start_ms", "back_us")
 
     def __init__(self) -> None:
-        self._minimum = self._previous_minimum = inf
-        """The minimum of (receive time - send time) in the current and the previous window."""
+        self._minimum = self._least = inf
+        """The minimum of (receive time - send time) in this window, and since the previous one."""
         self._window_start_ms = 0.0
         self.back_us: int | None = None
         """The peer's `quickest_us`, once it has been reported."""
@@ -50,23 +50,20 @@ class TransitTimes:
         if not stamp:
             return 0
         difference = now_ms - stamp / 1000
-        minimum, previous = self._minimum, self._previous_minimum
-        age = difference - (minimum if minimum < previous else previous)
+        age = difference - self._least
         if now_ms - self._window_start_ms >= (BACKLOG_WINDOW_MS if is_backlog else WINDOW_MS):
-            self._previous_minimum, self._minimum, self._window_start_ms = (
-                self._minimum,
-                difference,
-                now_ms,
-            )
+            self._least = min(self._minimum, difference)
+            self._minimum, self._window_start_ms = difference, now_ms
         elif difference < self._minimum:
             self._minimum = difference
+            if age < 0.0:
+                self._least = difference
         return int(age) if age >= 1.0 else 0
 
     @property
     def quickest_us(self) -> int | None:
         """The recent minimum of (receive time - send time), or None before the first frame."""
-        best = min(self._minimum, self._previous_minimum)
-        return None if best == inf else int(best * 1000)
+        return None if self._least == inf else int(self._least * 1000)
 
     def one_way_ms(self, stamp: int, now_ms: float) -> float | None:
         """Return the transit time of a frame that has just arrived, or None if unknown."""
