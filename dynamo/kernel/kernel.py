@@ -10,7 +10,7 @@ No network behaviour raises an exception. A sender that violates the protocol is
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from dynamo.component import AllAgree, Component, Decision, Handler, NeedsRepair, OnDurable, Rebuilt
 from dynamo.config import ClusterConfig
@@ -88,6 +88,9 @@ from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
 from dynamo.strong.requests import split_puts
 from dynamo.util.build import BUILD
 
+DIRECT_READS: Final = (REPLICA_GET, REPLICA_GETS, REGISTER_GETS)
+"""The kinds that `answer_read` serves."""
+
 
 class Kernel:
     """A node's protocol logic, without clocks, threads, sockets or files. `NodeCore` creates it."""
@@ -135,35 +138,16 @@ class Kernel:
         """Process one event and return the effects to perform, in order."""
         effects: list[Effect] = []
         self._effects, self._now = effects, now
-        peers, now_ms = self.state.peers, now.monotonic_ms
         if isinstance(event, Received):
-            self._dispatch(event, now)
+            self._dispatch(event.source, event.messages, now)
         elif isinstance(event, Persisted):
             self._complete_writes(event.tokens, now)
-            if self._change_reader.record_write():
-                self._scheduler.wake(self._change_reader)
-        elif isinstance(event, Tick):
-            for component in self._all:
-                self._perform(component.advance(peers.up, now_ms), now)
-        elif isinstance(event, PeerUp):
-            peers.linked(event.node)
-            self.state.versions.links[event.node] = event.protocol
-            self.state.fenced.begin(now.wall_ms)
-            self._perform(self._scheduler.advance_all(peers.up, now_ms), now)
-        elif isinstance(event, PeerDown):
-            peers.lost(event.node)
-            for component in self._all:
-                self._perform(component.lost(event.node, event.reason, now_ms), now)
-        elif isinstance(event, Reinstate):
-            self._perform(self._scheduler.wake(self.components.strong).reinstate(event, now), now)
         else:
-            assert isinstance(event, ClientGone), "unknown event"
-            for component in self._all:
-                component.client_disconnected(event.source)
+            self._notify_components(event, now)
         while not self._paxos_outbox.is_empty:  # a local vote may start the next phase
             self._perform(self._paxos_outbox.flush(), now)
         while self._replica.damaged:
-            self._repair_corrupt(self._replica.damaged.pop(), now_ms)
+            self._repair_corrupt(self._replica.damaged.pop(), now.monotonic_ms)
         if effects:
             self._scheduler.dirty = True
         if self._pacer is not None and self._pacer.paused:
@@ -316,10 +300,11 @@ class Kernel:
     def answer_read(self, client: int, raw: Any, now: Instant) -> Message | None:
         """Return the response to a direct read, or None if it needs `handle`."""
         kind = raw[0]
-        if kind not in (REPLICA_GET, REPLICA_GETS, REGISTER_GETS) or self._hot_keys.ahead <= 0:
+        if kind not in DIRECT_READS or self._hot_keys.ahead <= 0:
             return None
-        is_notice_due = self._freshness.watchers and now.monotonic_ms >= self._freshness.check_ms
-        if is_notice_due or self._fence.is_active():
+        if self._freshness.watchers and now.monotonic_ms >= self._freshness.check_ms:
+            return None  # a notice is due
+        if self._fence.is_active():
             return None
         try:
             message: Any = parse(raw)
@@ -339,32 +324,53 @@ class Kernel:
             self._repair_corrupt(self._replica.damaged.pop(), now.monotonic_ms)
         return response
 
-    def _dispatch(self, event: Received, now: Instant) -> None:
-        source, handlers = event.source, self._client_handlers
-        if not isinstance(source, int):
-            handlers = self._handlers
+    def _notify_components(self, event: Event, now: Instant) -> None:
+        peers, now_ms = self.state.peers, now.monotonic_ms
+        if isinstance(event, Tick):
+            for component in self._all:
+                self._perform(component.advance(peers.up, now_ms), now)
+        elif isinstance(event, PeerUp):
+            peers.linked(event.node)
+            self.state.versions.links[event.node] = event.protocol
+            self.state.fenced.begin(now.wall_ms)
+            self._perform(self._scheduler.advance_all(peers.up, now_ms), now)
+        elif isinstance(event, PeerDown):
+            peers.lost(event.node)
+            for component in self._all:
+                self._perform(component.lost(event.node, event.reason, now_ms), now)
+        elif isinstance(event, Reinstate):
+            self._perform(self._scheduler.wake(self.components.strong).reinstate(event, now), now)
+        else:
+            assert isinstance(event, ClientGone), "unknown event"
+            for component in self._all:
+                component.client_disconnected(event.source)
+
+    def _dispatch(self, source: Source, messages: Sequence[tuple[Any, ...]], now: Instant) -> None:
+        if isinstance(source, int):
+            if self._fence.is_active():
+                messages, refusals = self._fence.filter(source, messages)
+                self._effects.extend(refusals)
+            handlers, may_coalesce = self._client_handlers, len(messages) >= COALESCED_MIN
+        else:
+            handlers, may_coalesce = self._handlers, False
             self.state.peers.record_message(source, now.monotonic_ms)
             if self._readable.unconfirmed and self.state.can_vouch(source):
                 self._witness_wait.record_acceptance(source)
-        elif self._fence.is_active():
-            accepted, refusals = self._fence.filter(source, event.messages)
-            event = Received(source, accepted)
-            self._effects.extend(refusals)
         if self._freshness.watchers and now.monotonic_ms >= self._freshness.check_ms:
             self._effects.extend(self._freshness.refresh(now.monotonic_ms))
-        may_coalesce = isinstance(source, int) and len(event.messages) >= COALESCED_MIN
         puts: list[Put] = []
         try:
-            for raw in event.messages:
+            for raw in messages:
                 message: Any = parse(raw)
                 kind = type(message)
                 if self._pacer is not None and (kind is Put or kind is BatchPut):
                     self._pace_write(self._pacer, source, message, now)
-                if puts and not (kind is Put and can_share_group(puts[0], message)):
-                    self._start_puts(source, puts, now)
-                if may_coalesce and kind is Put:
-                    puts.append(message)
-                    continue
+                if may_coalesce:
+                    if puts and not (kind is Put and can_share_group(puts[0], message)):
+                        self._start_puts(source, puts, now)
+                    if kind is Put:
+                        puts.append(message)
+                        continue
                 decisions = handlers[kind](source, message, now)
                 if decisions:
                     self._perform(decisions, now)
@@ -372,9 +378,10 @@ class Kernel:
                     self._hot_keys.sample_items(message, now.monotonic_ms)
             if puts:
                 self._start_puts(source, puts, now)
-            self._hot_keys.ahead -= len(event.messages)
-            if self._hot_keys.ahead < 0:
-                self._hot_keys.sample(event.messages, now.monotonic_ms)
+            hot_keys = self._hot_keys
+            hot_keys.ahead -= len(messages)
+            if hot_keys.ahead < 0:
+                hot_keys.sample(messages, now.monotonic_ms)
         except ProtocolViolation as violation:
             self._start_puts(source, puts, now)
             self._effects.append(Disconnect(source, str(violation)))
@@ -437,6 +444,8 @@ class Kernel:
                 acks.append(token)
         if acks:
             self._perform(self._replica.persisted(acks, now.monotonic_ms), now)
+        if self._change_reader.record_write():
+            self._scheduler.wake(self._change_reader)
 
     def _repair_corrupt(self, key: ItemKey, now_ms: float) -> None:
         if is_register_key(key):

@@ -253,34 +253,35 @@ class NodeCore:
 
         `local` is read from this host's clocks. The components see the cluster time instead.
         """
-        now = self.clock.convert(local)
+        clock, epochs = self.clock, self.reconfiguration
+        now = clock.convert(local)
         refused: list[Effect] = []
         lagging: Source | None = None
         if isinstance(event, Received):
             if event.age_ms >= AGE_CHECK_MIN_MS:
                 event, refused = reject_late(event, self.kernel.state)
-            if self.reconfiguration.needs_epoch_check(event.source):
+            if epochs.needs_epoch_check(event.source):
                 event, rejected = self._filter_requests(event, now.monotonic_ms)
                 refused, lagging = refused + rejected, event.source
         elif isinstance(event, ClientGone):
-            self.reconfiguration.forget(event.source)
+            epochs.forget(event.source)
         elif isinstance(event, PeerUp):
-            self.reconfiguration.incarnations[event.node] = event.incarnation
+            epochs.incarnations[event.node] = event.incarnation
             if event.clock is not None:
-                self.clock.learn_from_handshake(event.node, event.clock, now.monotonic_ms)
-                now = self.clock.convert(local)
+                clock.learn_from_handshake(event.node, event.clock, now.monotonic_ms)
+                now = clock.convert(local)
         elif isinstance(event, PeerDown):
-            self.reconfiguration.incarnations.pop(event.node, None)
-        if self.clock.has_changed:
+            epochs.incarnations.pop(event.node, None)
+        if clock.has_changed:
             self._saved_clock.update()  # before any write that depends on it
         effects = self.kernel.handle(event, now)
-        if lagging is not None and self.reconfiguration.has_missed_ring(lagging):
+        if lagging is not None and epochs.has_missed_ring(lagging):
             effects = self._redirect_refusals(lagging, effects)
-        if self.clock.has_changed or (isinstance(event, PeerUp) and self.clock.hold):
+        if clock.has_changed or (clock.hold and isinstance(event, PeerUp)):
             effects = self._announce_clock(local) + effects
-        if not self.reconfiguration.is_epoch_confirmed:
+        if not epochs.is_epoch_confirmed:
             effects = downgrade_acks(effects)
-        while self.reconfiguration.adopted is not None:
+        while epochs.adopted is not None:
             effects = effects + self._adopt(now)
         if self._reverted.members:
             return add_remedy(refused + effects, self._explain_wait)
