@@ -48,7 +48,8 @@ class StaleCounts(Struct):
         self.squares += other.squares
         self.unverified += other.unverified
         for own, more in (self.stale, other.stale), (self.stale_at_r1, other.stale_at_r1):
-            own[:] = [one + two for one, two in zip(own, more, strict=True)]
+            if any(more):  # rarely
+                own[:] = [one + two for one, two in zip(own, more, strict=True)]
 
     def estimate(self, stale: list[float]) -> tuple[StaleShare, ...]:
         """Return the shares for one of the two lists. An unverified read raises the upper end."""

@@ -165,8 +165,10 @@ class PutCoordinator(Component):
             return self._count_extra_hint(node, id, now_ms, is_stored=True)
         put.pending.remove(node)
         put.acknowledged += 1
-        put.differs |= not identical
-        put.whole &= whole
+        if not identical:
+            put.differs = True
+        if not whole:
+            put.whole = False
         hint_puts = [] if put.fallbacks is None else self._fill_slot(id, put, node)
         if put.joint is not None and not put.answered:
             put.joint.add_copy(node, node if put.fallbacks is None else put.fallbacks.slot(node))

@@ -6,7 +6,6 @@ significant. Here a job costs one queue entry and one wake-up.
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from queue import SimpleQueue
 from threading import Thread
 
@@ -51,5 +50,7 @@ class Worker:
             except BaseException as raised:
                 error = raised
             self._began_s = None
-            with suppress(RuntimeError):  # The loop may already be closed.
+            try:
                 self._loop.call_soon_threadsafe(done, error)
+            except RuntimeError:  # The loop is already closed.
+                continue
