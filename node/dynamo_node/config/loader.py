@@ -123,6 +123,16 @@ def _parse_table(name: str, position: int, section: Section, defaults: Section) 
         raise ConfigError(f"tables.{name}.quorum", STRONG_IS_GLOBAL)
     if warning := describe_ignored(table, section):
         warnings.warn(warning, IgnoredSetting, stacklevel=1)
+    has_quorum = {"r", "w"} & {*defaults, *section}
+    if not (has_quorum or table.is_global) and table.r + table.w <= table.n:
+        majority = table.n // 2 + 1
+        warnings.warn(
+            f"tables.{name}: the default r={table.r} and w={table.w} do not overlap at "
+            f"n={table.n}, so reads may miss acknowledged writes; set `r` and `w`, such as "
+            f"{majority} for majorities, and use `dynamo table alter` if the table exists",
+            UserWarning,
+            stacklevel=1,
+        )
     return table
 
 
