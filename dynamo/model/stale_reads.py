@@ -1,9 +1,12 @@
 """Counts of sampled reads that were stale, and the estimates from them (decision 367)."""
 
+from collections.abc import Sequence
 from math import sqrt
 from typing import Final
 
 from msgspec import Struct, field
+
+from dynamo.model.table_config import TableConfig
 
 AGES_MS: Final = (10, 100, 1000, 10_000)
 """The times after a write for which staleness is reported."""
@@ -12,6 +15,8 @@ OWN_WRITES_WARNING: Final = (
     "guarantees (`db.session()`, or a session token over gRPC)"
 )
 _Z: Final = 1.96
+_MODEL_NOISE: Final = 1.25
+"""Modelled shares within this factor count as equal."""
 
 
 class StaleShare(Struct, frozen=True):
@@ -65,6 +70,85 @@ class StaleCounts(Struct):
             )
             for age_ms, count in zip(AGES_MS, stale, strict=True)
         )
+
+
+class StaleEstimate(Struct, frozen=True):
+    """The one figure that stands for a table's staleness."""
+
+    share: float
+    source: str
+    """`strict quorums`, `real gets`, `trial`, `upper bound` or `model`."""
+    is_exceeded: bool = False
+    """Whether it rejects the settings."""
+    when: str = ""
+    """The fault or the region that it is for, if any."""
+
+    def describe(self, age: str = "") -> str:
+        """`age` is a phrase such as `after 100 ms`."""
+        words = format_share(self.share), "stale", age, self.when, f"({self.source})"
+        return " ".join(word for word in words if word)
+
+
+def is_never_stale(table: TableConfig) -> bool:
+    """Return whether a read sees every acknowledged write, under any fault.
+
+    R + W > N is not enough: fallback nodes are outside the overlap, and so are other regions.
+    """
+    is_strict = not table.sloppy and len(table.regions) < 2
+    return table.is_global or (is_strict and table.r + table.w > table.n)
+
+
+def weigh_evidence(
+    modelled: float,
+    limit: float | None = None,
+    *,
+    is_guaranteed: bool = False,
+    is_present: bool = False,
+    gets: StaleShare | None = None,
+    trial: tuple[float, float] | None = None,
+    bound: float | None = None,
+    untried: Sequence[tuple[str, float]] = (),
+) -> StaleEstimate:
+    """Return the best evidence on the share of stale reads, and its verdict (decision 346).
+
+    From the strongest to the weakest:
+
+    1. `is_guaranteed`: see `is_never_stale`.
+    2. `gets`, the real gets that were outdated. That is a lower bound, so it can only reject.
+    3. `trial`: the probes that were stale, and all probes. It yields to a higher model only if it
+       is too small both to refute that model and to decide the limit.
+    4. `bound`, an upper bound. It can lower the model's figure, and rejects nothing by itself.
+    5. `modelled`.
+
+    `untried` has the modelled shares for faults and regions, which no measurement covers. One that
+    is no worse than `modelled` is overruled with it. `is_present` gives settings that are in use
+    the benefit of the sampling error.
+    """
+    if is_guaranteed:
+        return StaleEstimate(0.0, "strict quorums")
+
+    def exceeds(share: float) -> bool:
+        return limit is not None and share > limit
+
+    best = StaleEstimate(modelled, "model", exceeds(modelled))
+    if bound is not None and bound < modelled and not exceeds(bound):
+        best = StaleEstimate(bound, "upper bound")
+    if trial is not None and trial[1]:
+        share = trial[0] / trial[1]
+        low, high = compute_interval(share, trial[1])
+        is_open = limit is None or share <= limit < high
+        if not (is_open and share < best.share <= high):
+            best = StaleEstimate(share, "trial", exceeds(low if is_present else share))
+    if gets is not None and not best.is_exceeded:
+        least = gets.low if is_present else gets.share
+        if least > (best.share if limit is None else limit):
+            best = StaleEstimate(gets.share, "real gets", limit is not None)
+    if untried and not best.is_exceeded:
+        when, share = max(untried, key=lambda each: each[1])
+        is_worse, is_modelled = share > _MODEL_NOISE * modelled, best.source == "model"
+        if (is_worse or exceeds(share)) if is_modelled else (is_worse and exceeds(share)):
+            best = StaleEstimate(share, "model", exceeds(share), when)
+    return best
 
 
 def count_sample(

@@ -1,6 +1,6 @@
 """Ranks quorum configurations and describes their trade-offs."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from math import hypot
 from typing import Any, NamedTuple
 
@@ -10,6 +10,7 @@ from rich.text import Text
 from dynamo.staleness.wars import round_figure
 from dynamo_bench.harness.output import numeric_columns
 from dynamo_bench.tuning.choices import QuorumChoice
+from dynamo_bench.tuning.entries import format_entry
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.requirements import Requirements, ToleranceCheck, find_unmet
 from dynamo_bench.tuning.traffic import TrafficSummary
@@ -34,7 +35,8 @@ class Advice(NamedTuple):
             "sloppy": not choice.is_strict,
             "read_p99_ms": round_figure(round(choice.read_p99_ms, 3)),
             "write_p99_ms": round_figure(round(choice.write_p99_ms, 3)),
-            "measured": choice.probed is not None,
+            "measured": choice.source != "model",
+            "source": choice.describe_source(),
             "lacks": self.lacks,
             "gives_up": self.gives_up,
         }
@@ -83,24 +85,28 @@ def is_too_close(one: QuorumChoice, other: QuorumChoice, read_share: float) -> b
 
 
 def build_ranking_table(ranking: Sequence[Advice]) -> Table:
-    is_tried = any(each.choice.probed for each in ranking)
     figures = numeric_columns("", "N", "R", "W", "read p99", "write p99 ms")
-    table = Table(*figures, *["from"] * is_tried, "trade-offs")
+    table = Table(*figures, "from", "trade-offs")
     for rank, (choice, lacks, gives_up) in enumerate(ranking, 1):
         table.add_row(
             "" if lacks else str(rank),
             *map(str, choice[:3]),
             format_figure(choice.read_p99_ms, ",.2f"),
             format_figure(choice.write_p99_ms, ",.2f"),
-            *["trial" if choice.probed else "model"] * is_tried,
+            choice.describe_source(),
             Text(f"no: {'; '.join(lacks)}", "red") if lacks else "; ".join(gives_up),
         )
     return table
 
 
-def describe_tradeoffs(choice: QuorumChoice, others: Sequence[QuorumChoice]) -> Iterator[str]:
+def describe_tradeoffs(
+    choice: QuorumChoice, others: Sequence[QuorumChoice], staleness: str | None = None
+) -> Iterator[str]:
+    """`staleness` replaces the choice's own figure."""
     n, r, w = choice.n, choice.r, choice.w
-    if r + w <= n and choice.stale_after(0) > FRESH:
+    if staleness:
+        yield staleness
+    elif staleness is None and r + w <= n and choice.stale_after(0) > FRESH:
         fresh_ms = next((age for age, share in choice.stale if share <= FRESH), None)
         until = "" if fresh_ms is None else f", 0.1 % after {fresh_ms:.3g} ms"
         yield f"{choice.stale_after(0):.1%} of reads right after a write miss it{until}"
@@ -118,13 +124,14 @@ def describe_tradeoffs(choice: QuorumChoice, others: Sequence[QuorumChoice]) -> 
     if choice.is_strict:
         yield "no fallback nodes (sloppy: false)"
     elif r + w > n:
-        yield "during a failure, fallback nodes may return stale values"
+        yield "a read can miss a write that went to fallback nodes"
     if (fewest := min(other.n for other in others)) < n:
         yield f"{n / fewest:.2g} times the disk of N={fewest}"
 
 
-def format_table_config(choice: QuorumChoice, table: str) -> str:
-    """Return the table definition for cluster.yml."""
-    quorums = f"n: {choice.n}, r: {choice.r}, w: {choice.w}"
-    sloppy = "false" if choice.is_strict else "true"
-    return f"tables:\n  {table}: {{id: 1, {quorums}, conflict_rule: siblings, sloppy: {sloppy}}}\n"
+def format_table_config(
+    choice: QuorumChoice, table: str, entry: Mapping[str, Any] | None = None
+) -> str:
+    """Return the table's entry for cluster.yml; `entry` is its present one."""
+    chosen = {"n": choice.n, "r": choice.r, "w": choice.w, "sloppy": not choice.is_strict}
+    return format_entry(table, chosen, entry)

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from hdrh.histogram import HdrHistogram
 
+from dynamo.model.stale_reads import weigh_evidence
 from dynamo.staleness.wars import P99, Array, Trials, estimate_error_ms, find_quantile
 from dynamo_bench.harness.measure import build_histogram
 from dynamo_bench.harness.result import READING, WRITING, BenchResult
@@ -41,6 +42,13 @@ class QuorumChoice(NamedTuple):
     """After a trial: the operations whose median may be far off, with its range in ms."""
     probe_age_ms: float = 0.0
     """How long after its write each read of `probed` started."""
+    source: str = "model"
+    """Where the latencies come from: `model`, `sweep` or `trial`."""
+    unmeasured: Sequence[str] = ()
+    """After a trial: the operations that it had none of, whose latencies remain modelled."""
+
+    def describe_source(self) -> str:
+        return ", ".join([self.source, *(f"{name}s modelled" for name in self.unmeasured)])
 
     @property
     def is_strict(self) -> bool:
@@ -72,13 +80,14 @@ def choices_from_results(results: Iterable[BenchResult]) -> list[QuorumChoice]:
             *result.setup[1:4],
             result.reading.p99_ms,
             result.writing.p99_ms,
-            _worst_staleness(result),
+            _estimate_staleness(result),
             failed[result.setup[1:4]],
             None if result.setup.sloppy else False,
             result.reading.p50_ms,
             result.writing.p50_ms,
             _estimate_result_error_ms(result, READING),
             _estimate_result_error_ms(result, WRITING),
+            source="sweep",
         )
         for result in results
         if result.setup.fault == "none"
@@ -121,7 +130,12 @@ def _estimate_result_error_ms(result: BenchResult, kinds: Sequence[str]) -> floa
     )
 
 
-def _worst_staleness(result: BenchResult) -> list[tuple[float, float]]:
-    """Take the higher of both: a small sample can miss stale reads, and the model ignores load."""
-    steps = result.curve.steps if result.curve else ()
-    return [(step.t_ms, max(step.observed, step.model or 0.0)) for step in steps]
+def _estimate_staleness(result: BenchResult) -> list[tuple[float, float]]:
+    """A sweep is a trial at each age."""
+    if result.curve is None or not result.curve.steps:
+        return []
+    reads = result.curve.reads / len(result.curve.steps)
+    return [
+        (t_ms, weigh_evidence(model or 0.0, trial=(observed * reads, reads)).share)
+        for t_ms, observed, model in result.curve.steps
+    ]

@@ -126,6 +126,7 @@ def tune(
         rank_choices,
     )
     from dynamo_bench.tuning.choices import choices_from_model
+    from dynamo_bench.tuning.entries import read_entry
     from dynamo_bench.tuning.live.demand import Demand, read_demand
     from dynamo_bench.tuning.live.recommendation import Question, show
     from dynamo_bench.tuning.regions.commands import recommend_design
@@ -177,11 +178,13 @@ def tune(
         raise typer.Exit(0 if advice.proposed else 1)
     if requirements.tolerance and requirements.tolerance.unit in ("host", "zone"):
         typer.echo(f"Assuming three zones, and a host for each node. {SOURCE_HINT}", err=True)
+    entry = read_entry(table)
+    is_strong = entry is not None and entry.get("conflict_rule") == "strong"
     choices = _load_choices(sweep, workload, delays) if sweep else []
     for count in () if sweep else parse_choices(n, REPLICA_COUNTS, "--n"):
         model = load_model(fit, None, None, expand_matrix(rtt, users), count)
         if isinstance(model, RegionalModel):
-            options = {"strong": strong, "as_json": as_json}
+            options = {"strong": strong or is_strong, "as_json": as_json}
             is_met = recommend_design(model, users, requirements, traffic, table, **options)
             raise typer.Exit(0 if is_met else 1)
         choices += choices_from_model(simulate_trials(model, count, TRIALS, 1))
@@ -191,8 +194,10 @@ def tune(
             "the --seeds of a cluster that has regions; a sweep cannot be used"
         )
         raise typer.BadParameter(problem)
+    if is_strong:
+        choices = [each for each in choices if each.r == each.w == each.n // 2 + 1] or choices
     ranking = rank_choices(choices, requirements, traffic)
-    best = format_table_config(ranking[0].choice, table) if not ranking[0].lacks else None
+    best = format_table_config(ranking[0].choice, table, entry) if not ranking[0].lacks else None
     first, *others = (each.choice for each in ranking[:1] + [a for a in ranking[1:] if not a.lacks])
     rivals = [each for each in others if is_too_close(first, each, traffic.read_share)]
     if best and first.r + first.w <= first.n:
@@ -206,6 +211,8 @@ def tune(
         verdict = f"Recommendation: use n={first.n} r={first.r} w={first.w}"
         out.print(verdict if best else NOTHING_QUALIFIES, style="bold", highlight=False)
         out.print(build_ranking_table(ranking))
+        if not sweep:
+            out.print("Staleness is modelled too.")
         if rivals:
             names = "; ".join(f"N={each.n} R={each.r} W={each.w}" for each in rivals)
             out.print(f"The measurements are too noisy to rank the first against {names}.")

@@ -5,10 +5,9 @@
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from math import ceil, isnan
+from math import ceil, inf, isnan
 from typing import NamedTuple
 
-from dynamo.model.stale_reads import compute_interval
 from dynamo_bench.harness.names import ZONES
 from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.traffic import TrafficSummary
@@ -30,6 +29,13 @@ class StalenessLimit(NamedTuple):
     share: float
     after_ms: float | None
     """Time since the write; None applies the limit to all reads of the trace."""
+
+    def find_share(self, choice: QuorumChoice, traffic: TrafficSummary) -> float:
+        """Return the share of stale reads that the limit applies to."""
+        return traffic.stale(choice) if self.after_ms is None else choice.stale_after(self.after_ms)
+
+    def describe_age(self) -> str:
+        return "" if self.after_ms is None else f"after {self.after_ms:g} ms"
 
 
 class FaultTolerance(NamedTuple):
@@ -54,6 +60,10 @@ class Requirements(NamedTuple):
     tolerance: FaultTolerance | None = None
     rpo_ms: float | None = None
     """The most recent writes that the loss of a region may take."""
+
+    def waive_staleness(self) -> "Requirements":
+        """Return them with a staleness limit that everything meets, for a caller that judges it."""
+        return self._replace(stale=self.stale and self.stale._replace(share=inf))
 
     def describe(self) -> list[str]:
         limits = {"read p99": self.read_p99_ms, "write p99": self.write_p99_ms, "RPO": self.rpo_ms}
@@ -119,14 +129,9 @@ def find_unmet(
         elif limit_ms is not None and actual_ms > limit_ms:
             yield f"{what} p99 {actual_ms:.3g} ms"
     if requirements.stale:
-        limit, after_ms = requirements.stale
-        share = traffic.stale(choice) if after_ms is None else choice.stale_after(after_ms)
-        if share > limit:
-            yield f"{share:.2%} stale" + ("" if after_ms is None else f" after {after_ms:g} ms")
-        stale, probes = choice.probed or (0, 0)
-        is_probed = stale and after_ms == choice.probe_age_ms
-        if is_probed and compute_interval(stale / probes, probes)[0] > limit:
-            yield f"{stale / probes:.2%} stale in the trial"
+        share = requirements.stale.find_share(choice, traffic)
+        if share > requirements.stale.share:
+            yield f"{share:.2%} stale {requirements.stale.describe_age()}".strip()
     if requirements.tolerance:
         yield from (check or check_assumed_zones)(choice, requirements.tolerance)
 

@@ -1,30 +1,51 @@
 """Lists and ranks the settings that a live table could have, as its clients would see them."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from math import inf
+from functools import cache
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from dynamo.config import QuorumScope, TableConfig
-from dynamo.staleness.fits import Samples
-from dynamo.staleness.regions import Kind, RegionalModel, TableDesign
-from dynamo.staleness.store import ClusterModel, Sampler, sample_indexed, simulate_cluster
+from dynamo.model.stale_reads import (
+    StaleEstimate,
+    StaleShare,
+    compute_interval,
+    is_never_stale,
+    weigh_evidence,
+)
+from dynamo.staleness.regions import Kind, RegionalModel, RegionOutlook, TableDesign
+from dynamo.staleness.store import ClusterModel, Sampler, sample_indexed
 from dynamo.staleness.wars import Array, find_quantile
 from dynamo_bench.tuning.advice import Advice, describe_tradeoffs, rank_choices
-from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice, choices_from_model, with_latencies
+from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice, with_latencies
 from dynamo_bench.tuning.live.cluster import LiveCluster
+from dynamo_bench.tuning.live.staleness import (
+    Scenarios,
+    list_choices,
+    list_round_trips,
+    model_faults,
+    simulate_client,
+)
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.pbs.measured import build_model
 from dynamo_bench.tuning.regions.advice import RegionalAdvice, rank_designs
-from dynamo_bench.tuning.requirements import FaultTolerance, Requirements, find_unmet
+from dynamo_bench.tuning.requirements import (
+    FaultTolerance,
+    Requirements,
+    StalenessLimit,
+    find_unmet,
+)
 from dynamo_bench.tuning.traffic import TrafficSummary
 
 TRIALS = 100_000
+FAULT_TRIALS_DIVISOR = 4
+"""Each of the many faults gets this part of the trials."""
 USUAL_N, LARGE_N = 3, 5
 HEDGE_QUANTILE, HEDGE_MS_MIN = 0.95, 2.0
 """When the client hedges a read."""
+CAN_BE_STALE = "only strict quorums with R + W > N are never stale"
 
 
 class Candidate(NamedTuple):
@@ -37,6 +58,47 @@ class Candidate(NamedTuple):
     """With regions: the latencies and their errors, averaged over all users."""
     modelled: QuorumChoice | None = None
     """After a trial: what `choice` was before."""
+    untried: Scenarios = ()
+    """The modelled staleness under the faults to survive, or in each region."""
+    gets: StaleShare | None = None
+    """The table's outdated gets, if these settings could not improve on them."""
+    bound: float | None = None
+    """The nodes' upper bound, if it holds for these settings."""
+    staleness: StaleEstimate = StaleEstimate(0.0, "model")
+    """The verdict of `judge_staleness`. Every output shows this figure."""
+    age: str = ""
+    """The reads that `staleness` is about, such as `after 100 ms`."""
+
+    def describe_staleness(self) -> str:
+        return self.staleness.describe(self.age)
+
+    def judge_staleness(
+        self, limit: StalenessLimit | None, traffic: TrafficSummary, *, is_present: bool = False
+    ) -> "Candidate":
+        """Weigh the evidence that it has now, and replace the earlier verdict."""
+        asked, config = limit or StalenessLimit(1.0, 0.0), self.config
+        trial, bound = self.choice.probed, self.bound
+        if trial and asked.after_ms is None:  # the probes are younger than the trace's reads
+            stale, probes = trial
+            trial, bound = None, compute_interval(stale / probes, probes)[1] if probes else None
+        is_spread = len(config.regions) > 1  # its figure includes the lag, which no trial measures
+        estimate = weigh_evidence(
+            0.0 if is_spread else asked.find_share(self.choice, traffic),
+            limit.share if limit else None,
+            is_guaranteed=is_never_stale(config),
+            is_present=is_present,
+            gets=self.gets,
+            trial=trial,
+            bound=bound,
+            untried=[(when, asked.find_share(each, traffic)) for when, each in self.untried],
+        )
+        lacks = [x for x in self.lacks if x not in (self.describe_staleness(), CAN_BE_STALE)]
+        judged = self._replace(staleness=estimate, age=asked.describe_age())
+        if estimate.is_exceeded:
+            lacks.append(judged.describe_staleness())
+        elif limit == (0, 0) and not is_never_stale(config):
+            lacks.append(CAN_BE_STALE)
+        return judged._replace(lacks=tuple(lacks))
 
     @property
     def ranked(self) -> QuorumChoice:
@@ -110,23 +172,39 @@ def rank_quorums(
         """The model fails a request that needs a dead owner, even if a fallback node would do."""
         return choice if check(choice, FaultTolerance(0, "node")) else choice._replace(failed={})
 
-    def rank(sizes: Sequence[int]) -> list[Advice]:
-        for n in sizes:
-            modelled[n] = modelled.get(n) or _model_quorums(live, n)
-        choices = [count_fallbacks(choose_sloppy(choice)) for n in sizes for choice in modelled[n]]
-        return rank_choices(choices, requirements, traffic, check)
+    @cache
+    def model_quorums(n: int) -> list[QuorumChoice]:
+        return _model_quorums(live, n)
 
-    modelled = {now.n: _model_quorums(live, now.n)}
-    rows = rank(counts or sorted({now.n, min(USUAL_N, holders)}))
-    if not counts and holders >= LARGE_N and (now.is_strong or rows[0].lacks):
-        rows = rank(sorted({*modelled, LARGE_N}))
-    (own,) = [each for each in modelled[now.n] if (each.r, each.w) == (now.r, now.w)]
+    @cache
+    def model_losses(n: int, sloppy: bool) -> Mapping[tuple[int, int], Scenarios]:
+        if not (requirements.stale and requirements.tolerance):
+            return {}
+        tolerance, trials = requirements.tolerance, TRIALS // FAULT_TRIALS_DIVISOR
+        domains = analysis.list_domains(tolerance.unit)
+        return model_faults(live, _build_model(live, n), tolerance, domains, trials, sloppy=sloppy)
+
+    def describe(config: TableConfig, choice: QuorumChoice, lacks: Iterable[str]) -> Candidate:
+        losses = {} if is_never_stale(config) else model_losses(config.n, config.sloppy)
+        return Candidate(config, choice, (*lacks,), untried=losses.get((config.r, config.w), ()))
+
+    def rank(sizes: Iterable[int]) -> Ranking:
+        choices = [count_fallbacks(choose_sloppy(each)) for n in sizes for each in model_quorums(n)]
+        rows = rank_choices(choices, others, traffic, check)
+        candidates = [describe(_apply(now, row.choice), row.choice, row.lacks) for row in rows]
+        present = describe(now, own, find_unmet(own, others, traffic, check))
+        return Ranking(rows, candidates, present).revise(
+            lambda each: each.judge_staleness(requirements.stale, traffic)
+        )
+
+    others = requirements.waive_staleness()
+    (own,) = [each for each in model_quorums(now.n) if (each.r, each.w) == (now.r, now.w)]
     own = count_fallbacks(own if now.is_global else own._replace(sloppy=now.sloppy))
-    return Ranking(
-        rows,
-        [Candidate(_apply(now, row.choice), row.choice, row.lacks) for row in rows],
-        Candidate(now, own, tuple(find_unmet(own, requirements, traffic, check))),
-    )
+    usual = sorted({now.n, min(USUAL_N, holders)})
+    ranking = rank(counts or usual)
+    if not counts and holders >= LARGE_N and (now.is_strong or ranking.candidates[0].lacks):
+        ranking = rank(sorted({*usual, LARGE_N}))
+    return ranking
 
 
 def rank_placements(
@@ -154,7 +232,7 @@ def rank_placements(
     def describe(row: RegionalAdvice) -> Candidate:
         config = place(row.design)
         (here,) = [each for each in row.outlooks if each.region == live.region]
-        stale = list(zip(AGES_MS, here.stale.tolist(), strict=True))
+        stale = _list_stale(here)
         choice = QuorumChoice(
             config.n, config.r, config.w, here.read_p99_ms, here.write_p99_ms, stale, {}
         )._replace(read_p50_ms=here.read_p50_ms, write_p50_ms=here.write_p50_ms)
@@ -165,20 +243,30 @@ def rank_placements(
         ]
         names = "read_p99_ms", "write_p99_ms", "read_error_ms", "write_error_ms"
         means: dict[str, Any] = dict(zip(names, np.sum(figures, axis=0).tolist(), strict=True))
-        return Candidate(config, choice, row.lacks, choice._replace(**means))
+        untried = [
+            (f"in {each.region}", choice._replace(stale=_list_stale(each)))
+            for each in row.outlooks
+            if users[each.region]
+        ]
+        return Candidate(config, choice, row.lacks, choice._replace(**means), untried=untried)
 
     hops_ms = [each for samples in live.round_trips_ms.values() for each in samples]
     rows = rank_designs(
         model._replace(client_ms=float(np.median(hops_ms)), samples=live.count_samples()),
         users,
-        requirements,
+        requirements.waive_staleness(),
         traffic,
         strong=now.is_strong,
         present=own,
         check=lambda design, tolerance: analysis.find_problems(place(design), tolerance),
     )
     candidates = [*map(describe, rows)]
-    return Ranking(rows, candidates, next(each for each in candidates if each.config == now))
+    ranking = Ranking(rows, candidates, next(each for each in candidates if each.config == now))
+    return ranking.revise(lambda each: each.judge_staleness(requirements.stale, traffic))
+
+
+def _list_stale(outlook: RegionOutlook) -> list[tuple[float, float]]:
+    return list(zip(AGES_MS, outlook.stale.tolist(), strict=True))
 
 
 def _build_row(candidate: Candidate, candidates: Sequence[Candidate]) -> Advice:
@@ -189,7 +277,8 @@ def _build_row(candidate: Candidate, candidates: Sequence[Candidate]) -> Advice:
         for each in candidates
         if each.choice.probed or not choice.probed
     ]
-    return Advice(choice, candidate.lacks, tuple(describe_tradeoffs(choice, others)))
+    staleness = candidate.describe_staleness() if candidate.staleness.share else ""
+    return Advice(choice, candidate.lacks, tuple(describe_tradeoffs(choice, others, staleness)))
 
 
 def _apply(table: TableConfig, choice: QuorumChoice) -> TableConfig:
@@ -198,21 +287,25 @@ def _apply(table: TableConfig, choice: QuorumChoice) -> TableConfig:
     return replace(table, n=choice.n, r=choice.r, w=choice.w, sloppy=sloppy, regions=regions)
 
 
-def _model_quorums(live: LiveCluster, n: int) -> list[QuorumChoice]:
-    """Staleness is that of the nodes' model; the client's hop only makes reads fresher."""
-    model, random = build_model(live.report, live.pages, n), np.random.default_rng(1)
+def _build_model(live: LiveCluster, n: int) -> ClusterModel:
+    model = build_model(live.report, live.pages, n)
     assert isinstance(model, ClusterModel), "the cluster has no regions"
-    trials = simulate_cluster(model, TRIALS, random)
-    reads, writes = _sample_client(live, model, random)
+    return model
+
+
+def _model_quorums(live: LiveCluster, n: int) -> list[QuorumChoice]:
+    """Staleness allows for fallback nodes, which can only raise it."""
+    model = _build_model(live, n)
+    choices = list_choices(simulate_client(live, model, TRIALS, sloppy=True))
+    reads, writes = _sample_client(live, model, np.random.default_rng(1))
     read_samples, write_samples = live.count_samples()
-    return [
-        with_latencies(
-            choice._replace(failed={"none": 1 - float(trials.find_served(*choice[1:3]).mean())}),
-            (reads[choice.r - 1], read_samples),
-            (writes[choice.w - 1], write_samples),
-        )
-        for choice in _list_possible(choices_from_model(trials), live.table.config)
-    ]
+
+    def add_latencies(choice: QuorumChoice) -> QuorumChoice:
+        read_ms, write_ms = reads[choice.r - 1], writes[choice.w - 1]
+        choice = choice._replace(failed={"none": 1 - float(np.isfinite(read_ms + write_ms).mean())})
+        return with_latencies(choice, (read_ms, read_samples), (write_ms, write_samples))
+
+    return [*map(add_latencies, _list_possible(choices, live.table.config))]
 
 
 def _list_possible(choices: Sequence[QuorumChoice], table: TableConfig) -> Iterator[QuorumChoice]:
@@ -223,9 +316,7 @@ def _sample_client(
     live: LiveCluster, model: ClusterModel, random: np.random.Generator
 ) -> tuple[Array, Array]:
     """Return read times by R, from the nearest owners, and write times by W, via the first."""
-    names = [*live.pages, *[""] * len(model.dead)]
-    samples = [Samples(tuple(live.round_trips_ms.get(name, (inf,)))) for name in names]
-    owners = np.array(model.owners)
+    samples, owners = list_round_trips(live, model), np.array(model.owners)
     replicas = owners[random.integers(len(owners), size=TRIALS)].T
     taken = sample_indexed(samples, replicas, random)
     medians = np.array([np.median(each.ms) for each in samples])

@@ -8,14 +8,20 @@ from rich.table import Table
 from rich.text import Text
 
 from dynamo.config import TableConfig, format_regions
-from dynamo.model.stale_reads import format_age
+from dynamo.model.stale_reads import format_age, format_share
 from dynamo.staleness.wars import round_figure
 from dynamo_bench.tuning.live.candidates import Candidate
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.requirements import FaultTolerance
 
 LATENCIES = ("read_p50_ms", "read_p99_ms", "write_p50_ms", "write_p99_ms")
-_DEFAULTS = {"value_bytes_max": None, "siblings_max": None, "ttl": None, "compression": "none"}
+_DEFAULTS = {
+    "value_bytes_max": None,
+    "siblings_max": None,
+    "ttl": None,
+    "compression": "none",
+    "codec": None,
+}
 
 
 class Side(NamedTuple):
@@ -24,6 +30,8 @@ class Side(NamedTuple):
     title: str
     candidate: Candidate
     survives: Sequence[FaultTolerance]
+    load: str = ""
+    """After a trial: its requests per second, over all tables."""
 
     def as_json(self) -> dict[str, Any]:
         config, choice, lacks, *_ = self.candidate
@@ -34,6 +42,8 @@ class Side(NamedTuple):
             **{name: round_figure(getattr(choice, name)) for name in LATENCIES},
             "modelled": {name: round_figure(getattr(modelled, name)) for name in LATENCIES},
             "p_stale_at_0": round_figure(choice.stale_after(0)),
+            "source": choice.describe_source(),
+            "staleness": describe_staleness(self.candidate),
             "stale_probes": stale,
             "probes": probes,
             "probe_age_ms": choice.probe_age_ms if choice.probed else None,
@@ -50,18 +60,28 @@ class Side(NamedTuple):
         for name, error_ms in ("read", choice.read_error_ms), ("write", choice.write_error_ms):
             if error_ms:
                 cells[f"{name} p99 ms"] += f" ± {error_ms:,.2f}" if isfinite(error_ms) else " ± ?"
-        cells["stale at once, model"] = f"{choice.stale_after(0):.1%}"
+        cells["latencies from"] = choice.describe_source()
+        estimate, age = self.candidate.staleness, self.candidate.age or "in the trace"
+        figure = f"{format_share(estimate.share)} {estimate.when}".strip()
+        cells[f"stale {age}"] = f"{figure} ({estimate.source})"
         if choice.probed:
             stale, probes = choice.probed
-            label = f"stale after {format_age(choice.probe_age_ms)}, trial"
+            label = f"stale probes, {format_age(choice.probe_age_ms)}"
             cells[label] = f"{stale:,} of {probes:,}" if probes else "not probed"
             cells["failed"] = f"{choice.failed['none']:.1%}"
+            cells["trial's requests/s"] = self.load
         survived = [
             each.describe()
             + " (except recent writes)" * (each.unit == "region" and not config.is_global)
             for each in self.survives
         ]
         return cells | {"survives": ", ".join(survived) or "nothing", "unmet": "; ".join(lacks)}
+
+
+def describe_staleness(candidate: Candidate) -> dict[str, Any]:
+    """Return the figure that the candidate was judged by, for JSON."""
+    estimate = candidate.staleness
+    return {"share": round_figure(estimate.share), "source": estimate.source, "when": estimate.when}
 
 
 def list_settings(table: TableConfig) -> dict[str, Any]:
@@ -110,7 +130,8 @@ def build_table(sides: Sequence[Side]) -> Table:
 
 def list_rows(sides: Sequence[Side]) -> list[list[str]]:
     columns = [side.describe() for side in sides]
-    rows = [[label, *(each[label] for each in columns)] for label in next(iter(columns), ())]
+    labels = max(columns, key=len, default={})
+    rows = [[label, *(each.get(label, "") for each in columns)] for label in labels]
     return [row for row in rows if any(row[1:])]
 
 

@@ -1,113 +1,103 @@
-"""Checks the model against the staleness that nodes have measured, and qualifies the advice."""
+"""Gives the candidates the nodes' measurements, and says how far the advice is proven."""
 
 from collections.abc import Iterator, Sequence
 
 from dynamo.config import TableConfig
 from dynamo.model.stale_reads import (
-    OWN_WRITES_WARNING,
     StaleShare,
     compute_interval,
     format_age,
-    format_share,
+    is_never_stale,
 )
 from dynamo.operations.load.summary import Staleness
-from dynamo_bench.tuning.live.candidates import Candidate, Ranking
+from dynamo_bench.tuning.live.candidates import Candidate
 from dynamo_bench.tuning.requirements import Requirements, StalenessLimit
 
 UNCONFIRMED = "gives up R + W > N, unconfirmed"
+STALER = "can miss more writes than the present settings, unconfirmed"
 
 
-def apply_measurements(
-    ranking: Ranking, measured: Staleness | None, limit: StalenessLimit | None
-) -> Ranking:
-    """Reject the settings under which the table's real traffic exceeds the limit.
+def add_measurements(
+    candidate: Candidate, now: TableConfig, measured: Staleness | None, limit: StalenessLimit | None
+) -> Candidate:
+    """Attach those of the nodes' figures for the settings `now` that bound the candidate's.
 
-    The share of all gets can only understate the share after a write, so either can reject.
-    The present settings get the benefit of the sampling error, and others do not.
+    Staleness falls with age, so a lower bound may be for older writes, and an upper bound for
+    younger ones.
     """
     if measured is None or limit is None:
-        return ranking
-    now = ranking.present.config
-    figures = [("{} of all gets outdated by {}", measured.by_age, measured.by_age_at_r1)]
-    if limit.after_ms is not None:
-        wording = "up to {} stale {} after real writes"
-        figures.insert(0, (wording, measured.after_write, measured.after_write_at_r1))
-
-    def judge(candidate: Candidate) -> Candidate:
-        for wording, own, at_r1 in figures:
-            found = _select_age(_list_shares(candidate.config, now, own, at_r1), limit)
-            if found and (found.low if candidate.config == now else found.share) > limit.share:
-                problem = wording.format(format_share(found.share), format_age(found.age_ms))
-                return candidate._replace(lacks=(*candidate.lacks, problem))
         return candidate
+    table, age_ms = candidate.config, limit.after_ms or 0
+    outdated = _list_outdated(table, now, measured)
+    bounds: Sequence[StaleShare] = ()
+    if (table.n, table.regions) == (now.n, now.regions) and table.w >= now.w:
+        bounds = measured.after_write if table.r >= now.r else measured.after_write_at_r1
+    return candidate._replace(
+        gets=next((each for each in outdated if each.age_ms >= age_ms), None),
+        bound=min((each.high for each in bounds if each.age_ms <= age_ms), default=None),
+    )
 
-    return ranking.revise(judge)
 
+def find_risk(table: TableConfig, present: Candidate) -> str | None:
+    """Return why a change to `table` needs a trial that confirms a limit, if it does.
 
-def gives_up_overlap(table: TableConfig, now: TableConfig) -> bool:
-    """Return whether reads could begin to miss writes, within a region or across regions."""
+    Settings that meet the requirements give up no freshness at all without one.
+    """
+    now = present.config
     becomes_local = now.is_global and not table.is_global and len(table.regions) > 1
-    return becomes_local or (has_overlap(now) and not has_overlap(table))
+    if becomes_local or (has_overlap(now) and not has_overlap(table)):
+        return UNCONFIRMED
+    is_staler = _rate_exposure(table) > _rate_exposure(now)
+    return STALER if is_staler and not present.lacks else None
 
 
 def require_confirmation(
-    candidate: Candidate, now: TableConfig, limit: StalenessLimit | None
+    candidate: Candidate, present: Candidate, limit: StalenessLimit | None
 ) -> Candidate:
-    """Reject a candidate that gives up R + W > N, unless a trial has confirmed a stated limit."""
-    if candidate.lacks or not gives_up_overlap(candidate.config, now):
+    """Reject a candidate that has a risk, unless a trial has confirmed a stated limit."""
+    risk = None if candidate.lacks else find_risk(candidate.config, present)
+    if risk is None or (limit is not None and _is_confirmed(candidate, limit)):
         return candidate
-    is_confirmed = limit is not None and _is_confirmed(candidate, limit)
-    return candidate if is_confirmed else candidate._replace(lacks=(UNCONFIRMED,))
-
-
-def explain_measurements(
-    now: TableConfig, measured: Staleness | None, limit: StalenessLimit | None
-) -> Iterator[str]:
-    if limit is None or now.is_strong:
-        return
-    if measured is None or not measured.write_samples:
-        yield "The nodes sampled no writes of this table in the last minute."
-        return
-    lists = measured.after_write, measured.after_write_at_r1
-    own, at_r1 = (_select_age(each, limit) or each[-1] for each in lists)
-    yield (
-        f"Of {measured.write_samples:,} real writes sampled in the last minute, a read "
-        f"{format_age(own.age_ms)} later could miss at most {own.describe()}"
-        + (f"; at R=1, {at_r1.describe()}." if now.r > 1 else ".")
-    )
+    return candidate._replace(lacks=(risk,))
 
 
 def explain_probes(candidate: Candidate, limit: StalenessLimit | None) -> Iterator[str]:
-    """Give a trial's verdict on the limit. Overlapping quorums need no test."""
-    config, choice = candidate.config, candidate.choice
-    if limit is None or choice.probed is None or has_overlap(config):
+    """Give the verdict on the limit for settings that were probed."""
+    config, choice, estimate = candidate.config, candidate.choice, candidate.staleness
+    if limit is None or choice.probed is None or is_never_stale(config):
         return
     stale, probes = choice.probed
-    yield (
-        f"The trial {'confirms' if _is_confirmed(candidate, limit) else 'does not confirm'} the "
-        f"staleness limit at R={config.r} W={config.w}: {stale:,} of {probes:,} reads "
-        f"{format_age(choice.probe_age_ms)} after a write missed it."
-    )
+    quorums = f"R={config.r} W={config.w}"
+    count = f"{stale:,} of {probes:,} reads {format_age(choice.probe_age_ms)} after a write"
+    if estimate.is_exceeded and estimate.source != "trial":
+        yield (
+            f"{quorums} exceeds the staleness limit: {candidate.describe_staleness()}. The trial, "
+            f"in which {count} missed it, does not rule that out."
+        )
+    else:
+        verdict = "confirms" if _is_confirmed(candidate, limit) else "does not confirm"
+        yield f"The trial {verdict} the staleness limit at {quorums}: {count} missed it."
 
 
 def list_conditions(table: TableConfig, requirements: Requirements) -> Iterator[str]:
     """Say under which faults each promise holds."""
     yield "The latencies hold while the nodes and links stay as they are now."
-    if not has_overlap(table):
-        yield (
-            "The staleness holds without faults, with a node down, and while a node catches up "
-            "after a restart, a pause or a partition. It does not hold with a slow replica, in the "
-            "first second of a partition, for a client that reaches no current owner, or during "
-            "a catch-up with clients or nodes before 0.5.0."
-        )
-        yield f"{OWN_WRITES_WARNING}."
-    elif table.sloppy and not table.is_global:
-        yield (
-            "Reads see every acknowledged write, also after a restart or with a slow replica, "
-            "unless a failure made fallback nodes part of its quorum."
-        )
-    else:
+    if has_overlap(table) and (table.is_global or not table.sloppy):
         yield "Reads see every acknowledged write under any restart, pause or partition, or fail."
+    else:
+        scope = "It is for a client on this machine, without faults."
+        if requirements.stale and requirements.tolerance and not table.regions:
+            scope = (
+                "It is for a client on this machine, and is modelled for the loss of "
+                f"{requirements.tolerance.describe()} and the recovery."
+            )
+        cause = ", because fallback nodes are outside the overlap" if has_overlap(table) else ""
+        yield (
+            f"A read can miss a write{cause}. The staleness is an estimate. {scope} It does not "
+            "hold with a replica that becomes slow, in the first second of a partition, for a "
+            "client that reaches no current owner, or during a catch-up with clients or nodes "
+            f"before {'0.7.0' if has_overlap(table) else '0.5.0'}."
+        )
     if len(table.regions) > 1 and not table.is_global:
         yield "That applies within a region. Writes from other regions arrive after their lag."
     if requirements.tolerance:
@@ -118,7 +108,15 @@ def list_conditions(table: TableConfig, requirements: Requirements) -> Iterator[
 
 
 def has_overlap(table: TableConfig) -> bool:
+    """Return whether quorums overlap within a region while no fallback node is used."""
     return table.is_global or table.r + table.w > table.n
+
+
+def _rate_exposure(table: TableConfig) -> int:
+    """Return 0 for strict overlap, 1 for sloppy overlap, and more the further quorums are apart."""
+    if has_overlap(table):
+        return int(table.sloppy and not table.is_global)
+    return 2 + table.n - table.r - table.w
 
 
 def _is_confirmed(candidate: Candidate, limit: StalenessLimit) -> bool:
@@ -126,19 +124,15 @@ def _is_confirmed(candidate: Candidate, limit: StalenessLimit) -> bool:
         return False
     stale, probes = candidate.choice.probed
     is_within = probes > 0 and compute_interval(stale / probes, probes)[1] <= limit.share
-    return is_within or has_overlap(candidate.config)
+    return is_within or not _rate_exposure(candidate.config)
 
 
-def _list_shares(
-    table: TableConfig, now: TableConfig, own: Sequence[StaleShare], at_r1: Sequence[StaleShare]
+def _list_outdated(
+    table: TableConfig, now: TableConfig, measured: Staleness
 ) -> Sequence[StaleShare]:
-    """Return the measurements that `table` could not improve on."""
+    """Return the shares of outdated gets that `table` could not improve on."""
     if table == now:
-        return own
+        return measured.by_age
     if has_overlap(table) or table.n - table.w < now.n - now.w:
         return ()
-    return at_r1 if table.r == 1 else own if table.r <= now.r else ()
-
-
-def _select_age(shares: Sequence[StaleShare], limit: StalenessLimit) -> StaleShare | None:
-    return next((each for each in shares if each.age_ms >= (limit.after_ms or 0)), None)
+    return measured.by_age_at_r1 if table.r == 1 else measured.by_age if table.r <= now.r else ()

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from math import isfinite
 
-from dynamo.model.stale_reads import format_share
+from dynamo.model.stale_reads import format_share, is_never_stale
 from dynamo_bench.tuning.advice import is_too_close
 from dynamo_bench.tuning.live.candidates import Candidate, Ranking
 from dynamo_bench.tuning.live.comparison import Side, format_settings, list_rows
@@ -31,7 +31,7 @@ def render_handout(table: str, parts: Iterable[str]) -> str:
 def render_verdict(
     headline: str, proposed: Side | None, other: Side | None, command: str | None
 ) -> Iterator[str]:
-    """Yield the recommendation, with what it gains and what it gives up against `other`."""
+    """Yield the recommendation, with its gains and its costs against `other`."""
     yield render_heading(headline)
     if proposed is None:
         yield render_paragraph("The list of candidates shows what each lacks.")
@@ -41,8 +41,11 @@ def render_verdict(
     if other:
         settings = format_settings(other.candidate.config)
         yield render_paragraph(f"Compared with the {other.title} settings, {settings}:")
-        gains, costs = _list_advantages(proposed, other), _list_advantages(other, proposed)
-        lines = ("Gains:", "; ".join(gains)), ("Gives up:", "; ".join(costs))
+        changes = [*_list_differences(proposed, other)]
+        lines = [
+            (lead, "; ".join(text for is_gain, text in changes if is_gain == wanted))
+            for lead, wanted in (("Gains:", True), ("Costs:", False))
+        ]
         yield render_list((lead, f"{text or 'nothing measurable'}.") for lead, text in lines)
 
 
@@ -70,17 +73,17 @@ def render_evidence(sides: Sequence[Side], ranking: Ranking, notes: Sequence[str
     rows = [
         [
             f"{rank} {title}".strip(),
-            format_settings(config),
-            format_figure(choice.read_p99_ms, ",.2f"),
-            format_figure(choice.write_p99_ms, ",.2f"),
-            "trial" if choice.probed else "model",
-            format_share(choice.stale_after(0)),
-            "; ".join(lacks),
+            format_settings(each.config),
+            format_figure(each.choice.read_p99_ms, ",.2f"),
+            format_figure(each.choice.write_p99_ms, ",.2f"),
+            each.choice.describe_source(),
+            each.describe_staleness(),
+            "; ".join(each.lacks),
         ]
-        for rank, title, (config, choice, lacks, *_) in shown
+        for rank, title, each in shown
     ]
-    headers = ["", "settings", "read p99 ms", "write p99 ms", "from", "stale at once", "unmet"]
-    yield render_table(headers, rows, "For this client, best first", text_columns=(0, 1, 4, 6))
+    headers = ["", "settings", "read p99 ms", "write p99 ms", "from", "staleness", "unmet"]
+    yield render_table(headers, rows, "For this client, best first", text_columns=(0, 1, 4, 5, 6))
     is_tried = any(each.choice.probed for each in ranking.candidates)
     plotted = [
         (f"{rank or title} R{each.config.r} W{each.config.w}".strip(), each)
@@ -104,31 +107,44 @@ def _render_chart(
     if marks:
         chart = partial(plot_marks, [*marks], [*marks.values()], "99th percentile, ms")
         caption = (
-            f"The leading candidates, with {source} latency and modelled staleness. "
-            "Lower and further left is better."
+            f"The leading candidates, with {source} latency, and modelled staleness right after a "
+            "write. Lower and further left is better."
         )
         yield render_figure(name, f"{name} latency against staleness", caption, chart)
 
 
-def _list_advantages(side: Side, other: Side) -> Iterator[str]:
-    one, two = side.candidate, other.candidate
-    if two.lacks and not one.lacks:
-        yield f"meets the requirements (now: {', '.join(two.lacks)})"
+def _list_differences(proposed: Side, other: Side) -> Iterator[tuple[bool, str]]:
+    """Yield whether each is a gain, and its text, which always describes the proposal."""
+    one, two = proposed.candidate, other.candidate
+    if two.lacks:
+        yield True, f"meets the requirements (now: {', '.join(two.lacks)})"
     for name, share in ("read", 1.0), ("write", 0.0):
         own_ms, other_ms = (each.ranked.weigh_p99_ms(share) for each in (one, two))
-        if own_ms < other_ms and not is_too_close(one.ranked, two.ranked, share):
-            yield f"a {name} p99 of {own_ms:,.2f} ms rather than {other_ms:,.2f} ms"
-    own, others = (each.choice.stale_after(0) for each in (one, two))
-    if has_overlap(one.config) and not has_overlap(two.config):
-        yield "clients read their own writes without a session"
-    if own < others:
-        yield f"{format_share(own)} stale right after a write rather than {format_share(others)}"
-    survived = {unit: count for count, unit in other.survives}
-    for each in side.survives:
-        if each.nodes_or_zones > survived.get(each.unit, 0):
-            yield f"survives {each.describe()}"
-    if _count_copies(one) < _count_copies(two):
-        yield f"disk space for {_count_copies(one)} copies rather than {_count_copies(two)}"
+        if own_ms != other_ms and not is_too_close(one.ranked, two.ranked, share):
+            source = "trial" if one.ranked.probed and name not in one.choice.unmeasured else "model"
+            text = f"a {name} p99 of {own_ms:,.2f} ms rather than {other_ms:,.2f} ms ({source})"
+            yield own_ms < other_ms, text
+    if has_overlap(one.config) != has_overlap(two.config):
+        if has_overlap(one.config):
+            is_sloppy = one.config.sloppy and not one.config.is_global
+            caveat = ", unless they went to fallback nodes" * is_sloppy
+            yield True, f"clients read their own writes without a session{caveat}"
+        else:
+            yield False, "clients need a session to read their own writes"
+    elif is_never_stale(one.config) != is_never_stale(two.config):
+        is_gain = is_never_stale(one.config)
+        yield is_gain, f"{'no' if is_gain else 'a'} read can miss a write after a failure"
+    if one.staleness.share != two.staleness.share:
+        theirs = f"{format_share(two.staleness.share)} ({two.staleness.source})"
+        is_gain = one.staleness.share < two.staleness.share
+        yield is_gain, f"{one.describe_staleness()} rather than {theirs}"
+    for is_gain, side, rest in (True, proposed, other), (False, other, proposed):
+        survived = {unit: count for count, unit in rest.survives}
+        for each in side.survives:
+            if each.nodes_or_zones > survived.get(each.unit, 0):
+                yield is_gain, f"{'survives' if is_gain else 'does not survive'} {each.describe()}"
+    if (own := _count_copies(one)) != (others := _count_copies(two)):
+        yield own < others, f"disk space for {own} copies rather than {others}"
 
 
 def _count_copies(candidate: Candidate) -> int:

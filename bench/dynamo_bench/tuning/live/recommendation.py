@@ -3,14 +3,18 @@
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import typer
 
 from dynamo.config import TableConfig
+from dynamo.model.stale_reads import OWN_WRITES_WARNING, is_never_stale
 from dynamo.operations.load.summary import Staleness
+from dynamo.staleness import histograms
 from dynamo_bench.harness import output
+from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.advice import NOTHING_QUALIFIES, Advice, build_ranking_table, is_too_close
 from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.live import comparison, evidence
@@ -25,13 +29,15 @@ from dynamo_bench.tuning.pbs.measured import ClusterIdle
 from dynamo_bench.tuning.regions.advice import RegionalAdvice
 from dynamo_bench.tuning.regions.options import parse_users
 from dynamo_bench.tuning.regions.report import design_as_json, outlooks_table, ranking_table
-from dynamo_bench.tuning.requirements import Requirements, find_unmet
+from dynamo_bench.tuning.requirements import Requirements, StalenessLimit, find_unmet
 from dynamo_bench.tuning.traffic import TrafficSummary
 from dynamo_client import Database
 
 TRIED_MAX = 3
 """Candidates in a trial, besides the present settings."""
 RIVALS_SHOWN = 3
+NOTES_MAX = 3
+"""Notes after the verdict. The JSON and the report have the others as details."""
 
 
 class Question(NamedTuple):
@@ -62,13 +68,17 @@ class Recommendation(NamedTuple):
     """None if there is nothing to change."""
     definition: str | None
     notes: Sequence[str]
+    """At most NOTES_MAX, the most important first."""
     demand: Demand
     conditions: Sequence[str] = ()
-    """Those of the notes that say when the promises hold."""
+    """When the promises hold."""
     setting: Sequence[tuple[str, str]] = ()
     """The cluster, the time and the requirements, each after its label."""
     alternative: Side | None = None
     """If the present settings stay, the best other quorums that qualify."""
+    details: Sequence[str] = ()
+    """The notes of less importance."""
+    trial: TrialSize | None = None
 
     @property
     def sides(self) -> list[Side]:
@@ -92,9 +102,13 @@ class Recommendation(NamedTuple):
         choices = [
             row.as_json()
             if isinstance(row, Advice)
-            else {**design_as_json(row.design, row.outlooks), "lacks": row.lacks}
+            else {**design_as_json(row.design, row.outlooks), "lacks": row.lacks, "source": "model"}
             for row in self.ranking.rows
         ]
+        for choice, candidate in zip(choices, self.ranking.candidates, strict=True):
+            choice["staleness"] = comparison.describe_staleness(candidate)
+        size = self.trial
+        rates = size and {"requested_rate": size.rate, "achieved_rate": size.achieved_rate}
         return {
             "choices": choices,
             "cluster_yml": self.definition,
@@ -103,32 +117,36 @@ class Recommendation(NamedTuple):
             "too_close": [comparison.list_settings(each.config) for each in self.rivals],
             "command": self.command,
             "load": self.demand.as_json(),
+            "trial": rates,
             "notes": self.notes,
+            "details": self.details,
+            "conditions": self.conditions,
         }
 
 
 async def recommend(db: Database, question: Question) -> Recommendation:
     """Raises BadParameter, CannotMeasure or DynamoError."""
-    live = await observe(db, question.table, strong=question.strong)
-    try:
-        ranking = _rank(live, question)
-    except ClusterIdle:
-        if question.trial is None:
-            raise
-        await warm_up(db, question.trial.rate)
-        live = await observe(db, question.table, strong=question.strong)
-        ranking = _rank(live, question)
+    live, ranking = await _observe_and_rank(db, question)
     limit, measured = question.requirements.stale, question.measured if live.exists else None
-    ranking = evidence.apply_measurements(ranking, measured, limit)
+    now = ranking.present.config
+
+    def judge(candidate: Candidate) -> Candidate:
+        is_present = live.exists and candidate.config == now
+        return candidate.judge_staleness(limit, question.traffic, is_present=is_present)
+
+    ranking = ranking.revise(
+        lambda each: judge(evidence.add_measurements(each, now, measured, limit))
+    )
     tried: dict[TableConfig, Candidate] = {}
     size = None
     if question.trial and (contenders := _list_contenders(live, ranking, question)):
         choices, size = await run_trial(db, contenders, question.trial, limit)
         for each, choice in zip(contenders, choices, strict=True):
-            tried[each.config] = _apply_trial(each, choice, question)
-    now = ranking.present.config
+            tried[each.config] = judge(_apply_trial(each, choice, question))
+    own = tried.get(now, ranking.present)
+    ranking = ranking._replace(present=own)
     ranking = (ranking.include_present() if live.exists else ranking).revise(
-        lambda each: evidence.require_confirmation(tried.get(each.config, each), now, limit)
+        lambda each: evidence.require_confirmation(tried.get(each.config, each), own, limit)
     )
     present = ranking.present if live.exists else None
     qualified = _list_qualified(ranking, question, among=tried)
@@ -140,25 +158,28 @@ async def recommend(db: Database, question: Question) -> Recommendation:
     analysis = SurvivalAnalysis(live.report)
 
     def describe(title: str, candidate: Candidate | None) -> Side | None:
-        return candidate and Side(title, candidate, analysis.list_survived(candidate.config))
+        load = size.describe_rate() if size else ""
+        return candidate and Side(title, candidate, analysis.list_survived(candidate.config), load)
 
     command = definition = None
     if best and not (present and best.config == present.config):
         command = comparison.format_command(question.table, best.config, exists=live.exists)
     if best and live.table.spec is None:
         definition = comparison.format_definition(best.config)
-    notes = [
-        *_explain(live, question, size, analysis.impaired),
-        *_explain_ties(best, rivals, question),
-    ]
-    notes += _explain_medians(best)
-    notes += evidence.explain_measurements(present.config, measured, limit) if present else ()
     other = next(iter(_list_others(qualified, best)), None) if best and not command else None
-    notes += [note for each in tried.values() for note in evidence.explain_probes(each, limit)]
-    if not (tried and limit) and any(evidence.UNCONFIRMED in each.lacks for each in ranking.rows):
-        notes.append(
-            "To give up R + W > N, state a limit with --stale and confirm it with --trial."
-        )
+    staleness = [*_explain_staleness(ranking, best, [*tried.values()], limit)]
+    notes = [
+        " ".join(_explain_cluster(live, question, analysis.impaired)),
+        *staleness[:1],
+        f"{OWN_WRITES_WARNING}." if best and not evidence.has_overlap(best.config) else "",
+        *_explain_shortfalls(size),
+        *_explain_ties(best, rivals, question),
+        *_explain_medians(best),
+        question.demand.describe(),
+        *_explain_method(live, size),
+        *staleness[1:],
+    ]
+    notes = [note for note in notes if note]
     conditions = [*evidence.list_conditions(best.config, question.requirements)] if best else []
     sides = describe("present", present), describe("proposed", best)
     return Recommendation(
@@ -167,11 +188,13 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         rivals,
         command,
         definition,
-        notes + conditions,
+        notes[:NOTES_MAX],
         question.demand,
         conditions,
         _describe_setting(live, question),
         describe("alternative", other),
+        notes[NOTES_MAX:],
+        size,
     )
 
 
@@ -193,7 +216,7 @@ def show(advice: Recommendation, table: str, report: Path | None, *, as_json: bo
     if report:
         from dynamo_bench.tuning.live import handout  # it loads matplotlib
 
-        notes = [note for note in advice.notes if note not in advice.conditions]
+        notes = [*advice.notes, *advice.details]
         other = advice.present if advice.command else advice.alternative
         parts = [
             *handout.render_verdict(advice.headline, advice.proposed, other, advice.command),
@@ -202,6 +225,33 @@ def show(advice: Recommendation, table: str, report: Path | None, *, as_json: bo
         ]
         page = handout.render_handout(table, parts)
         report.write_text(page, encoding="utf-8")
+
+
+async def _observe_and_rank(db: Database, question: Question) -> tuple[LiveCluster, Ranking]:
+    """Rank by the model. With a trial, give an idle cluster the writes that the model needs."""
+    live = await observe(db, question.table, strong=question.strong)
+    try:
+        return live, _rank(live, question)
+    except ClusterIdle:
+        if question.trial is None:
+            raise
+    if _is_single(live):  # it times no replica writes, and the trial measures the only choice
+        instant = {0.0: float(histograms.SAMPLES_MIN), inf: float(histograms.SAMPLES_MIN)}
+        live = live._replace(pages={node: {"": instant} for node in live.pages})
+    else:
+        await warm_up(db, question.trial.rate)
+        live = await observe(db, question.table, strong=question.strong)
+    try:
+        return live, _rank(live, question)
+    except ClusterIdle as error:
+        raise CannotMeasure(
+            f"even after a warm-up, there are {error.lacking}; check `dynamo status`, or raise "
+            "--rate"
+        ) from None
+
+
+def _is_single(live: LiveCluster) -> bool:
+    return live.report.rings.ring.holders == 1
 
 
 def _has_regions(live: LiveCluster) -> bool:
@@ -234,11 +284,12 @@ def _list_qualified(
 
 
 def _list_contenders(live: LiveCluster, ranking: Ranking, question: Question) -> list[Candidate]:
-    """Return the present settings and the best others, one of which needs no confirmation."""
-    own, others = ranking.present, _list_qualified(ranking, question)
-    if live.exists and not own.lacks:
-        others = _list_others(others, own)
-    safe = [each for each in others if not evidence.gives_up_overlap(each.config, own.config)]
+    """Return the present settings and the best others, one of which no probe can reject."""
+    own, qualified = ranking.present, _list_qualified(ranking, question)
+    others = _list_others(qualified, own) if live.exists and not own.lacks else qualified
+    safe = [each for each in others if not evidence.find_risk(each.config, own)]
+    if question.requirements.stale and not is_never_stale(own.config):
+        safe = [each for each in qualified if is_never_stale(each.config)] or safe
     count = 1 if _has_regions(live) else TRIED_MAX  # other regions' users cannot be measured
     best = (others if question.requirements.stale else safe)[:count]
     if safe and not any(each is safe[0] for each in best):
@@ -247,9 +298,10 @@ def _list_contenders(live: LiveCluster, ranking: Ranking, question: Question) ->
 
 
 def _apply_trial(candidate: Candidate, choice: QuorumChoice, question: Question) -> Candidate:
-    """Judge by the measured figures. What the model did not cause remains unmet."""
+    """Judge the latencies by the measured figures. What the model did not cause remains unmet."""
+    requirements = question.requirements.waive_staleness()
     modelled, measured = (
-        [*find_unmet(each, question.requirements, question.traffic, lambda *_: ())]
+        [*find_unmet(each, requirements, question.traffic, lambda *_: ())]
         for each in (candidate.choice, choice)
     )
     earlier = [each for each in candidate.lacks if each not in modelled]
@@ -299,25 +351,58 @@ def _describe_setting(live: LiveCluster, question: Question) -> list[tuple[str, 
     ]
 
 
-def _explain(
-    live: LiveCluster, question: Question, size: TrialSize | None, impaired: Sequence[str]
+def _explain_cluster(
+    live: LiveCluster, question: Question, impaired: Sequence[str]
 ) -> Iterator[str]:
-    where = f"a client on this machine{f', in {live.region},' if live.region else ''}"
-    if size:
-        yield (
-            f"The comparison is what {where} measured on scratch tables in {size.seconds:g} s, at "
-            f"{size.rate:.0f} requests per second. {size.shortfall}"
-        ).strip()
-        if live.table.spec is not None:
-            yield "The trial leaves out the cost of indexes, change logs and transactions."
-    else:
-        yield f"Latencies are modelled for {where} from the nodes' delays; --trial measures them."
-    yield question.demand.describe()
+    if _is_single(live):
+        yield "With one node, N=R=W=1 is the only choice. Add two nodes to survive the loss of one."
     if not live.exists:
         kind = "strong table" if question.strong else "table"
         yield f"There is no {kind} {question.table}; this is for a new one."
     if impaired:
         yield f"Down or sick now: {', '.join(impaired)}. Each loss is counted on top of that."
+
+
+def _explain_staleness(
+    ranking: Ranking,
+    best: Candidate | None,
+    tried: Sequence[Candidate],
+    limit: StalenessLimit | None,
+) -> Iterator[str]:
+    """Yield first what decided: the proposal's verdict, unless others failed or were not tried."""
+    risks = {evidence.UNCONFIRMED, evidence.STALER}
+    if not (tried and limit) and any(risks & {*each.lacks} for each in ranking.rows):
+        yield "For staler but faster quorums, state a limit (--stale) and confirm it with --trial."
+    rejected = {each.config for each in ranking.candidates if each.lacks}
+
+    def rate_interest(each: Candidate) -> tuple[bool, bool, bool]:
+        config = each.config
+        is_proposed = best is not None and config == best.config
+        is_plain = evidence.has_overlap(config) and config not in rejected
+        return is_plain, not is_proposed, config != ranking.present.config
+
+    for each in sorted(tried, key=rate_interest):
+        yield from evidence.explain_probes(each, limit)
+
+
+def _explain_shortfalls(size: TrialSize | None) -> Iterator[str]:
+    if size and size.is_behind:
+        yield (
+            f"The trial fell behind (requests per second: {size.describe_rate()}). Its latencies "
+            "include the wait for a request's turn; lower --rate to measure them without it."
+        )
+    if size and size.shortfall:
+        yield f"The trial was planned for {size.seconds:g} s. {size.shortfall}"
+
+
+def _explain_method(live: LiveCluster, size: TrialSize | None) -> Iterator[str]:
+    where = f"a client on this machine{f', in {live.region},' if live.region else ''}"
+    if size:
+        yield f"The trial's figures are what {where} measured on scratch tables."
+        if live.table.spec is not None:
+            yield "The trial leaves out the cost of indexes, change logs and transactions."
+    else:
+        yield f"Latencies are modelled for {where} from the nodes' delays; --trial measures them."
 
 
 def _explain_medians(best: Candidate | None) -> Iterator[str]:

@@ -17,6 +17,8 @@ FILL_SHARE, FILL_S_MAX = 0.2, 12.0
 """The part of a trial in which the items are written."""
 PROBE_SHARE_MIN, PROBE_SHARE_MAX = 0.1, 0.7
 """The probes' part of the requests."""
+KEPT_UP_SHARE = 0.85
+"""A trial that achieves less than this part of its rate has fallen behind."""
 CONFIRMING_SAMPLES = 5.7
 """Divided by a share: the probes that put the 95 % interval below it, even if one is stale."""
 
@@ -40,6 +42,8 @@ class TrialSize(NamedTuple):
     """The probes' requests per second, over all tables."""
     shortfall: str = ""
     """Says what the limit needs, if this trial is too small."""
+    achieved_rate: float | None = None
+    """After the trial: the requests per second that were answered. The others are requested."""
 
     @property
     def rate(self) -> float:
@@ -49,8 +53,16 @@ class TrialSize(NamedTuple):
     def fill_s(self) -> float:
         return _compute_fill_s(self.seconds)
 
+    @property
+    def is_behind(self) -> bool:
+        return self.achieved_rate is not None and self.achieved_rate < KEPT_UP_SHARE * self.rate
+
+    def describe_rate(self) -> str:
+        achieved = "" if self.achieved_rate is None else f"{self.achieved_rate:.0f} achieved, "
+        return f"{achieved}{self.rate:.0f} requested"
+
     def describe(self) -> str:
-        size = f"The trial takes {self.seconds:g} s, at {self.rate:.0f} requests per second."
+        size = f"The trial takes {self.seconds:g} s, and aims at {self.rate:.0f} requests a second."
         return f"{size} {self.shortfall}".strip()
 
 

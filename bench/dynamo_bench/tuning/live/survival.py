@@ -53,6 +53,10 @@ class SurvivalAnalysis:
                 break
         return list(problems.values())
 
+    def list_domains(self, unit: str) -> dict[str, set[str]]:
+        """Return the nodes of each node, host, zone or region."""
+        return {each.name: {*each.nodes} for each in self._domains if each.kind == unit}
+
     def list_survived(self, table: TableConfig) -> list[FaultTolerance]:
         """Return, for each kind of failure, the most that can strike together."""
         survived = []

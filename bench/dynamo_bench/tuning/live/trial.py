@@ -16,6 +16,7 @@ import numpy as np
 import typer
 
 from dynamo.config import TableConfig
+from dynamo.model.stale_reads import is_never_stale
 from dynamo.model.types import TableId
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo_bench.harness.arrivals import Operate, arrivals, open_loop
@@ -27,7 +28,6 @@ from dynamo_bench.harness.tables import TableTemplate
 from dynamo_bench.harness.workloads.actions import Action, Profile, generate_actions
 from dynamo_bench.tuning.choices import QuorumChoice, with_latencies
 from dynamo_bench.tuning.live.candidates import Candidate
-from dynamo_bench.tuning.live.evidence import has_overlap
 from dynamo_bench.tuning.live.sizing import TrialPlan, TrialSize, size_trial
 from dynamo_bench.tuning.pbs.measured import ClusterIdle, build_model, fetch_delays, read_pages
 from dynamo_bench.tuning.requirements import StalenessLimit
@@ -41,6 +41,10 @@ IN_FLIGHT_MAX = 256
 PLACED_KEYS = 32
 SHIFT, MEDIAN_ERROR, NOISE_MS = 0.1, 0.15, 1.0
 """A median is unsteady if this share of the requests would move it by this part, and these ms."""
+TIMER_SLACK_S = 0.002
+"""A start that is this late is due to the event loop's timer. Any further wait is latency."""
+LATE_SHARE, LATE_MS = 0.25, 10.0
+"""A fresh read does not count if it is late by this part of its age, and by these ms."""
 WARM_UP_STEP_S, WARM_UP_STEPS = 2.0, 10
 
 
@@ -53,33 +57,42 @@ class _Subject:
         """By whether the operation writes."""
         self.counts = Counter[str]()
 
-    async def operate(self, action: Action) -> None:
-        began_s = time.monotonic()
+    async def operate(self, action: Action, scheduled_s: float) -> None:
+        began_s = min(time.monotonic(), scheduled_s + TIMER_SLACK_S)
         self.counts["operations"] += 1
         try:
             await self.client.execute(action, began_s)
         except DynamoError:
             self.counts["failed"] += 1
         else:
+            self.counts["answered"] += 1
             self.taken_ms[action.kind != "read"].append((time.monotonic() - began_s) * 1000)
 
     async def probe(self, age_ms: float) -> None:
         key = b"probe%d" % next(self._numbers)
         with suppress(DynamoError):  # `operate` counts failures
             await self.client.items.insert(key, b"", b"new")
+            self.counts["answered"] += 1
+            acknowledged_s = time.monotonic()
             await asyncio.sleep(age_ms / 1000)
+            late_ms = (time.monotonic() - acknowledged_s) * 1000 - age_ms
             is_stale = not await self.client.items.read(key, b"")
-            self.counts.update(probes=1, stale=is_stale)
+            self.counts["answered"] += 1
+            if is_stale or late_ms <= max(LATE_SHARE * age_ms, LATE_MS):
+                self.counts.update(probes=1, stale=is_stale)
 
     def summarize(self, modelled: QuorumChoice, age_ms: float) -> QuorumChoice:
         """A figure for which the workload had no operation stays as modelled."""
         counts = self.counts
         reads, writes = ((np.array(each), len(each)) for each in self.taken_ms.values())
+        taken_ms = {"read": self.taken_ms[False], "write": self.taken_ms[True]}
         return with_latencies(modelled, reads, writes)._replace(
             failed={"none": counts["failed"] / counts["operations"]},
             probed=(counts["stale"], counts["probes"]),
             probe_age_ms=age_ms,
-            unsteady=find_unsteady({"read": self.taken_ms[False], "write": self.taken_ms[True]}),
+            unsteady=find_unsteady(taken_ms),
+            source="trial",
+            unmeasured=[name for name, samples in taken_ms.items() if not samples],
         )
 
 
@@ -106,8 +119,8 @@ async def run_trial(
     regions would make the nodes move the tables that all transactional tables share.
     """
     age_ms = (limit.after_ms or 0.0) if limit else 0.0
-    partial = [at for at, each in enumerate(candidates) if limit and not has_overlap(each.config)]
-    size = size_trial(plan, limit if partial else None, len(partial or candidates))
+    unsure = [at for at, each in enumerate(candidates) if limit and not is_never_stale(each.config)]
+    size = size_trial(plan, limit if unsure else None, len(unsure or candidates))
     typer.echo(size.describe(), err=True)
     keys = max(1, min(len(plan.profile.sizes), round(size.fill_s * plan.rate / len(candidates))))
     profile, partitions = plan.profile.shrink(keys), db.ring().partitions
@@ -130,18 +143,21 @@ async def run_trial(
             with suppress(DynamoError):  # a candidate may need a node that is down
                 await subject.client.execute(action, 0)
 
-        async def operate(_: float) -> None:
+        async def operate(scheduled_s: float) -> None:
             subject, action = next(turns)
-            await subject.operate(action)
+            await subject.operate(action, scheduled_s)
 
         with progress_bar("trial") as progress:
             async with report_elapsed(progress, size.seconds):
                 offsets = (at / plan.rate for at in range(keys * len(subjects)))
                 await open_loop(fill, offsets, time.monotonic(), time.monotonic)
+                began_s = time.monotonic()
                 async with asyncio.TaskGroup() as group:
-                    probed = [subjects[at] for at in partial] or subjects
+                    probed = [subjects[at] for at in unsure] or subjects
                     group.create_task(_probe(probed, size, age_ms))
                     await _drive(operate, size.workload_rate, size.seconds - size.fill_s)
+                took_s = max(time.monotonic() - began_s, size.seconds - size.fill_s)
+    size = size._replace(achieved_rate=sum(each.counts["answered"] for each in subjects) / took_s)
     if not all(each.counts["operations"] for each in subjects):
         raise CannotMeasure("the trial was too short to measure; raise --rate or --seconds")
     pairs = zip(subjects, candidates, strict=True)

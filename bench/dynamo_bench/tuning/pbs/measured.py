@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from functools import partial
-from math import inf
+from math import ceil, inf
 
 from dynamo.health.findings import ClusterReport
 from dynamo.health.reports import Ask, Diagnostics, NodeReport, fetch_report
@@ -22,6 +22,8 @@ from dynamo_client import Database, connect
 
 STATUS_TIMEOUT_MS = 3000
 SCRAPE_ATTEMPTS = 3
+OWN_SAMPLES_MIN = 10
+"""With so many samples a link shows its own distance, which the pooled ones would hide."""
 LINK_BUCKET = "dynamo_link_journey_seconds_bucket"
 OPERATION_BUCKET = "dynamo_operation_seconds_bucket"
 
@@ -31,6 +33,10 @@ Pages = dict[str, Histograms]
 
 class ClusterIdle(CannotMeasure):
     """The nodes have measured too few delays for the model."""
+
+    def __init__(self, lacking: str, remedy: str) -> None:
+        super().__init__(f"the nodes have timed too few writes for the model ({lacking}); {remedy}")
+        self.lacking = lacking
 
 
 async def observe_model(seeds: str, n: int, seconds: float) -> ClusterModel | RegionalModel:
@@ -92,10 +98,10 @@ def build_model(cluster: ClusterReport, pages: Pages, n: int) -> ClusterModel | 
     try:
         model = build_cluster_model(pool_sparse(pages, zones), owners, dead)
     except TooFewSamples as error:
-        raise ClusterIdle(
-            f"the nodes have served too few writes to model their delays ({error}); "
-            "use `dynamo-bench tune --trial`, or generate load with `dynamo-bench run`"
-        ) from None
+        remedy = "use `dynamo-bench tune --trial`, or generate load with `dynamo-bench run`"
+        if ring.holders == 1:
+            remedy = "one node has no replicas to time, so measure it with `dynamo-bench run`"
+        raise ClusterIdle(str(error), remedy) from None
     if len(ring.regions) < 2:
         return model
     number = {name: at for at, name in enumerate([*pages, *dead])}
@@ -107,7 +113,7 @@ def build_model(cluster: ClusterReport, pages: Pages, n: int) -> ClusterModel | 
 
 
 def pool_sparse(pages: Pages, zones: Mapping[str, object]) -> Pages:
-    """Give a link with too few samples those of all links between the same zones.
+    """Give a link with hardly any samples those of all links between the same zones.
 
     Nodes that share no partition exchange little. A disk gets the samples of all disks. Copies are
     spread over zones, so all links within one may be quiet; they count as its fastest link out.
@@ -125,15 +131,17 @@ def pool_sparse(pages: Pages, zones: Mapping[str, object]) -> Pages:
         outward = [pooled.get((zone, other), {}) for other in set(zones.values()) - {zone}]
         if not _is_enough(pooled.get((zone, zone), {})) and any(map(_is_enough, outward)):
             pooled[zone, zone] = max(filter(_is_enough, outward), key=_rate_speed)
-    return {
-        node: {
-            peer: page[peer]
-            if _is_enough(page.get(peer, {}))
-            else pooled.get(classify(node, peer), {})
-            for peer in ("", *pages)
-        }
-        for node, page in pages.items()
-    }
+
+    def select(node: str, peer: str) -> dict[float, float]:
+        own, pool = pages[node].get(peer, {}), pooled.get(classify(node, peer), {})
+        if _is_enough(own):
+            return own
+        if peer and own.get(inf, 0) >= OWN_SAMPLES_MIN and _is_enough(pool):
+            factor = ceil(histograms.SAMPLES_MIN / own[inf])
+            return {bound: factor * count for bound, count in own.items()}
+        return pool
+
+    return {node: {peer: select(node, peer) for peer in ("", *pages)} for node in pages}
 
 
 def _is_enough(counts: Mapping[float, float]) -> bool:

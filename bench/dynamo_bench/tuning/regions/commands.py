@@ -24,6 +24,7 @@ from dynamo.staleness.regions import (
 )
 from dynamo_bench.harness import output
 from dynamo_bench.tuning.choices import AGES_MS
+from dynamo_bench.tuning.entries import read_entry
 from dynamo_bench.tuning.regions.advice import rank_designs
 from dynamo_bench.tuning.regions.options import parse_users
 from dynamo_bench.tuning.regions.report import (
@@ -52,7 +53,7 @@ def recommend_design(
     if not ranking:
         raise typer.BadParameter("the regions have too few nodes for three replicas; add nodes")
     first = ranking[0]
-    best = None if first.lacks else format_design(first.design, table)
+    best = None if first.lacks else format_design(first.design, table, read_entry(table))
     design = first.design
     if best and design.kind == "local" and design.r + design.w <= design.regions[0][1]:
         typer.echo(f"{OWN_WRITES_WARNING}.", err=True)

@@ -1,6 +1,6 @@
 """Tables, JSON and cluster.yml for the outlooks of table designs."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import isinf
 from typing import Any
 
@@ -13,6 +13,7 @@ from dynamo.staleness.wars import round_figure
 from dynamo_bench.harness.output import numeric_columns
 from dynamo_bench.tuning.advice import FRESH
 from dynamo_bench.tuning.choices import AGES_MS
+from dynamo_bench.tuning.entries import format_entry
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.regions.advice import RegionalAdvice
 
@@ -59,6 +60,7 @@ def ranking_table(ranking: Sequence[RegionalAdvice]) -> Table:
         "regions",
         *numeric_columns("R", "W", "p99 ms", "RPO ms"),
         "unmet",
+        caption="The figures of placements and regions are modelled.",
     )
     for rank, (design, outlooks, p99_ms, lacks) in enumerate(ranking[:SHOWN], 1):
         rpo_ms = max(each.rpo_ms for each in outlooks)
@@ -75,16 +77,15 @@ def ranking_table(ranking: Sequence[RegionalAdvice]) -> Table:
     return table
 
 
-def format_design(design: TableDesign, table: str) -> str:
-    """Return the table definition for cluster.yml."""
-    regions = ", ".join(f"{name}: {count}" for name, count in design.regions)
-    sloppy = "false" if design.r + design.w > design.regions[0][1] else "true"
-    settings = {
-        "local": f"r: {design.r}, w: {design.w}, conflict_rule: siblings, sloppy: {sloppy}",
-        "global": "quorum: global, conflict_rule: siblings",
-        "strong": "conflict_rule: strong",
-    }[design.kind]
-    return f"tables:\n  {table}: {{id: 1, regions: {{{regions}}}, {settings}}}\n"
+def format_design(design: TableDesign, table: str, entry: Mapping[str, Any] | None) -> str:
+    """Return the table's entry for cluster.yml; `entry` is its present one."""
+    sloppy = design.r + design.w <= design.regions[0][1]
+    settings: dict[str, dict[str, Any]] = {
+        "local": {"r": design.r, "w": design.w, "sloppy": sloppy},
+        "global": {"quorum": "global"},
+        "strong": {"conflict_rule": "strong"},
+    }
+    return format_entry(table, {"regions": dict(design.regions), **settings[design.kind]}, entry)
 
 
 def _outlook_as_json(outlook: RegionOutlook) -> dict[str, Any]:

@@ -238,9 +238,7 @@ def _scatter(
     else:
         axes.set_ylim(0, 1.12 * max(latencies, default=1))
     add_grid(axes, palette)
-    _add_legend(
-        axes.figure, palette, [("o", "", "R + W > N"), ("o", "", "a read may miss a write")]
-    )
+    _add_legend(axes.figure, palette, [("o", "", "R + W > N"), ("o", "", "R + W ≤ N")])
     named.sort(key=lambda each: (not each[1].is_key, each[0] not in best))
     draw_labels(axes, [point for point, _ in named], [at.label for _, at in named], palette, stairs)
 

@@ -36,7 +36,7 @@ AGES_MS = (0, 2, 5, 10, 20, 50, 100, 200, 400)
 PROBES_PER_S = 25.0
 """Items written per second to probe staleness."""
 OVERLAP_SAMPLE_EVERY = 8
-"""With R + W > N no stale reads are expected, so only one in this many probes is sent."""
+"""With R + W > N and no write to fallback nodes, only one in this many probes is sent."""
 FILL_IN_FLIGHT = 500
 """High, because inter-zone delays already apply during the fill."""
 TICK_S = 0.002
@@ -78,7 +78,7 @@ async def measure_point(point: SweepPoint, options: SweepOptions) -> BenchResult
             await driver.fill(FILL_IN_FLIGHT)
             async with connect(shaped.seeds) as database:
                 ring = database.ring()
-            schedule = _schedule(point, load.seconds)
+            schedule = _schedule(point, load.seconds, sloppy=options.sloppy)
             observer = StalenessObserver(TableId(1), point.n, ring, schedule, Random(load.seed))
             await inject_fault(shaped, point.fault)
             setup = ClusterSetup(
@@ -106,8 +106,9 @@ async def measure_point(point: SweepPoint, options: SweepOptions) -> BenchResult
             return result._replace(curve=curve, capacity_per_s=peak, ladder=ladder)
 
 
-def _schedule(point: SweepPoint, seconds: float) -> ProbeSchedule:
-    one_in = 1 if point.r + point.w <= point.n else OVERLAP_SAMPLE_EVERY
+def _schedule(point: SweepPoint, seconds: float, *, sloppy: bool) -> ProbeSchedule:
+    can_miss = point.r + point.w <= point.n or (sloppy and point.fault != "none")
+    one_in = 1 if can_miss else OVERLAP_SAMPLE_EVERY
     quorums = {point.w: (point.r,)}
     return ProbeSchedule(PROBES_PER_S, seconds, AGES_MS, quorums, one_in, VERSIONS, TICK_S)
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import yaml
 from bench_samples import RESULT, run_bench
 
 from dynamo.staleness.wars import Trials
@@ -14,6 +15,7 @@ from dynamo_bench.harness.result import OperationStats
 from dynamo_bench.harness.workloads.actions import Action
 from dynamo_bench.tuning.advice import format_table_config, rank_choices
 from dynamo_bench.tuning.choices import QuorumChoice, choices_from_model, choices_from_results
+from dynamo_bench.tuning.entries import read_entry
 from dynamo_bench.tuning.requirements import (
     BadRequirement,
     FaultTolerance,
@@ -116,6 +118,19 @@ def test_table_snippet_is_valid_configuration() -> None:
     assert not table.sloppy, "else R + W > N promises nothing"
     assert "sloppy: true" in format_table_config(QUICK, "cart")
     assert "sloppy: false" in format_table_config(QUICK._replace(sloppy=False), "cart")
+
+
+@pytest.mark.parametrize("name", ["catalog", "ledger", "missing"])
+def test_an_entry_keeps_the_identity_of_its_table(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(Path(__file__).parents[4])
+    entry = read_entry(name)
+    printed = yaml.safe_load(format_table_config(SAFE, name, entry))["tables"][name]
+    assert (entry is None, printed["n"]) == (name == "missing", 3)
+    assert printed.get("r") == (None if name == "ledger" else 2)
+    for setting in "id", "conflict_rule":
+        assert printed.get(setting) == (entry or {}).get(setting)
 
 
 def test_choices_from_sweep_results() -> None:

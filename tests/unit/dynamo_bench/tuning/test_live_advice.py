@@ -3,9 +3,11 @@
 import asyncio
 import json
 import re
+import time
 from dataclasses import replace
 from math import inf
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,7 +22,7 @@ from dynamo.health.losses import predict_losses
 from dynamo.health.reports import Diagnostics, HostFacts, NodeReport, NodeStatus
 from dynamo.health.workers import merge_reports
 from dynamo.model.effective_tables import place_table
-from dynamo.model.stale_reads import StaleCounts
+from dynamo.model.stale_reads import StaleCounts, is_never_stale
 from dynamo.model.system_tables import SHARED
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import node_of
@@ -33,12 +35,14 @@ from dynamo.ring.workers import split_node
 from dynamo_bench.harness.tables import TableTemplate
 from dynamo_bench.harness.workloads.mixes import build_mix_profile
 from dynamo_bench.tuning.advice import is_too_close
-from dynamo_bench.tuning.live import candidates, cluster, comparison, evidence, recommendation
+from dynamo_bench.tuning.choices import QuorumChoice
+from dynamo_bench.tuning.live import candidates, cluster, comparison, recommendation
 from dynamo_bench.tuning.live.candidates import rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.recommendation import Question, Recommendation, recommend, show
 from dynamo_bench.tuning.live.sizing import TrialPlan, size_trial
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
+from dynamo_bench.tuning.live.trial import _Subject
 from dynamo_bench.tuning.pbs.measured import pool_sparse, read_pages
 from dynamo_bench.tuning.regions import advice
 from dynamo_bench.tuning.requirements import FaultTolerance, Requirements, StalenessLimit
@@ -238,7 +242,8 @@ async def advise(
     async def run_trial(_: Any, tried: Any, plan: TrialPlan, limit: StalenessLimit) -> Any:
         choices = [
             choice._replace(
-                probed=(0, 0) if evidence.has_overlap(config) else probed,
+                probed=(0, 0) if is_never_stale(config) else probed,
+                source="trial",
                 probe_age_ms=100,
                 failed={"none": 0.0},
             )
@@ -268,14 +273,65 @@ async def test_settings_stay_unless_others_are_measurably_faster(
 
 
 @pytest.mark.parametrize(("r", "stale", "proposed"), [(2, 0, 1), (2, 2, 2), (1, 2, 1), (1, 50, 2)])
-@pytest.mark.parametrize("sampled", ["counts", "visibility"])
-async def test_measured_staleness_overrides_the_model(
-    sampled: str, r: int, stale: int, proposed: int
-) -> None:
-    advice = await advise(build_live("abc", replace(CART, r=r)), stale, sampled=sampled)
+async def test_outdated_gets_override_the_trial(r: int, stale: int, proposed: int) -> None:
+    advice = await advise(build_live("abc", replace(CART, r=r)), stale, sampled="counts")
     assert advice.proposed.candidate.config.r == proposed
     assert (advice.command is None) == (r == proposed)
     assert any("session guarantees" in note for note in advice.notes) == (proposed == 1)
+
+
+@pytest.mark.parametrize("probed", [None, (1, 5700)])
+async def test_an_upper_bound_rejects_nothing(probed: tuple[int, int] | None) -> None:
+    advice = await advise(build_live("abc", replace(CART, r=1)), 180, probed=probed)
+    assert (advice.command, advice.present.candidate.lacks) == (None, ())
+    assert len(advice.notes) <= 3
+
+
+def build_lagging(zones: str, table: TableConfig, lagging: str, *trips_ms: float) -> LiveCluster:
+    """Messages to one node take 100 ms."""
+    live = build_live(zones, table)
+    late = {0.0999: 0.0, 0.1: 500.0, inf: 500.0}
+    pages = {**live.pages, lagging: live.pages[lagging] | dict.fromkeys(live.pages, late)}
+    trips = {node: [ms] * 300 for node, ms in zip(pages, trips_ms, strict=True)}
+    return live._replace(pages=pages, round_trips_ms=trips)
+
+
+@pytest.mark.parametrize(("n3_ms", "is_stale"), [(200, False), (0.5, True)])
+def test_a_lagging_owner_counts_only_if_the_client_reads_it(n3_ms: float, is_stale: bool) -> None:
+    live = build_lagging("abc", replace(CART, r=1), "n3", 1, 1, n3_ms)
+    present = rank_quorums(live, None, Requirements(stale=StalenessLimit(0.01, 0)), EVEN).present
+    assert (present.staleness.share > 0, bool(present.lacks)) == (is_stale, is_stale)
+
+
+@pytest.mark.parametrize("nodes", [0, 1])
+async def test_staleness_is_judged_under_the_failure_to_survive(nodes: int) -> None:
+    """While n1 catches up it acknowledges writes, and the client reads the lagging n2."""
+    live = build_lagging("abc", replace(CART, r=1), "n2", 1, 2, 3)
+    limits = survive(nodes, "node")._replace(stale=StalenessLimit(0.01, 0))
+    advice = await advise(live, requirements=limits)
+    present = advice.present.as_json()
+    assert present["staleness"]["when"] == "after the return of node n1" * nodes
+    assert bool(present["lacks"]) == bool(nodes)
+    confirming = [x for x in (*advice.notes, *advice.details) if "confirms" in x and "1 W=2" in x]
+    assert bool(confirming) != bool(nodes)
+
+
+@pytest.mark.parametrize("sloppy", [True, False])
+def test_only_strict_quorums_meet_a_limit_of_zero(sloppy: bool) -> None:
+    live = build_live("abcd", replace(CART, r=1, w=3, sloppy=sloppy))
+    ranking = rank_quorums(live, None, Requirements(stale=StalenessLimit(0, 0)), EVEN)
+    assert bool(ranking.present.lacks) == sloppy
+    assert all(is_never_stale(each.config) for each in ranking.candidates if not each.lacks)
+
+
+@pytest.mark.parametrize(
+    "table", [replace(CART, r=1), replace(CART, sloppy=False)], ids=["partial", "strict"]
+)
+async def test_settings_that_qualify_are_not_replaced_by_staler_ones(table: TableConfig) -> None:
+    advice = await advise(build_live("abcd", table), probed=None, requirements=survive(0, "node"))
+    config = advice.proposed.candidate.config
+    assert config.r + config.w >= table.r + table.w
+    assert is_never_stale(config) or table.sloppy
 
 
 @pytest.mark.parametrize("w", [2, 3])
@@ -342,7 +398,7 @@ def test_the_model_hedges_slow_reads_as_the_client_does() -> None:
 async def test_the_report_leads_with_the_recommendation(tmp_path: Path) -> None:
     show(await advise(build_live("abc", CART)), "cart", tmp_path / "cart.html", as_json=True)
     page = (tmp_path / "cart.html").read_text()
-    parts = ["use n=3 r=1 w=2", "Gains", "1.00 ms rather than 2.00 ms", "Gives up", "own writes"]
+    parts = ["use n=3 r=1 w=2", "Gains", "1.00 ms rather than 2.00 ms", "Costs", "own writes"]
     parts += ["n1, n2, n3", "UTC", "survive 1 node", "<svg"]
     assert sorted(parts, key=page.index) == parts
 
@@ -352,7 +408,7 @@ async def test_settings_that_stay_are_compared_with_the_alternative(tmp_path: Pa
     advice = await advise(build_live("abc", CART)._replace(round_trips_ms=near))
     assert [side.candidate.config.r for side in advice.sides] == [2, 1]
     show(advice, "cart", tmp_path / "cart.html", as_json=True)
-    parts = ["keep n=3 r=2", "n=3 r=1", "Gains", "own writes", "Gives up", "#1 present"]
+    parts = ["keep n=3 r=2", "n=3 r=1", "Gains", "own writes", "Costs", "#1 present"]
     assert sorted(parts, key=(tmp_path / "cart.html").read_text().index) == parts
 
 
@@ -374,6 +430,12 @@ def test_a_quiet_link_borrows_only_from_links_between_the_same_zones() -> None:
     assert (pooled["a2"]["a1"], pooled["a2"]["b1"], pooled["b1"]["a1"]) == (fast, slow, {})
 
 
+def test_a_near_link_with_few_samples_does_not_borrow_from_a_distant_one() -> None:
+    pages = {"n1": {"n2": {0.001: 10.0, inf: 10.0}}, "n2": {}, "n3": {"n1": {0.001: 0, inf: 200.0}}}
+    near = pool_sparse(pages, dict.fromkeys(pages, ""))["n1"]["n2"]
+    assert near[0.001] == near[inf] >= 20
+
+
 def test_quiet_links_within_a_zone_count_as_its_fastest_link_out() -> None:
     fast, slow = {0.001: 200.0, inf: 200.0}, {0.001: 0.0, inf: 900.0}
     pages = {"a1": {"a2": {inf: 9.0}, "b1": slow, "c1": fast}, "a2": {}, "b1": {}, "c1": {}}
@@ -382,9 +444,33 @@ def test_quiet_links_within_a_zone_count_as_its_fastest_link_out() -> None:
 
 
 def test_the_definition_keeps_the_tables_other_settings() -> None:
-    table = replace(CART, id=TableId(7), conflict_rule="crdt", ttl="30d", regions=(("e", 3),))
+    table = replace(
+        CART, id=TableId(7), conflict_rule="lww", codec="json", ttl="30d", regions=(("e", 3),)
+    )
     ((name, fields),) = yaml.safe_load(comparison.format_definition(table))["tables"].items()
     assert TableConfig(name, **fields) == table
+
+
+async def test_a_trial_counts_the_wait_of_a_request_that_starts_late() -> None:
+    async def execute(*_: object) -> None:
+        pass
+
+    client: Any = SimpleNamespace(execute=execute)
+    subject = _Subject(client, PLAN.profile)
+    await subject.operate(PLAN.profile.action("read", 0), time.monotonic() - 5)
+    choice = subject.summarize(QuorumChoice(3, 2, 2, 1.0, 1.0, (), {}), 0)
+    assert choice.read_p99_ms > 4900
+    assert choice.describe_source() == "trial, writes modelled"
+
+
+@pytest.mark.integration
+async def test_a_trial_measures_a_single_node() -> None:
+    async with LocalCluster(1) as local, connect(local.seeds, timeout_ms=30_000) as db:
+        plan = PLAN._replace(seconds=1)
+        advice = await recommend(db, Question("cart", survive(0, "node"), trial=plan))
+    assert advice.present.as_json()["source"] == "trial"
+    assert advice.verdict == "Keep the present settings."
+    assert not any("--trial" in note for note in advice.notes)
 
 
 @pytest.mark.integration
@@ -410,6 +496,7 @@ async def test_from_question_to_evidence_on_a_secured_two_zone_cluster(
         assert document["present"]["lacks"] == ["writes may be lost with 1 node"]
         assert document["proposed"]["settings"]["w"] > 1
         assert document["proposed"]["probes"] is not None, "it was tried"
+        assert document["trial"]["achieved_rate"] > 0
         assert "1-zone" not in document["proposed"]["survives"]
         assert document["command"] in (tmp_path / "report.html").read_text()
 
