@@ -26,7 +26,7 @@ from dynamo_node.api.console.data.load import fetch_cluster_load
 from dynamo_node.api.console.data.long_names import LongNames
 from dynamo_node.api.console.data.members import LINKS_MAX, Connect, MemberDialer
 from dynamo_node.api.console.data.monitor import Monitor, read_wall_ms
-from dynamo_node.api.console.data.predictions import Predictor, select_region
+from dynamo_node.api.console.data.predictions import Predictor, estimate_staleness, select_region
 from dynamo_node.api.console.data.table_list import TableList
 from dynamo_node.api.console.data.transactions import TableDetails, TransactionReader
 from dynamo_node.api.console.sessions import SessionStore
@@ -238,6 +238,11 @@ class Console:
         sizes = sorted({table.n for table in cluster.tables}) or [cluster.rings.ring.n_max]
         n = next((size for size in sizes if query.get("n") == b"%d" % size), sizes[-1])
         forecast = self._predictor.predict(cluster, n)
+        context["estimates"] = {
+            table: estimate_staleness(table, measured, forecast if table.n == n else None)
+            for table in cluster.tables
+            if (shown := context["shown"].get(table.name)) and (measured := shown.staleness)
+        }
         return context | {"sizes": sizes, "n": n, "forecast": forecast, "predicted": cluster.tables}
 
     async def _load_keys(self, connect: Connect, viewer: Viewer, query: Query) -> Context:

@@ -6,15 +6,20 @@ JSON object from stdin and writes one to stdout.
 
 import asyncio
 import os
+from bisect import bisect
 from collections.abc import Sequence
 from contextlib import suppress
+from math import inf
 from typing import Literal
 
 import msgspec
 from msgspec import Struct
 
+from dynamo.config import TableConfig
 from dynamo.health.findings import ClusterReport
+from dynamo.model.stale_reads import StaleEstimate, is_never_stale, weigh_evidence
 from dynamo.model.types import PartitionId
+from dynamo.operations.load.summary import Staleness
 from dynamo.process.child import describe_exit, python_command
 from dynamo.ring.joint import Rings
 
@@ -48,6 +53,29 @@ class Forecast(Struct, frozen=True):
     trials: int = 0
     ages_ms: tuple[float, ...] = ()
     quorums: tuple[QuorumPrediction, ...] = ()
+
+
+def estimate_staleness(
+    table: TableConfig, measured: Staleness, forecast: Forecast | None
+) -> list[StaleEstimate]:
+    """Weigh the evidence as `tune` does, for each age. `forecast` is for the table's N."""
+    quorums, ages_ms = (forecast.quorums, forecast.ages_ms) if forecast else ((), ())
+    curve = next((at.stale_shares for at in quorums if (at.r, at.w) == (table.r, table.w)), ())
+    bounds = {each.age_ms: each.high for each in measured.after_write if measured.write_samples}
+    estimates = []
+    for gets in measured.by_age:
+        # Beyond its last point, a curve is below 0.1 %, and that point stands for it.
+        modelled = curve[bisect(ages_ms, gets.age_ms) - 1] if curve else inf
+        estimates.append(
+            weigh_evidence(
+                modelled,
+                is_guaranteed=is_never_stale(table),
+                is_present=True,
+                gets=gets,
+                bound=bounds.get(gets.age_ms, 1.0),
+            )
+        )
+    return estimates
 
 
 def select_region(cluster: ClusterReport, region: str) -> ClusterReport:
