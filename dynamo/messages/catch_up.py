@@ -12,7 +12,7 @@ from dynamo.model.types import TableId
 
 
 class CatchUpWatch(NamedTuple):
-    """Sent once per link, before the first read with R + W <= N. `id` is 0."""
+    """Sent once per link, before the first read that a write can have bypassed. `id` is 0."""
 
     kind: int
     id: int

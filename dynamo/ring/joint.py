@@ -12,7 +12,7 @@ from collections.abc import Collection
 from dynamo.model.placements import Placement
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.model.workers import has_workers
+from dynamo.model.workers import count_nodes, has_workers
 from dynamo.ring.quorums import OwnerQuorum, Side, count_needed
 from dynamo.ring.ring import Region, Ring
 from dynamo.ring.workers import spread_fallbacks
@@ -55,6 +55,7 @@ class Rings:
     __slots__ = (
         "_moving",
         "_plain",
+        "_region_nodes",
         "_spread",
         "has_workers",
         "is_pending",
@@ -88,6 +89,9 @@ class Rings:
         self._plain: dict[int, OwnerQuorum] = {}
         """The quorums of partitions that do not move, by size."""
         self.has_workers = has_workers(self.members)
+        regions = [region.members for region in ring.regions] or [self.members]
+        self._region_nodes = max(map(count_nodes, regions))
+        """The number of nodes in the largest region, or in a cluster without regions."""
         self._spread: dict[tuple[PartitionId, Placement, NodeId], tuple[NodeId, ...]] = {}
 
     @property
@@ -144,6 +148,20 @@ class Rings:
         if needed not in self._plain:
             self._plain[needed] = OwnerQuorum(needed)
         return self._plain[needed]
+
+    def has_fallbacks(self, table: TableConfig) -> bool:
+        """Return whether nodes other than its owners may count towards a table's W."""
+        return table.n < self._region_nodes and table.sloppy and not table.is_strong
+
+    def count_current_needed(self, table: TableConfig, r: int) -> int:
+        """Return how many of the R owners of a read must not be catching up (decision 366).
+
+        With R + W <= N, none of them need have a write, so all must be current. Otherwise only a
+        write to fallback nodes can have bypassed them all, and one current owner has it.
+        """
+        if r + table.w <= table.n:
+            return r
+        return 1 if r == 1 < table.n and self.has_fallbacks(table) else 0
 
     def has_plain_quorums(self, table: TableConfig) -> bool:
         """Return whether, in every partition, any R or W owners are a `quorum`.

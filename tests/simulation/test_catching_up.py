@@ -1,4 +1,4 @@
-"""Reads with R + W <= N avoid an owner that is catching up, on every path."""
+"""Reads that a write can have bypassed avoid an owner that is catching up, on every path."""
 
 import asyncio
 from dataclasses import replace
@@ -21,16 +21,19 @@ from stale_reads import (
     pause,
     restart,
     restart_all,
+    restart_two,
     wait_until_current,
 )
 
 from dynamo.config import TableConfig
 from dynamo.kernel.catch_up import CatchUpMonitor
 from dynamo.model.keys import partition_of_key
+from dynamo.ring.joint import Rings
 from dynamo_client import Database, connect
 
 pytestmark = pytest.mark.slow
 LONG = pytest.mark.long
+WRITE_ALL = replace(CATALOG, w=3)
 
 
 def read_during(
@@ -68,12 +71,27 @@ def test_no_read_misses_a_write_that_is_a_second_old(fault: Fault) -> None:
         (CATALOG, 5, None),
         (replace(CATALOG, r=2), 3, 1),
         (replace(CATALOG, w=1), 3, None),
+        (replace(WRITE_ALL, r=2), 5, 1),
         (replace(CATALOG, n=5, r=2), 5, None),
     ],
 )
 def test_other_quorums_and_cluster_sizes(table: TableConfig, nodes: int, r: int | None) -> None:
     truth = read_during(restart, table, nodes, r)
     assert (list_stale_paths(truth), truth.failures) == ([], 0)
+
+
+@pytest.mark.parametrize(
+    "fault", [restart, *(pytest.param(each, marks=LONG) for each in (isolate, pause, restart_two))]
+)
+def test_no_read_misses_a_write_that_went_to_a_fallback_node(fault: Fault) -> None:
+    truth = read_during(fault, WRITE_ALL, 5)
+    assert (list_stale_paths(truth), truth.failures) == ([], 0)
+
+
+@LONG
+def test_reads_are_stale_if_fallback_nodes_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Rings, "has_fallbacks", lambda *_: False)
+    assert list_stale_paths(read_during(isolate, WRITE_ALL, 5))
 
 
 @LONG

@@ -84,6 +84,11 @@ async def restart_all(simulation: Simulation) -> None:
         await simulation.passing(500)
 
 
+async def restart_two(simulation: Simulation) -> None:
+    """Both miss the same writes, so neither catches up by merging the other's data."""
+    await asyncio.gather(restart(simulation, "n2"), restart(simulation, "n3"))
+
+
 async def pause(simulation: Simulation) -> None:
     simulation.cluster.machines["n3"].pause()
     await simulation.passing(3000)

@@ -44,6 +44,7 @@ class Peer:
     __slots__ = (
         "address",
         "behind",
+        "behind_since_ms",
         "fit_until_ms",
         "has_new_sample",
         "in_flight",
@@ -93,6 +94,7 @@ class Peer:
         self.is_ejected = False
         self.behind: frozenset[TableId] = frozenset()
         """The tables in which the node has said, on `watched_link`, that it is catching up."""
+        self.behind_since_ms = 0.0
         self.watched_link: Link | None = None
         self.fit_until_ms = -inf
         """Until when it may get a write that cannot be repeated, without a probe."""
@@ -110,7 +112,7 @@ class Peer:
         self.score = (self.in_flight + 1) * self.latency_ms
 
     def check_current(self, table: TableId) -> bool:
-        """Return whether a read with R + W <= N may rely on the node, and subscribe to changes.
+        """Return whether the node is not catching up in a table, and subscribe to changes.
 
         Check again when the response arrives: a notice may have preceded it.
         """
@@ -206,22 +208,6 @@ class Peer:
     def is_undecided(self) -> bool:
         """Whether the peer has no link yet, but may connect at any moment."""
         return self.link is None and (self.is_awaited or not self.reason)
-
-
-def select_current(owners: list[Peer], table: TableId, now_ms: float) -> list[Peer]:
-    """Return the owners that a read with R + W <= N may ask directly (decision 366).
-
-    If they are too few, it needs a coordinator, which can also use those that are catching up.
-    """
-    current = [peer for peer in owners if peer.check_current(table)]
-    if len(current) == len(owners):
-        return current
-    return [peer for peer in current if not peer.is_silent(now_ms)]
-
-
-def put_current_first(owners: list[Peer], table: TableId) -> list[Peer]:
-    """Order the coordinators of such a read. One that is catching up may reach no other owner."""
-    return sorted(owners, key=lambda peer: not peer.check_current(table))
 
 
 def get_round_trip_ms(peer: Peer) -> float:

@@ -198,6 +198,7 @@ class Router:
         """Apply a change of `regions` to new requests, and to the next attempts of others."""
         self.regions.moves += 1
         self.view = self.regions.follow(self.view)
+        self.calls.unaffected_reads.clear()
         self.generation += 1
         self._connect_members()
         self.calls.retry_parked()
@@ -275,6 +276,7 @@ class Router:
 
     def _on_linked(self, node: NodeId, hello: Hello) -> None:
         self.links.peers[node].on_slow = self.slow_nodes.note_latency
+        self.calls.unaffected_reads.clear()
         if hello.epoch >= self.view.ring.epoch:
             self._incarnations.setdefault(node, hello.incarnation)
         has_restarted = self._boots.get(node, hello.boot) != hello.boot
@@ -448,6 +450,7 @@ class Router:
             self.restored = asyncio.Event()
         is_new_cluster |= is_rewound and view.rewinds.is_torn
         self.view = self.regions.follow(self._history.link(view, is_new_cluster=is_new_cluster))
+        self.calls.unaffected_reads.clear()
         if is_rewound or (before.ring.epoch, before.region) != (view.ring.epoch, self.view.region):
             self.generation += 1
         self._is_doubtful = False

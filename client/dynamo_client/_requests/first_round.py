@@ -18,7 +18,7 @@ from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTE
 from dynamo.messages.registry import parse
 from dynamo.model.placements import count_owners
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import ItemKey, PartitionId, TableId
+from dynamo.model.types import ItemKey, PartitionId
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import PROTOCOL_12
 from dynamo.util.outliers import SLOW_MS_MIN, compute_slow_ms
@@ -183,8 +183,9 @@ class FirstRound:
         left_ms = deadline_ms - now_ms
         if router.regions.nodes is not None or left_ms < MARGIN_MS + 1:
             return NOT_SENT
-        owners = rank_readers(router.owners(partition, table.serving), kind, table, needed, False)
-        peer = pick_available(owners, (), now_ms, to_write=False)
+        owners = router.owners(partition, table.serving)
+        ranked = rank_readers(router, owners, kind, table, needed, False)
+        peer = pick_available(ranked, (), now_ms, to_write=False)
         if peer is None or peer.link is None:
             return NOT_SENT
         if kind in GATES and peer.link.version < GATES[kind].protocol:
@@ -226,15 +227,13 @@ class FirstRound:
         router, calls, now_ms = self._router, self._calls, self._calls.now_ms()
         if now_ms >= deadline_ms:
             return 0
-        n, partial_table = table.serving, table.id if r + table.w <= table.n else None
+        n, affected = table.serving, None if (table.id, r) in calls.unaffected_reads else table.id
         owners = router.owner_set(partition, n)
-        ranked_for = calls.changes, n, table.n_least, r, partial_table, owners
+        ranked_for = calls.changes, n, table.n_least, r, affected, owners
         if not self._reads_left or ranked_for != self._ranked_for:
             self._reads_left = 0
             quorum = router.view.rings.quorum(partition, table, n, r)
-            if not (
-                quorum.is_any(r) and self._choose_owners(partition, n, r, partial_table, now_ms)
-            ):
+            if not (quorum.is_any(r) and self._choose_owners(partition, table, r, now_ms)):
                 return 0
             self._ranked_for, self._reads_left = ranked_for, READS_PER_RANKING
         self._id, self._sent_ms, hedging = calls.reserve_id(), now_ms, calls.hedging
@@ -245,12 +244,12 @@ class FirstRound:
         return int(deadline_ms - now_ms) + 1
 
     def _choose_owners(
-        self, partition: PartitionId, n: int, r: int, partial_table: TableId | None, now_ms: float
+        self, partition: PartitionId, table: TableConfig, r: int, now_ms: float
     ) -> bool:
-        router = self._router
+        router, n = self._router, table.serving
         if len(router.owners(partition, n)) != count_owners(n):
             return False
-        best = rank_owners(router, partition, n, [], now_ms, partial_table)
+        best = rank_owners(router, partition, table, r, [], now_ms)
         self._peers, self._links, self._rtt_ms = best[:r], [], 0.0
         for peer in self._peers:
             if peer.link is None or peer.link.version < PROTOCOL_12 or peer.waiting_since_ms:

@@ -39,9 +39,7 @@ class GroupedRead(ReplicaRead):
 
     __slots__ = (
         "_keys",
-        "_quorum",
         "_responses",
-        "_table",
         "_was_rejected",
         "first_deadline_ms",
         "futures",
@@ -53,7 +51,7 @@ class GroupedRead(ReplicaRead):
         """`key` is any of the items, for its owners."""
         completion: Any = _Completion(self)
         super().__init__(router, key, partition_of_key(key), table, quorum, deadline_ms, completion)
-        self._table, self._quorum, self.first_deadline_ms = table, quorum, deadline_ms
+        self.first_deadline_ms = deadline_ms
         self._keys: list[ItemKey] = []
         self.futures: list[Future] = []
         self._responses: list[tuple[ReplicaRecords, bool]] = []

@@ -2,8 +2,8 @@
 
 The best owner returns its record and R - 1 others return digests. An owner whose digest differs is
 then asked for its record. A slow response triggers a hedge, within the hedge budget; an owner that
-rejects the read, disconnects or is suspect is replaced regardless of the budget. With R + W <= N,
-so is one that is catching up.
+rejects the read, disconnects or is suspect is replaced regardless of the budget. So is one that
+`catching_up` avoids.
 
 Clients never write records, so read repair is delegated to an owner.
 """
@@ -24,9 +24,10 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.registry import parse
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.wire import Message
-from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms, select_current
+from dynamo_client._cluster.catching_up import list_avoided, select_current
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
 from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
 
@@ -40,22 +41,23 @@ _score = attrgetter("score")
 def rank_owners(
     router: Router,
     partition: PartitionId,
-    n: int,
+    table: TableConfig,
+    r: int,
     asked: list[NodeId],
     now_ms: float,
-    partial_table: TableId | None,
 ) -> list[Peer]:
     """Return the available, untried owners by distance and score, suspects last.
 
-    `partial_table` is the table if R + W <= N; owners that are catching up in it are left out.
+    Those that the read avoids because they are catching up are left out.
     """
+    owners = router.owners(partition, table.serving)
     best = [
         peer
-        for peer in router.owners(partition, n)
+        for peer in owners
         if peer.link is not None and peer.in_flight < IN_FLIGHT_MAX and peer.node not in asked
     ]
-    if partial_table is not None:
-        best = select_current(best, partial_table, now_ms)
+    if (table.id, r) not in router.calls.unaffected_reads:
+        best = select_current(best, list_avoided(router, owners, table, r), now_ms)
     best.sort(key=_score)
     if router.regions.nodes is not None:
         best.sort(key=get_round_trip_ms)
@@ -76,11 +78,12 @@ class ReplicaRead:
         "_hedge_ms",
         "_hedged",
         "_n",
-        "_partial_table",
         "_partition",
+        "_quorum",
         "_read",
         "_router",
         "_sent_ms",
+        "_table",
         "deadline_ms",
         "future",
         "id",
@@ -105,8 +108,7 @@ class ReplicaRead:
         self.key, self._partition, self._n, self.deadline_ms = key, partition, n, deadline_ms
         self._read = QuorumRead(router.view.rings.quorum(partition, table, n, r))
         self._generation = router.generation
-        self._partial_table: TableId | None = table.id if r + table.w <= table.n else None
-        """The table, if R + W <= N."""
+        self._table, self._quorum = table, r
         self._sent_ms: dict[Peer, float] = {}
         self._digest_peers: list[Peer] = []
         self._hedge_ms = inf
@@ -131,7 +133,7 @@ class ReplicaRead:
         best = self._rank_owners(now_ms)
         missing = self._select_joint(best) if read.quorum.sides else max(0, read.short_by)
         if missing > len(best):
-            if self._avoids_an_owner():
+            if self._list_avoided():
                 self._fail(Code.QUORUM_NOT_REACHED, "", ())
             else:
                 self._park_or_fail()
@@ -211,29 +213,26 @@ class ReplicaRead:
 
     def _rank_owners(self, now_ms: float) -> list[Peer]:
         return rank_owners(
-            self._router, self._partition, self._n, self._read.asked, now_ms, self._partial_table
+            self._router, self._partition, self._table, self._quorum, self._read.asked, now_ms
         )
 
     def _replace_if_behind(self, peer: Peer, now_ms: float) -> bool:
         """Discard the response of an owner that turns out to be catching up."""
-        if self._partial_table is None or self._partial_table not in peer.behind:
+        if not peer.behind or peer not in self._list_avoided():
             return False
         peer.record_response(now_ms - self._sent_ms.pop(peer))
         self._read.refuse(peer.node, "catching up")
         self.advance(now_ms)
         return True
 
-    def _avoids_an_owner(self) -> bool:
-        table = self._partial_table
-        if table is None:
-            return False
+    def _list_avoided(self) -> list[Peer]:
         owners = self._router.owners(self._partition, self._n)
-        return not all(peer.check_current(table) for peer in owners)
+        return list_avoided(self._router, owners, self._table, self._quorum)
 
     def _lacks_current_owners(self, now_ms: float) -> bool:
         """Return whether only an owner that is catching up could replace the silent ones."""
         return (
-            self._avoids_an_owner()
+            bool(self._list_avoided())
             and all(peer.is_silent(now_ms) for peer in self._sent_ms)
             and not self._rank_owners(now_ms)
         )

@@ -130,7 +130,7 @@ class EmptyPartitionSkipper(Component):
             if chosen is None or len({*page.asked, *chosen}) > PEERS_MAX:
                 return
             readers = [state.me, *chosen] if state.me in owners else chosen
-            if not state.freshness.suffice(readers, table, r):
+            if not state.freshness.suffice(readers, state.rings, table, r):
                 return
             for node in chosen:
                 page.asked.setdefault(node, []).append(partition)

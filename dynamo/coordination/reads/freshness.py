@@ -1,7 +1,9 @@
-"""Keeps reads with R + W <= N from relying on an owner that is catching up (decision 366).
+"""Keeps reads from relying on an owner that is catching up (decision 366).
 
-Invariant: such a *partial* read ends once R current owners have answered, or N - W + 1 owners of
-any kind. If no further owner answers in time, any R answers suffice.
+A read is *partial* if an acknowledged write can have bypassed all of its R owners.
+
+Invariant: a partial read ends once as many current owners have answered as
+`Rings.count_current_needed` requires. If no further owner answers in time, any R answers suffice.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,6 +16,7 @@ from dynamo.messages.catch_up import CATCH_UP_NOTICE, CATCH_UP_WATCH, CatchUpNot
 from dynamo.messages.events import Send, Source
 from dynamo.model.types import NodeId, TableId
 from dynamo.protocol import PROTOCOL_13, ProtocolVersions
+from dynamo.ring.joint import Rings
 
 CHECK_INTERVAL_MS: Final = 50.0
 """How long a node's verdict on itself is reused. Lowering it costs CPU time while it catches up."""
@@ -73,6 +76,10 @@ class Freshness:
     def is_behind(self, node: NodeId, table: TableId) -> bool:
         return table in self.behind.get(node, ())
 
+    def needs_peers(self, table: TableId, current_needed: int) -> bool:
+        """Return whether a read with a local copy depends on the state of other owners."""
+        return current_needed > 1 or self.is_behind(self._me, table)
+
     def prefer_current(self, nodes: list[NodeId], table: TableId, now_ms: float) -> None:
         """Move the nodes that are catching up to the end, but ahead of unresponsive ones."""
         if self.behind:
@@ -80,17 +87,24 @@ class Freshness:
                 key=lambda at: (self._peers.is_overdue(at, now_ms), self.is_behind(at, table))
             )
 
-    def suffice(self, nodes: Sequence[NodeId], table: TableConfig, r: int) -> bool:
+    def suffice(self, nodes: Sequence[NodeId], rings: Rings, table: TableConfig, r: int) -> bool:
         """Return whether a read may end with the answers of these nodes, which are at least R."""
-        if not self.behind or len(nodes) + table.w > table.n:
+        if not self.behind:
             return True
-        return len([node for node in nodes if not self.is_behind(node, table.id)]) >= r
+        current = [node for node in nodes if not self.is_behind(node, table.id)]
+        return len(current) >= min(r, rings.count_current_needed(table, len(nodes)))
 
     def plan_extension(
-        self, read: QuorumRead, candidates: list[NodeId], table: TableConfig, r: int, now_ms: float
+        self,
+        read: QuorumRead,
+        candidates: list[NodeId],
+        rings: Rings,
+        table: TableConfig,
+        r: int,
+        now_ms: float,
     ) -> int | None:
         """For a read with R answers, return how many candidates to ask, or None to respond."""
-        if self.suffice([node for node, _ in read.answers], table, r):
+        if self.suffice([node for node, _ in read.answers], rings, table, r):
             return None
         if not all(self._peers.is_overdue(node, now_ms) for node in read.pending):
             return 0

@@ -6,7 +6,7 @@
 
 A replica that is rebuilding the partition never counts towards R. The read fails as soon as the
 quorum is unreachable. On a sloppy table fallbacks replace missing owners, but count only if they
-hold a hint for the item. With R + W <= N, the read may ask further owners (`freshness`).
+hold a hint for the item. If owners are catching up, the read may ask further ones (`freshness`).
 
 With blocking repair (Attiya, Bar-Noy and Dolev, "Sharing memory robustly", 1995; decision 024):
 
@@ -105,7 +105,7 @@ class _PendingGet:
         self.hedged = self.damaged = self.fallbacks_added = self.shares_record = False
         self.sloppy = sloppy
         self.partial_r, self.patience_ms = 0, 0.0
-        """R if R + W <= N, and until when such a read waits for a current owner."""
+        """R if the read is partial, and until when it then waits for a current owner."""
         self.repair: _BlockingRepair | None = None
         """None for an ordinary read, and once the write-back has started."""
 
@@ -235,21 +235,24 @@ class GetCoordinator(Component):
         state = self._state
         table = state.tables[request.table]
         partition, key = state.place(request.table, request.key, request.sort_key)
-        owners = state.owners(partition, table)
-        quorum = state.rings.quorum(partition, table, table.serving, request.r or table.r)
+        owners, me, r = state.owners(partition, table), state.me, request.r or table.r
+        quorum = state.rings.quorum(partition, table, table.serving, r)
         sloppy = table.sloppy and not request.strict
         if state.region is not None and request.r == EVERY_OWNER:
             owners = state.all_owners(partition, table)
             quorum, sloppy = OwnerQuorum(len(owners)), False
         get = _PendingGet(source, request, QuorumRead(quorum), key, now, sloppy)
-        if (request.r or table.r) + table.w <= table.n and not request.blocking_repair:
-            get.partial_r = request.r or table.r
-        others = [node for node in owners if node != state.me]
+        others = list(owners)
+        if me in owners:
+            others.remove(me)
         get.candidates = state.peers.by_preference(others, now.monotonic_ms)
-        get.read.causes = [(node, UNREACHABLE) for node in others if node not in state.peers.up]
-        if state.me in owners:
-            get.read.ask(state.me)
+        if len(get.candidates) < len(others):
+            get.read.causes = [(at, UNREACHABLE) for at in others if at not in state.peers.up]
+        if me in owners:
+            get.read.ask(me)
             self._read_local(get, ready)
+        if state.rings.count_current_needed(table, r) and not request.blocking_repair:
+            get.partial_r = r
         return get
 
     def _begin_partial(
@@ -269,7 +272,7 @@ class GetCoordinator(Component):
         """Continue a read whose R answers may be stale. Return None if it should end."""
         state, table = self._state, self._state.tables[get.table]
         more = state.freshness.plan_extension(
-            get.read, get.candidates, table, get.partial_r, now_ms
+            get.read, get.candidates, state.rings, table, get.partial_r, now_ms
         )
         if more is None or now_ms >= get.patience_ms:
             return None

@@ -84,8 +84,8 @@ class GroupedGets(Component):
         """Start a batch for which `can_group` holds. All local partitions must count for reads."""
         state, table = self._state, self._state.tables[request.table]
         decisions: list[Decision] = []
-        is_partial = (request.r or table.r) + table.w <= table.n
-        if is_partial:
+        current_needed = state.rings.count_current_needed(table, request.r or table.r)
+        if current_needed:
             decisions += state.freshness.refresh(now.monotonic_ms)
         chosen: dict[tuple[NodeId, ...], tuple[NodeId, ...] | None] = {}
         groups: dict[tuple[NodeId, ...], _Group] = {}
@@ -103,7 +103,7 @@ class GroupedGets(Component):
                         continue
             decisions.append(self._single(batch, index, request))
         for group in groups.values():
-            if is_partial:
+            if current_needed and state.freshness.needs_peers(table.id, current_needed):
                 decisions += state.freshness.watch(group.pending, state.versions)
             if group.items:
                 decisions += self._ask(group, now.monotonic_ms)
@@ -216,7 +216,8 @@ class GroupedGets(Component):
         state, decisions = self._state, list[Decision]()
         state.admission.leave(state.me, len(group.items))
         table = state.tables[group.request.table]
-        if not state.freshness.suffice((state.me, *group.peers), table, len(group.peers) + 1):
+        readers = (state.me, *group.peers)
+        if not state.freshness.suffice(readers, state.rings, table, len(readers)):
             group.differs.update(range(len(group.items)))
         took_ms, answered = now_ms - group.started.monotonic_ms, 0
         for position, (index, key, record) in enumerate(group.items):

@@ -104,7 +104,7 @@ class _PendingQuery:
         self.started_ms, self.wall_ms = now
         self.deadline_ms = self.started_ms
         self.partial_r = 0
-        """R if R + W <= N."""
+        """R if the read is partial (`freshness`)."""
         self.tiebreak_until_ms: float | None = None
         """Set once a strong page has a majority of answers and waits for more."""
 
@@ -148,7 +148,8 @@ class QueryCoordinator(Component):
         self._timers.add(query.deadline_ms, id)
         state, decisions = self._state, list[Decision]()
         table = state.tables[table_of_key(query.request.after)]
-        if (r := query.request.r or table.r) + table.w <= table.n and not table.is_strong:
+        r = query.request.r or table.r
+        if state.rings.count_current_needed(table, r) and not table.is_strong:
             query.partial_r = r
             decisions += state.freshness.refresh(now_ms)
             decisions += state.freshness.watch(sorted(state.peers.up), state.versions)
@@ -305,7 +306,7 @@ class QueryCoordinator(Component):
         )
         until_ms = query.started_ms + WAIT_SHARE * (query.deadline_ms - query.started_ms)
         more = freshness.plan_extension(
-            query.read, query.candidates, table, query.partial_r, now_ms
+            query.read, query.candidates, self._state.rings, table, query.partial_r, now_ms
         )
         if more is None or now_ms >= until_ms:
             return None

@@ -24,6 +24,7 @@ from dynamo.model.stale_reads import count_sample
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.records.codec import DIGEST_BYTES, decode_record, live_payloads
 from dynamo.records.record import OVERWRITTEN, Record, merge, operation_stamp
+from dynamo.ring.joint import Rings
 
 OPEN_MAX = 64
 """Samples that wait for owners. At the limit, the oldest ends with the answers that it has."""
@@ -162,7 +163,7 @@ class StalenessSampler(Component):
         state, table, wall_ms = self._state, sample.table, sample.taken.wall_ms
         rule, result = table.conflict_rule, state.nothing(sample.key)
         records = {at: decode_record(data) for at, data in sample.answers.items() if data}
-        for node in _choose_readers([*sample.answers], table, r, avoided):
+        for node in _choose_readers([*sample.answers], state.rings, table, r, avoided):
             result = merge(result, records.get(node, result), rule, state.window)
         shown = live_payloads(result, rule, wall_ms)
         ages_ms = sorted(
@@ -177,12 +178,15 @@ class StalenessSampler(Component):
 
 
 def _choose_readers(
-    nodes: Sequence[NodeId], table: TableConfig, r: int, avoided: AbstractSet[NodeId]
+    nodes: Sequence[NodeId], rings: Rings, table: TableConfig, r: int, avoided: AbstractSet[NodeId]
 ) -> Sequence[NodeId]:
     current = [node for node in nodes if node not in avoided]
-    if r + table.w <= table.n and len(current) >= r:
+    if rings.count_current_needed(table, r) == r <= len(current):
         return current[:r]
-    return nodes[: max(r, table.n - table.w + 1)]
+    for count in range(r, len(nodes)):
+        if len({*nodes[:count]} - avoided) >= min(r, rings.count_current_needed(table, count)):
+            return nodes[:count]
+    return nodes
 
 
 def _find_first_missed_ms(result: Record, other: Record, default_ms: int) -> int:

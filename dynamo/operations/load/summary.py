@@ -118,7 +118,7 @@ class TableLoad(Struct, frozen=True):
     staleness: Staleness | None = None
     """None without a sample, as for a strong table."""
     catching_up: tuple[str, ...] = ()
-    """The members that may lack writes. Reads with R + W <= N ask them last."""
+    """The members that may lack writes. Reads that could miss a write ask them last."""
 
 
 class ClientRate(Struct, frozen=True):

@@ -58,8 +58,8 @@ class BatchRead:
         self.records: list[bytes | None] = [None] * len(self.keys)
         self.found: list[ReadResult | None] = [None] * len(self.keys)
         self.stamps: list[int] = []
-        self.is_partial = False
-        """Whether R + W <= N."""
+        self.table, self.quorum = places.table, 0
+        """The table's settings and R in the current round."""
         self.failures = 0
         """The number of rounds in which a replica failed."""
         self.refusing: set[Peer] = set()

@@ -40,7 +40,8 @@ from dynamo.operations.capacity import Capacity
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS, keep_open, mark_retry
 from dynamo.util.tuples import has_types
-from dynamo_client._cluster.peer import Peer, put_current_first, select_current
+from dynamo_client._cluster.catching_up import list_avoided, put_current_first, select_current
+from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client._requests.batch.fan_out import check_count, check_size
@@ -251,7 +252,7 @@ class BatchOperations(Operations):
                 if not response.unknown:  # a rejection, not a timeout
                     self._router.recheck_ring()
                 continue
-            if batch.is_partial and batch.places.table.id in sub_batch.peer.behind:
+            if sub_batch.peer.behind and self._avoids_replica(batch, sub_batch):
                 retries.update(sub_batch.items)
                 continue
             responses.append((sub_batch.items, sub_batch.body[0], response))
@@ -265,6 +266,15 @@ class BatchOperations(Operations):
         self._resolve_items(batch, sorted(batch.take_agreed(responses) - retries), wall_ms)
         return sorted(retries)
 
+    def _avoids_replica(self, batch: BatchRead, sub_batch: SubBatch) -> bool:
+        """Return whether a replica's answer does not count for some item, as it is catching up."""
+        router, table = self._router, batch.table
+        return any(
+            sub_batch.peer
+            in list_avoided(router, router.owners(at, table.serving), table, batch.quorum)
+            for at in {batch.places.partitions[index] for index in sub_batch.items}
+        )
+
     def _plan_replica_reads(self, batch: BatchRead, pending: list[int]) -> list[SubBatch]:
         """Request each item's record from one owner, and its digest from R - 1 others."""
         for_records: dict[Peer, list[int]] = {}
@@ -273,7 +283,7 @@ class BatchOperations(Operations):
         table = router.view.table_by_id(batch.handle.table)  # it may have been altered since
         n, quorum = table.serving, as_quorum("R", batch.r, table)
         doubtful = self._suspect_peers() | batch.refusing
-        batch.is_partial = quorum + table.w <= table.n
+        batch.table, batch.quorum = table, quorum
         # A write with R + W <= N goes through the first owner, so that one has it soonest.
         written_ms = self._clock.written_ms.get(table.id)
         has_written = written_ms is not None and self._calls.now_ms() < written_ms + RECENT_WRITE_MS
@@ -281,8 +291,9 @@ class BatchOperations(Operations):
             partition = places.partitions[group[0]]
             needed = router.view.rings.quorum(partition, table, n, quorum)
             owners = [peer for peer in router.owners(partition, n) if peer.link is not None]
-            if batch.is_partial:
-                owners = select_current(owners, table.id, self._calls.now_ms())
+            if (table.id, quorum) not in self._calls.unaffected_reads:
+                avoided = list_avoided(router, owners, table, quorum)
+                owners = select_current(owners, avoided, self._calls.now_ms())
             if table.is_global and router.regions.nodes is not None:
                 owners.sort(key=lambda peer: peer.rtt_ms)
             owners.sort(key=doubtful.__contains__)
@@ -528,7 +539,7 @@ class BatchOperations(Operations):
         if router.view.region:  # the region may have changed since the first attempt
             table = router.view.tables.get(table.id, table)
         silence_ms = calls.limit_failover_ms(deadline_ms - now_ms) + router.allow_for_wan_ms(table)
-        is_local = router.regions.is_local
+        is_local, r = router.regions.is_local, options[0] or table.r
         # Without overlapping quorums, write through the first owner, which this client then reads.
         any_owner = to_write and table.r + (options[0] or table.w) > table.n
         for group in self._group_by_owners(places, pending, table, any_owner):
@@ -541,8 +552,8 @@ class BatchOperations(Operations):
                         each.in_flight,
                     )
                 )
-            if not to_write and (options[0] or table.r) + table.w <= table.n:
-                owners = put_current_first(owners, table.id)
+            if not to_write and (table.id, r) not in calls.unaffected_reads:
+                put_current_first(router, owners, table, r)
             peer = pick_available(owners, (), now_ms, to_write=to_write)
             if peer is not None:
                 by_peer.setdefault(peer, []).extend(group)

@@ -196,7 +196,7 @@ def _format_staleness(tables: dict[str, TableLoad], db: Database) -> list[str]:
 
 def _qualify_staleness(tables: dict[str, TableLoad]) -> list[str]:
     behind = sorted({member for table in tables.values() for member in table.catching_up})
-    notes = [f"catching up, and asked last if R + W <= N: {', '.join(behind)}"] if behind else []
+    notes = [f"catching up, so reads ask them last: {', '.join(behind)}"] if behind else []
     return notes + [
         f"{name}: too few owners answered to check {format_share(share)} of the sampled reads"
         for name, table in tables.items()

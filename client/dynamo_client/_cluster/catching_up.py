@@ -1,0 +1,43 @@
+"""Which owners a read avoids because they are catching up (decision 366).
+
+Invariant: any R of the owners that a read does not avoid include as many current ones as
+`Rings.count_current_needed` requires. A caller may skip this module for `Calls.unaffected_reads`.
+"""
+
+from collections.abc import Sequence
+from math import inf
+
+from dynamo.model.table_config import TableConfig
+from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.router import Router
+
+
+def list_avoided(router: Router, owners: Sequence[Peer], table: TableConfig, r: int) -> list[Peer]:
+    """Return the owners whose answers do not count, and subscribe to the nodes' notices."""
+    needed, id = router.view.rings.count_current_needed(table, r), table.id
+    peers = (*owners, *router.links.peers.values()) if needed else ()
+    behind = {peer for peer in peers if not peer.check_current(id)}
+    if not behind and router.view.tables.get(id) == table:
+        router.calls.unaffected_reads.add((id, r))
+    avoided = [peer for peer in owners if peer in behind]
+    return avoided if r - len(avoided) < needed else []
+
+
+def select_current(candidates: list[Peer], avoided: list[Peer], now_ms: float) -> list[Peer]:
+    """Return the candidates that a read may ask directly.
+
+    If they are too few, it needs a coordinator, which can also use those that are catching up.
+    """
+    current = [peer for peer in candidates if peer not in avoided]
+    if len(current) == len(candidates):
+        return current
+    return [peer for peer in current if not peer.is_silent(now_ms)]
+
+
+def put_current_first(router: Router, owners: list[Peer], table: TableConfig, r: int) -> None:
+    """Sort the coordinators of a read. One that is catching up may reach no other owner.
+
+    The one that has been catching up longest comes last, because it may lack the most.
+    """
+    if avoided := list_avoided(router, owners, table, r):
+        owners.sort(key=lambda peer: -peer.behind_since_ms if peer in avoided else -inf)
