@@ -105,7 +105,7 @@ class _PendingGet:
         self.hedged = self.damaged = self.fallbacks_added = self.shares_record = False
         self.sloppy = sloppy
         self.partial_r, self.patience_ms = 0, 0.0
-        """R if the read is partial, and until when it then waits for a current owner."""
+        """R if the read may have to wait for a current owner, and until when it does."""
         self.repair: _BlockingRepair | None = None
         """None for an ordinary read, and once the write-back has started."""
 
@@ -245,14 +245,18 @@ class GetCoordinator(Component):
         others = list(owners)
         if me in owners:
             others.remove(me)
-        get.candidates = state.peers.by_preference(others, now.monotonic_ms)
-        if len(get.candidates) < len(others):
-            get.read.causes = [(at, UNREACHABLE) for at in others if at not in state.peers.up]
-        if me in owners:
             get.read.ask(me)
             self._read_local(get, ready)
-        if state.rings.count_current_needed(table, r) and not request.blocking_repair:
-            get.partial_r = r
+        current_needed, freshness = state.rings.count_current_needed(table, r), state.freshness
+        if current_needed and not request.blocking_repair:
+            is_current = get.read.answers and me not in freshness.behind
+            if current_needed > 1 or not is_current or now.monotonic_ms >= freshness.check_ms:
+                get.partial_r = r
+            elif r == 1 and get.read.reached:
+                return get
+        get.candidates = state.peers.by_preference(others, now.monotonic_ms)
+        if len(get.candidates) < len(others):
+            get.read.causes[:0] = [(at, UNREACHABLE) for at in others if at not in state.peers.up]
         return get
 
     def _begin_partial(
@@ -261,9 +265,12 @@ class GetCoordinator(Component):
         state, freshness = self._state, self._state.freshness
         decisions: list[Decision] = [*freshness.refresh(now_ms)]
         get.patience_ms = now_ms + WAIT_SHARE * timeout_ms
-        if not get.read.reached or freshness.is_behind(state.me, get.table):
+        current_needed = state.rings.count_current_needed(state.tables[get.table], get.partial_r)
+        needs_peers = not get.read.answers or freshness.needs_peers(get.table, current_needed)
+        if needs_peers:
             decisions += freshness.watch(get.candidates, state.versions)
             freshness.prefer_current(get.candidates, get.table, now_ms)
+        if needs_peers or not get.read.reached:
             self._deadlines.add(now_ms + timeout_ms, id)
             self._hedges.add(now_ms + state.peers.hedge_delay_ms(), id)
         return decisions + self._ask_more(id, get, now_ms)
