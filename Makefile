@@ -7,10 +7,13 @@
 #
 # CONTRIBUTING.md has their times, and describes the other targets.
 
-# CI prefers the distribution's build, which runs the tests a fifth faster than pyenv's default one.
-PYTHONS := $(if $(CI),/usr/bin/python3) python3 python3.15 python3.14 python3.13 python3.12 python3.11
-PYTHON ?= $(shell for python in $(PYTHONS); do \
-    $$python -c 'import ensurepip; $(CHECK_VERSION)' 2>/dev/null && echo $$python && exit; done; echo python3)
+# The first Python that is an optimized build, or else the first that works. Distributions optimize theirs, and pyenv by
+# default does not. CI tests the distribution's, which is the oldest.
+PYTHONS := $(if $(CI),/usr/bin/python3) python3 /usr/bin/python3 python3.15 python3.14 python3.13 python3.12 python3.11
+IS_OPTIMIZED := sys.base_prefix == "/usr" or "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
+PYTHON ?= $(shell for wanted in '$(IS_OPTIMIZED)' True; do for python in $(PYTHONS); do \
+    $$python -c "import ensurepip, sys, sysconfig; assert $$wanted; $(CHECK_VERSION)" 2>/dev/null && echo $$python && exit; \
+    done; done; echo python3)
 CHECK_VERSION := import sys; sys.exit(sys.version_info < (3, 11))
 VENV := .venv
 BIN := $(VENV)/bin
