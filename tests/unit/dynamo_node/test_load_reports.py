@@ -14,6 +14,7 @@ import pytest
 import pytest_asyncio
 from cluster_process import pause
 from ddb_clients import build_key_schema, build_types, create_client
+from generous_timeouts import delay_failover
 from secure_cluster import SecureCluster, secure_cluster
 from served_console import ConsoleClient, serve_console
 from typer.testing import CliRunner
@@ -89,13 +90,15 @@ def login(cluster: SecureCluster, user: str) -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("reads", ["client", "server"])
-async def test_a_read_counts_once_at_any_quorum(cluster: SecureCluster, reads: str) -> None:
-    await cluster.root.create_table(reads, conflict_rule="lww")
-    while (await fetch(cluster.root, reads)).tables[reads].catching_up:
-        await pause()
+async def test_a_read_counts_once_at_any_quorum(
+    cluster: SecureCluster, reads: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delay_failover(monkeypatch)  # A second coordinator would count a write again.
+    # With W < N, a stall makes the nodes catch up, and reads at R=1 then go to a coordinator.
+    await cluster.root.create_table(reads, conflict_rule="lww", w=3)
     async with cluster.connect("root", reads=reads) as db:
         table, keys = db.table(reads), [f"k{number}" for number in range(20)]
-        await asyncio.gather(*(table.put(key, 1, w=3) for key in keys))
+        await asyncio.gather(*(table.put(key, 1) for key in keys))
         for r in (1, 2, 3):
             for key in keys:
                 await table.get(key, r=r)
