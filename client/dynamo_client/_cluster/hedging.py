@@ -35,7 +35,7 @@ class Hedging:
     def __init__(self) -> None:
         self.budget = TokenBucket(SHARE, BURST)
         self.write_budget = TokenBucket(SHARE, BURST)
-        """Separate, because the delay of reads is chosen so that they use up their budget."""
+        """Separate, because reads are hedged at the 95th percentile and so spend all theirs."""
         self.hedges = 0
         """The number of hedged requests sent."""
         self._quantile_ms = self.delay_ms = DELAY_MS_MIN
@@ -52,6 +52,6 @@ class Hedging:
 
 
 def compute_write_delay_ms(median_ms: float) -> float:
-    """Return how long a put waits for its first coordinator alone."""
+    """Return the time after which a put is hedged."""
     delay_ms = WRITE_DELAY_MEDIANS * median_ms
     return delay_ms if delay_ms > WRITE_DELAY_MS_MIN else WRITE_DELAY_MS_MIN

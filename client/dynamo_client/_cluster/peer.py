@@ -170,7 +170,7 @@ class Peer:
         self.refusal_ms = self.refuses_until_ms = 0.0
 
     def record_overtaken(self, sent_ms: float) -> None:
-        """A hedge has won. If the node has been silent since `sent_ms`, avoid it while it is."""
+        """Record that a hedge won. A node silent since `sent_ms` is avoided until it responds."""
         if self.waiting_since_ms <= sent_ms:
             self.overtaken_wait_ms = self.waiting_since_ms
 
