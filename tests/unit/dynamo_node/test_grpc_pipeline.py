@@ -111,6 +111,29 @@ async def test_every_kind_of_operation(node: Node) -> None:
     assert found[10].strong_get.value == b"x"
 
 
+async def test_touches_return_their_items(node: Node) -> None:
+    touch = {"ttl_ms": 7_200_000, "return_item": True}
+    missing, _, before, touched, after = await node.run(
+        op("touch", b"a", **touch),
+        op("put", b"a", value=b"1", ttl_ms=60_000),
+        op("get", b"a"),
+        op("touch", b"a", **touch),
+        op("get", b"a"),
+    )
+    assert (missing.touch.found, missing.touch.HasField("item")) == (False, True)
+    assert (touched.touch.found, touched.touch.item.values) == (True, [b"1"])
+    assert touched.touch.item.expires_ms == after.get.expires_ms > before.get.expires_ms
+    _, before, touched, after = await node.run(
+        op("strong_put", b"s", "ledger", value=b"x", ttl_ms=60_000),
+        op("strong_get", b"s", "ledger"),
+        op("strong_touch", b"s", "ledger", **touch),
+        op("strong_get", b"s", "ledger"),
+    )
+    assert (touched.strong_touch.applied, touched.strong_touch.there.value) == (True, b"x")
+    assert touched.strong_touch.there == after.strong_get
+    assert after.strong_get.expires_ms > before.strong_get.expires_ms
+
+
 async def test_strong_increments(node: Node) -> None:
     def add(key: bytes = b"n", codec: str = "json", **fields: Any) -> dict[str, Any]:
         return op("strong_increment", key, "ledger", codec=codec, **fields)
@@ -242,6 +265,22 @@ async def test_a_full_response_still_reports_writes(
     put, get = op("put", b"a", value=bytes(1000)), op("get", b"a")
     found = await node.run(put, get, get, put, get)
     assert kinds(found) == ["put", "get", "error", "put", "error"]
+    assert found[2].error.failure.code == kv_pb2.FAILURE_CODE_VALUE_TOO_LARGE
+
+
+@pytest.mark.parametrize(
+    ("put", "touch", "table"),
+    [("put", "touch", "session"), ("strong_put", "strong_touch", "ledger")],
+)
+async def test_touched_items_count_towards_the_response_limit(
+    node: Node, monkeypatch: pytest.MonkeyPatch, put: str, touch: str, table: str
+) -> None:
+    monkeypatch.setattr(results, "BATCH_BYTES_MAX", 1500)
+    touches = [
+        op(touch, b"a", table, ttl_ms=60_000, return_item=each) for each in (True, True, False)
+    ]
+    found = await node.run(op(put, b"a", table, value=bytes(1000)), *touches)
+    assert kinds(found) == [put, touch, "error", touch]
     assert found[2].error.failure.code == kv_pb2.FAILURE_CODE_VALUE_TOO_LARGE
 
 

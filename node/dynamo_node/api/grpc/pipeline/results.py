@@ -9,9 +9,15 @@ from dynamo_node.api.grpc.pipeline.ordering import READS
 from dynamo_node.api.service import StoredItem, WriteReceipt
 from dynamo_protos.pipeline_pb2 import PipelineRequest, PipelineResponse
 
+_ITEM_FIELDS = {"touch": "item", "strong_touch": "there"}
+"""The field of a touch's response that `return_item` sets."""
+
 
 class Results:
-    """Takes results in any order. The size limit never hides the result of an applied write."""
+    """Takes results in any order.
+
+    The size limit hides the result of no applied write except a touch, which is safe to repeat.
+    """
 
     def __init__(self, request: PipelineRequest) -> None:
         self.response = PipelineResponse(id=request.id)
@@ -36,7 +42,8 @@ class Results:
 
     def set_response(self, index: int, kind: str, response: Any) -> None:
         """Record the response of a unary handler. Raises ValueTooLarge."""
-        if kind in READS or not getattr(response, "applied", True):
+        has_item = kind in _ITEM_FIELDS and response.HasField(_ITEM_FIELDS[kind])
+        if has_item or kind in READS or not getattr(response, "applied", True):
             self._charge(response.ByteSize())
         result = getattr(self._results[index], kind)
         result.SetInParent()
