@@ -15,8 +15,8 @@ each_rule = pytest.mark.parametrize("table", [CART, SESSION], ids=["siblings", "
 
 
 class Cluster(DiskCluster):
-    def __init__(self, **table_fields):
-        config = small(3)
+    def __init__(self, nodes=3, **table_fields):
+        config = small(nodes)
         tables = tuple(replace(each, **table_fields) for each in config.tables[:2])
         self.misses_puts = ""
         super().__init__(config=replace(config, tables=tables))
@@ -145,6 +145,19 @@ def test_a_larger_r_is_honoured(table_r, quorums):
     assert cluster.ask("n1", request := cluster.build_request(**quorums)) is None
     cluster.release()
     assert cluster.answers[request.id].payloads == (b"v",)
+
+
+@pytest.mark.parametrize("value", [b"new", None])
+def test_an_owner_that_fallbacks_can_bypass_is_not_read_alone(value):
+    cluster = Cluster(nodes=4, r=1, w=3)
+    state = cluster.kernel("n1").state
+    stale, current, _ = state.owners(cluster.place(KEY, CART)[0], state.tables[CART])
+    context = done(cluster.put(current, KEY, b"old", ttl_ms=MINUTE_MS))
+    cluster.misses_puts = stale
+    done(cluster.put(current, KEY, value, context, w=2))  # as if the third copy were a hint
+    cluster.misses_puts = ""
+    response = cluster.ask(stale, cluster.build_request())
+    assert list(response.payloads) == ([value] if value else [])
 
 
 def test_a_lower_w_still_reads_a_quorum():
