@@ -39,7 +39,7 @@ TOUCH = declare(Touch, 120, from_clients=True, permission=WRITE_ITEM, recovery=R
 class GetAndTouch(NamedTuple):
     """A Touch that reads at least `r` owners (0: the table's R) and is answered by a GetResponse.
 
-    That has no payload if a Touch would have found none. Needs protocol 15 on the client's link.
+    The response has no payload if no value was extended. Needs protocol 15 on the client's link.
     """
 
     kind: int

@@ -407,7 +407,7 @@ class ApiService:
         options: WriteOptions,
         timeout_ms: int,
     ) -> StoredItem:
-        """Extend an item's TTL and return it; with a session, nothing older than that has seen."""
+        """Extend an item's TTL and return the item, no older than what the session has seen."""
         item, session = (table.id, key, sort_key), options.session
         w, left_ms = encode_quorum("w", options.w, table), start_countdown(timeout_ms)
 
