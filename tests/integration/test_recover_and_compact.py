@@ -10,6 +10,7 @@ from recovery_cluster import SKEW_MS, TIMEOUT_MS, Cluster, run_command, use_smal
 
 from dynamo.storage import OsFiles
 from dynamo.storage.offline import verify_store
+from dynamo_client import Conflict, backups
 from dynamo_client.cli.commands.compaction import compact
 from dynamo_client.cli.commands.repair import repair
 from dynamo_node.recovery.recover import recover_node
@@ -113,6 +114,15 @@ async def test_recover_salvages_a_single_node(tmp_path: Path) -> None:
         assert (await db.table("cart").get("old")).value == "old before"
         assert (await db.strong("accounts").get("alice")).value == 100
         assert (await db.security.describe())["table_limits"] == {"session": 5}
+        accounts = db.strong("accounts")
+        recovered = (await accounts.get("alice")).version
+        lost = recovered + 1_000_000  # more versions or tokens than lost writes can have taken
+        await backups.mark_restored(db)
+        assert (await accounts.get("alice")).version > lost
+        async with accounts.lock("payouts") as lock:
+            assert lock.token > lost
+        with pytest.raises(Conflict):
+            await accounts.put("alice", 0, if_version=recovered)
         assert run_command("verify", tmp_path) == run_command("recover", tmp_path) == 1
     assert run_command("verify", tmp_path / "n1" / "table") == 2
 

@@ -15,6 +15,7 @@ from dynamo.kernel.node_core import WAS_MEMBER
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, EpochState
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.topology import FORCED_STEP, Topology, with_schema
+from dynamo.membership.upgrade import ACTIVE_PROTOCOL
 from dynamo.model.schema import with_region
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.repair.backup.restore import RESTORING
@@ -100,6 +101,7 @@ def is_recoverable(name: str) -> bool:
         FENCE,
         FLOORS,
         POLICY,
+        ACTIVE_PROTOCOL,
     )
     return name in names or name.startswith(("settled ", "audit "))
 
@@ -151,11 +153,13 @@ def find_conflicts(merged: Topology, old: Topology) -> list[TableConfig]:
 
 
 def merge_watermarks(current: GetMeta, old: GetMeta, topology: Topology) -> dict[str, bytes]:
-    """Return the flags, ballot fence and tombstone GC state of the merged store."""
+    """Return the merged flags, protocol version, ballot fence and tombstone GC state."""
     merged = {}
     for name in (WAS_MEMBER, RESTORING):
         if value := current(name) or old(name):
             merged[name] = value
+    if versions := [value for value in (current(ACTIVE_PROTOCOL), old(ACTIVE_PROTOCOL)) if value]:
+        merged[ACTIVE_PROTOCOL] = max(versions, key=int)
     if fences := [value for value in (current(FENCE), old(FENCE)) if value]:
         merged[FENCE] = max(fences, key=msgpack.unpackb)
     if collected := merge_floors(*(decode_floors(meta(FLOORS) or b"") for meta in (current, old))):
