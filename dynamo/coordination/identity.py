@@ -67,7 +67,7 @@ class Identity:
         return 1 < self.boot_count == (self._unclean >> SEQUENCE_BITS) - self._skipped
 
     def skip_boots(self, count: int) -> None:
-        """Issue dots as if the disk had been through `count` more boots, in all.
+        """Add `count` to the boot count in new dots. It replaces any smaller, earlier `count`.
 
         A lost history may have issued the dots of those boots, so none of them counts as seen.
         """

@@ -199,7 +199,7 @@ class SharedAttachment(Lease):
         return False
 
     def _open_answers(self, ready: control.Notice, descriptors: list[int]) -> None:
-        """Without the node's answers, every read is a request."""
+        """Map the node's answers if the format and the store match, and close the descriptors."""
         if ready.get("format") == FORMAT and len(descriptors) == 2:
             self._store_id = self._store_id or ready["store"]
             if self._store_id == ready["store"]:  # Another store has other tables for the same ids.

@@ -106,8 +106,8 @@ class SharedNode:
             send_notice(client, STOPPING)
 
     def _offer_answers(self, node: Node, publisher: AnswerPublisher) -> None:
-        # The memory's lock ends with any of its descriptors. With the lowest one too, a killed
-        # node loses that lock before the directory's, in whichever order they are closed.
+        # Closing any descriptor of the memory releases its lock. With one below and one above the
+        # directory's lock, a killed node releases the memory's lock first in either closing order.
         os.dup2(publisher.descriptors[0], 0, inheritable=False)
         lock = self._lock_status.st_dev, self._lock_status.st_ino
         self._offer = {"format": FORMAT, "store": str(node.config.id), "lock": lock}
