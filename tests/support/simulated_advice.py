@@ -204,7 +204,8 @@ class Measurement:
 
         async def probe() -> None:
             if key := await self._write(phase):
-                await asyncio.sleep(self._age_ms / 1000)
+                if self._age_ms:
+                    await self._simulation.passing(self._age_ms)
                 await self._read(phase, self._db, key)
 
         async with asyncio.TaskGroup() as tasks:
