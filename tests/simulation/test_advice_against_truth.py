@@ -41,6 +41,7 @@ REQUIREMENTS = {
     "fresh": require("1-node", "2%@0ms"),
     "fast": require("1-node", write_p99_ms=100.0, read_p99_ms=10.0),
     "zone": require("1-zone", "2%@0ms"),
+    "two": require("2-nodes", "2%@100ms"),
 }
 TRIAL = TrialPlan(build_mix_profile("ycsb-b", 20), 500, 6)
 
@@ -87,6 +88,15 @@ def test_the_advice_meets_harder_requirements(
     topology: str, workload: str, asked: str, has_trial: bool
 ) -> None:
     check_advice(topology, workload, asked, TRIAL if has_trial else None)
+
+
+@pytest.mark.long
+def test_gets_are_fresh_while_every_owner_is_catching_up() -> None:
+    """A coordinator that has just restarted may lack a link to the one owner that has a write."""
+    table, _ = WORKLOADS["cart"]
+    found = Measurement(TOPOLOGIES["rack"], REQUIREMENTS["two"])
+    found.run(table, replace(table, r=1, w=3))
+    assert (found.stale.total(), found.list_unmet()) == (0, [])
 
 
 @pytest.mark.long

@@ -23,6 +23,15 @@ def list_avoided(router: Router, owners: Sequence[Peer], table: TableConfig, r: 
     return avoided if r - len(avoided) < needed else []
 
 
+def needs_all_owners(router: Router, owners: Sequence[Peer], table: TableConfig, r: int) -> bool:
+    """Return whether a read should ask all N owners, because each is catching up and responds.
+
+    That follows a loss of two owners out of three: the third cannot tell that it missed nothing.
+    """
+    avoided = list_avoided(router, owners, table, r)
+    return r < table.n <= len(_list_responsive(router, avoided))
+
+
 def select_current(candidates: list[Peer], avoided: list[Peer], now_ms: float) -> list[Peer]:
     """Return the candidates that a read may ask directly.
 
@@ -41,3 +50,8 @@ def put_current_first(router: Router, owners: list[Peer], table: TableConfig, r:
     """
     if avoided := list_avoided(router, owners, table, r):
         owners.sort(key=lambda peer: -peer.behind_since_ms if peer in avoided else -inf)
+
+
+def _list_responsive(router: Router, peers: Sequence[Peer]) -> list[Peer]:
+    now_ms = router.calls.now_ms()
+    return [peer for peer in peers if peer.link is not None and not peer.is_silent(now_ms)]

@@ -337,3 +337,47 @@ class ReplicaRead:
         causes = (*read.causes, *causes)
         got, asked = len(read.answers) + len(read.digests), len(read.asked)
         self._calls.finish(self, Failure(code, message, read.needed, got, asked, causes))
+
+
+class AllOwnersRead(ReplicaRead):
+    """Asks all owners for their records, because none is current (decision 366).
+
+    R answers suffice once the others have refused or are overdue. A coordinator is no substitute:
+    after its restart, it may have no link yet to the only owner that has a write.
+    """
+
+    __slots__ = ()
+
+    def advance(self, now_ms: float) -> None:
+        """Send the requests, or finish if no further answer is worth waiting for."""
+        read = self._read
+        if self._generation != self._router.generation:
+            self._fail(Code.WRONG_RING, "the ring has changed", ())
+            return
+        if not read.asked:
+            self._quorum, self.is_counted = self._table.n, True  # a read of N avoids no owner
+            peers = self._rank_owners(now_ms)
+            wait_ms = max([peer.suspect_after_ms for peer in peers], default=0.0)
+            self._hedge_ms = min(now_ms + wait_ms, self.deadline_ms)
+            for peer in peers:
+                self._ask(peer, now_ms)
+        is_early = now_ms < self._hedge_ms
+        if read.reached and not (read.pending and is_early):
+            self._calls.finish(self, read)
+        elif not read.pending:
+            self._fail(Code.QUORUM_NOT_REACHED, "", ())
+        elif now_ms >= self.deadline_ms:
+            self._expire()
+        else:
+            self._calls.wake(self, self._hedge_ms if is_early else self.deadline_ms)
+
+    def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
+        super().on_response(peer, message, now_ms)
+        if not self.future.done():
+            self.advance(now_ms)
+
+    def on_timer(self, now_ms: float) -> None:
+        self.advance(now_ms)
+
+    def _compare_digests(self, now_ms: float) -> None:
+        """Leave the end of the read to `advance`. No digests were requested."""
