@@ -81,6 +81,8 @@ def test_the_advice_meets_the_requirements(topology: str, workload: str, asked: 
     ("topology", "workload", "asked", "has_trial"),
     [
         ("rack", "log", "fresh", False),
+        ("rack", "cart", "two", False),
+        ("rack", "write-all", "two", False),
         ("distant", "catalog", "fresh", True),
     ],
 )

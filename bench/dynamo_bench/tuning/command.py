@@ -212,7 +212,7 @@ def tune(
         out.print(verdict if best else NOTHING_QUALIFIES, style="bold", highlight=False)
         out.print(build_ranking_table(ranking))
         if not sweep:
-            out.print("Staleness is modelled too.")
+            out.print("The latencies and the staleness are modelled.")
         if rivals:
             names = "; ".join(f"N={each.n} R={each.r} W={each.w}" for each in rivals)
             out.print(f"The measurements are too noisy to rank the first against {names}.")

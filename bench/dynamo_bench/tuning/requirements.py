@@ -17,6 +17,8 @@ UNITS = ("node", "host", "zone", "region")
 FAULT_OF = {"node": "node-down", "host": "node-down", "zone": "zone-cut"}
 FAILED_MAX = 0.001
 """A configuration tolerates a fault if at most this fraction of operations fails."""
+UNBOUNDED = "no bound on staleness after the loss"
+"""What settings lack if they can be stale, and the model does not cover a loss to survive."""
 
 
 class BadRequirement(ValueError):
@@ -60,6 +62,10 @@ class Requirements(NamedTuple):
     tolerance: FaultTolerance | None = None
     rpo_ms: float | None = None
     """The most recent writes that the loss of a region may take."""
+
+    @property
+    def limits_staleness_in_loss(self) -> bool:
+        return bool(self.stale and self.tolerance and self.tolerance.nodes_or_zones)
 
     def waive_staleness(self) -> "Requirements":
         """Return them with a staleness limit that everything meets, for a caller that judges it."""

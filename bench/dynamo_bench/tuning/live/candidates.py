@@ -32,6 +32,7 @@ from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.pbs.measured import build_model
 from dynamo_bench.tuning.regions.advice import RegionalAdvice, rank_designs
 from dynamo_bench.tuning.requirements import (
+    UNBOUNDED,
     FaultTolerance,
     Requirements,
     StalenessLimit,
@@ -186,6 +187,10 @@ def rank_quorums(
 
     def describe(config: TableConfig, choice: QuorumChoice, lacks: Iterable[str]) -> Candidate:
         losses = {} if is_never_stale(config) else model_losses(config.n, config.sloppy)
+        # The model of a recovery assumes that reads find an owner that is not catching up.
+        tolerance = requirements.tolerance
+        if losses and tolerance and not analysis.keeps_current_owners(config, tolerance):
+            lacks = (*lacks, UNBOUNDED)
         return Candidate(config, choice, (*lacks,), untried=losses.get((config.r, config.w), ()))
 
     def rank(sizes: Iterable[int]) -> Ranking:
@@ -248,7 +253,10 @@ def rank_placements(
             for each in row.outlooks
             if users[each.region]
         ]
-        return Candidate(config, choice, row.lacks, choice._replace(**means), untried=untried)
+        lacks = row.lacks
+        if requirements.limits_staleness_in_loss and not is_never_stale(config):
+            lacks = tuple(dict.fromkeys([*lacks, UNBOUNDED]))  # the present table may be sloppy
+        return Candidate(config, choice, lacks, choice._replace(**means), untried=untried)
 
     hops_ms = [each for samples in live.round_trips_ms.values() for each in samples]
     rows = rank_designs(

@@ -10,8 +10,8 @@ from dynamo.model.stale_reads import (
     is_never_stale,
 )
 from dynamo.operations.load.summary import Staleness
-from dynamo_bench.tuning.live.candidates import Candidate
-from dynamo_bench.tuning.requirements import Requirements, StalenessLimit
+from dynamo_bench.tuning.live.candidates import USUAL_N, Candidate
+from dynamo_bench.tuning.requirements import UNBOUNDED, Requirements, StalenessLimit
 
 UNCONFIRMED = "gives up R + W > N, unconfirmed"
 STALER = "can miss more writes than the present settings, unconfirmed"
@@ -67,13 +67,15 @@ def explain_probes(candidate: Candidate, limit: StalenessLimit | None) -> Iterat
     if limit is None or choice.probed is None or is_never_stale(config):
         return
     stale, probes = choice.probed
-    quorums = f"R={config.r} W={config.w}"
+    quorums = f"N={config.n} " * (config.n != USUAL_N) + f"R={config.r} W={config.w}"
     count = f"{stale:,} of {probes:,} reads {format_age(choice.probe_age_ms)} after a write"
     if estimate.is_exceeded and estimate.source != "trial":
         yield (
             f"{quorums} exceeds the staleness limit: {candidate.describe_staleness()}. The trial, "
             f"in which {count} missed it, does not rule that out."
         )
+    elif UNBOUNDED in candidate.lacks:
+        yield f"{quorums} has {UNBOUNDED}. The trial, in which {count} missed it, had no faults."
     else:
         verdict = "confirms" if _is_confirmed(candidate, limit) else "does not confirm"
         yield f"The trial {verdict} the staleness limit at {quorums}: {count} missed it."

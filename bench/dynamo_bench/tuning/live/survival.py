@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
+from heapq import nlargest
 from itertools import combinations
 from math import comb
 
@@ -10,7 +11,8 @@ from dynamo.health.findings import ClusterReport
 from dynamo.health.losses import Impact, LossModel, list_domains, list_user_tables
 from dynamo.model.effective_tables import get_settings, place_table
 from dynamo.model.system_tables import SHARED
-from dynamo.model.workers import group_by_node
+from dynamo.model.types import PartitionId
+from dynamo.model.workers import group_by_node, node_of
 from dynamo_bench.tuning.requirements import UNITS, FaultTolerance
 
 COMBINATIONS_MAX = 20_000
@@ -52,6 +54,21 @@ class SurvivalAnalysis:
             if len(problems) == 2:
                 break
         return list(problems.values())
+
+    def keeps_current_owners(self, table: TableConfig, tolerance: FaultTolerance) -> bool:
+        """Return whether each item still has an owner that is not catching up after any loss.
+
+        With fallback nodes, none is current after half of them were lost (decision 366).
+        """
+        (count, unit), rings, table = tolerance, self._cluster.rings, self._place(table)
+        if not rings.has_fallbacks(table):
+            return True
+        domains = self.list_domains(unit).values()
+        for partition in map(PartitionId, range(rings.ring.partitions)):
+            owners = {*map(node_of, rings.ring.preference_list(partition, table.serving))}
+            if 2 * sum(nlargest(count, (len(owners & each) for each in domains))) >= table.n:
+                return False
+        return True
 
     def list_domains(self, unit: str) -> dict[str, set[str]]:
         """Return the nodes of each node, host, zone or region."""

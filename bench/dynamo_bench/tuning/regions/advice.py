@@ -17,6 +17,7 @@ from dynamo.staleness.regions import (
 )
 from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice
 from dynamo_bench.tuning.requirements import (
+    UNBOUNDED,
     FaultTolerance,
     Requirements,
     check_assumed_zones,
@@ -119,6 +120,9 @@ def _find_unmet(
             yield f"losing {each.region} loses more than {rpo_ms:g} ms of writes"
     if tolerance is None:
         return
+    can_be_stale = design.kind == "local" and (len(design.regions) > 1 or design.r + design.w <= n)
+    if can_be_stale and requirements.limits_staleness_in_loss:
+        yield UNBOUNDED  # the regional model of staleness has no faults
     if tolerance.unit == "region":
         if check:
             yield from check(design, tolerance)

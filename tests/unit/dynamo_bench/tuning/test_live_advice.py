@@ -45,7 +45,7 @@ from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.live.trial import _Subject
 from dynamo_bench.tuning.pbs.measured import pool_sparse, read_pages
 from dynamo_bench.tuning.regions import advice
-from dynamo_bench.tuning.requirements import FaultTolerance, Requirements, StalenessLimit
+from dynamo_bench.tuning.requirements import UNBOUNDED, FaultTolerance, Requirements, StalenessLimit
 from dynamo_bench.tuning.traffic import TrafficSummary
 from dynamo_client import connect
 from dynamo_client.cli import app
@@ -314,6 +314,30 @@ async def test_staleness_is_judged_under_the_failure_to_survive(nodes: int) -> N
     assert bool(present["lacks"]) == bool(nodes)
     confirming = [x for x in (*advice.notes, *advice.details) if "confirms" in x and "1 W=2" in x]
     assert bool(confirming) != bool(nodes)
+
+
+@pytest.mark.parametrize(
+    ("zones", "count", "unit", "is_bounded"),
+    [("abcde", 1, "node", True), ("abcde", 2, "node", False), ("aaabbb", 1, "zone", False)],
+)
+async def test_sloppy_quorums_meet_no_limit_if_a_loss_leaves_no_current_owner(
+    zones: str, count: int, unit: str, is_bounded: bool
+) -> None:
+    limits = FRESH._replace(tolerance=FaultTolerance(count, unit))
+    advice = await advise(build_live(zones, replace(CART, r=1, w=3)), requirements=limits)
+    assert advice.present.candidate.lacks == (() if is_bounded else (UNBOUNDED,))
+    notes = " ".join([*advice.notes, *advice.details])
+    assert ("confirms the staleness limit at R=1 W=3" in notes) == is_bounded
+
+
+@pytest.mark.parametrize("unit", ["node", "region"])
+def test_with_regions_only_strict_quorums_meet_a_limit_through_a_loss(unit: str) -> None:
+    live = build_live("abcabcabc", replace(CART, regions=(("e", 3),)), regions="eeeuuuppp")
+    limits = survive(1, unit)._replace(stale=StalenessLimit(0.5, 10_000))
+    ranking = rank_placements(live, {"e": 1.0, "u": 0.0, "p": 0.0}, limits, EVEN)
+    assert not ranking.candidates[0].lacks
+    for each in ranking.candidates:
+        assert (UNBOUNDED in each.lacks) != is_never_stale(each.config)
 
 
 @pytest.mark.parametrize("sloppy", [True, False])
