@@ -83,6 +83,9 @@ def test_the_advice_meets_the_requirements(topology: str, workload: str, asked: 
         ("rack", "log", "fresh", False),
         ("rack", "cart", "two", False),
         ("rack", "write-all", "two", False),
+        ("zones", "cart", "zone", False),
+        ("zones", "catalog", "zone", False),
+        ("zones", "log", "zone", False),
         ("distant", "catalog", "fresh", True),
     ],
 )

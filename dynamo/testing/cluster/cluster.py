@@ -340,7 +340,9 @@ def build_first_ring(config: ClusterConfig, founders: int) -> Ring:
     members = tuple(
         worker
         for node in config.nodes[:founders]
-        for worker in split_node(Member(node.name, node.name, "", 1.0), len(node.list_workers()))
+        for worker in split_node(
+            Member(node.name, node.name, node.zone, 1.0), len(node.list_workers())
+        )
     )
     if config.regions:
         return plan_first_ring(members, config)
