@@ -161,7 +161,7 @@ class Rings:
         """
         if r + table.w <= table.n:
             return r
-        return 1 if r == 1 < table.n and self.has_fallbacks(table) else 0
+        return 1 if r < table.n and self.has_fallbacks(table) else 0
 
     def has_plain_quorums(self, table: TableConfig) -> bool:
         """Return whether, in every partition, any R or W owners are a `quorum`.

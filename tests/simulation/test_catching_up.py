@@ -11,6 +11,7 @@ from stale_reads import (
     CATALOG,
     KEYS,
     Fault,
+    Read,
     Truth,
     build_simulation,
     cut_off,
@@ -92,6 +93,67 @@ def test_no_read_misses_a_write_that_went_to_a_fallback_node(fault: Fault) -> No
 def test_reads_are_stale_if_fallback_nodes_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Rings, "has_fallbacks", lambda *_: False)
     assert list_stale_paths(read_during(isolate, WRITE_ALL, 5))
+
+
+@pytest.mark.parametrize("is_planted", [False, pytest.param(True, marks=LONG)])
+def test_overlapping_quorums_include_a_current_owner(
+    is_planted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Two owners miss the same writes, and return while the fallback nodes are down."""
+
+    async def scenario(simulation: Simulation, writer: Database) -> set[str]:
+        cluster, stale = simulation.cluster, set()
+        pair = cluster.ring.owners[0][:2]
+        keys = [
+            key for key in KEYS if partition_of_key(cluster.item(CATALOG.id, key.encode())) == 0
+        ]
+        for node in pair:
+            cluster.machines[node].kill()
+        for node in (*pair, CLIENT):
+            cluster.network.route(cluster.ring.owners[0][2], node).wan_ms = 5.0
+        await simulation.passing(100)
+        for key in keys:
+            await writer.table("catalog").put(key, 7)
+        for node in cluster.ring.owners[0][3:]:
+            cluster.machines[node].kill()
+        for node in pair:
+            cluster.machines[node].start()
+        await simulation.until(lambda: all(map(cluster.accepting, pair)))
+
+        async def check(name: str, read: Read) -> None:
+            if set(await read(keys)) != {7}:
+                stale.add(name)
+
+        seed = cluster.config.node(pair[0]).seed
+        async with connect(seed) as db, connect(seed, reads="server") as server:
+            readers = list_readers(db) | list_readers(server, "server ")
+            del readers["scan"], readers["server scan"]  # other partitions have lost their quorum
+            for _ in range(5):
+                await asyncio.gather(*(check(*each) for each in readers.items()))
+        return stale
+
+    if is_planted:
+        monkeypatch.setattr(Rings, "has_fallbacks", lambda *_: False)
+    assert bool(build_simulation(replace(CATALOG, r=2), nodes=5).run(scenario)) == is_planted
+
+
+def test_r_owners_suffice_if_none_is_current(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The owners are cut off from each other, so no coordinator could answer."""
+
+    async def scenario(simulation: Simulation, _: Database) -> None:
+        cluster = simulation.cluster
+        one, two, three = cluster.ring.owners[partition_of_key(cluster.item(CATALOG.id, b"k"))][:3]
+        async with connect(cluster.config.nodes[0].seed) as db:
+            read = list_readers(db)["get"]
+            await db.table("catalog").batch_put([("k", 7)], w=3)
+            assert await read(["k"]) == [7]
+            async with cut_off(simulation, one, two, three), cut_off(simulation, two, three):
+                assert await read(["k"]) == [7]
+                async with cut_off(simulation, CLIENT, three):
+                    assert [await read(["k"]) for _ in range(3)] == 3 * [[7]]
+
+    monkeypatch.setattr(CatchUpMonitor, "find_tables", lambda *_: frozenset([CATALOG.id]))
+    build_simulation(replace(CATALOG, r=2), nodes=5).run(scenario)
 
 
 @LONG

@@ -1,7 +1,8 @@
 """Which owners a read avoids because they are catching up (decision 366).
 
 Invariant: any R of the owners that a read does not avoid include as many current ones as
-`Rings.count_current_needed` requires. A caller may skip this module for `Calls.unaffected_reads`.
+`Rings.count_current_needed` requires. A read that needs fewer than R avoids none if it can reach
+neither a current owner nor all owners. A caller may skip this module for `Calls.unaffected_reads`.
 """
 
 from collections.abc import Sequence
@@ -20,7 +21,13 @@ def list_avoided(router: Router, owners: Sequence[Peer], table: TableConfig, r: 
     if not behind and router.view.tables.get(id) == table:
         router.calls.unaffected_reads.add((id, r))
     avoided = [peer for peer in owners if peer in behind]
-    return avoided if r - len(avoided) < needed else []
+    if needed == r or not avoided:
+        return avoided
+    responsive = _list_responsive(router, owners)
+    if any(peer not in behind for peer in responsive):
+        return sorted(avoided, key=lambda peer: peer.behind_since)[r - needed :]
+    # With an owner missing, read the others directly: a coordinator may have no link to them.
+    return avoided if len(responsive) >= table.n else []
 
 
 def needs_all_owners(router: Router, owners: Sequence[Peer], table: TableConfig, r: int) -> bool:
@@ -49,7 +56,7 @@ def put_current_first(router: Router, owners: list[Peer], table: TableConfig, r:
     The one that has been catching up longest comes last, because it may lack the most.
     """
     if avoided := list_avoided(router, owners, table, r):
-        owners.sort(key=lambda peer: -peer.behind_since_ms if peer in avoided else -inf)
+        owners.sort(key=lambda peer: -peer.behind_since if peer in avoided else -inf)
 
 
 def _list_responsive(router: Router, peers: Sequence[Peer]) -> list[Peer]:

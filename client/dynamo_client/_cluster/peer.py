@@ -44,7 +44,7 @@ class Peer:
     __slots__ = (
         "address",
         "behind",
-        "behind_since_ms",
+        "behind_since",
         "fit_until_ms",
         "has_new_sample",
         "in_flight",
@@ -94,7 +94,8 @@ class Peer:
         self.is_ejected = False
         self.behind: frozenset[TableId] = frozenset()
         """The tables in which the node has said, on `watched_link`, that it is catching up."""
-        self.behind_since_ms = 0.0
+        self.behind_since = 0
+        """`Calls.changes` when it began to catch up, which orders the nodes."""
         self.watched_link: Link | None = None
         self.fit_until_ms = -inf
         """Until when it may get a write that cannot be repeated, without a probe."""
