@@ -76,7 +76,8 @@ class PolicyScenario:
             self._check_audit_logs()
 
     def _next_command(self) -> None:
-        self._left -= 1
+        if self._left > 1 or self.revoked:  # a run without a revocation would check too little
+            self._left -= 1
         if self._left:
             self._world.at(self._rng.random() * PAUSE_MS, self._next_command)
         if self.created and self._rng.random() < 0.4:
