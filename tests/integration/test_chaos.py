@@ -108,12 +108,12 @@ def test_detects_repairs_before_the_first_fault(
     samples: list[RepairCounters] = []
 
     async def sample_around_outage(nodes: NodeGroup) -> RepairCounters:
-        first = not samples
-        if not first:
+        first, second = len(samples) == 1, len(samples) == 2  # one before them warms the nodes up
+        if second:
             await nodes.by_name["n3"].start()
         async with asyncio.timeout(TIMEOUT_S):
             while (counters := await sample_counters(nodes)) is None or (
-                counters.repairs < MISSED and not first
+                counters.repairs < MISSED and second
             ):
                 await pause()
         if first:
