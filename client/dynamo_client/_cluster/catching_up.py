@@ -25,7 +25,8 @@ def list_avoided(router: Router, owners: Sequence[Peer], table: TableConfig, r: 
         return avoided
     responsive = _list_responsive(router, owners)
     if any(peer not in behind for peer in responsive):
-        return sorted(avoided, key=lambda peer: peer.behind_since)[r - needed :]
+        avoided.sort(key=lambda peer: (peer not in responsive, peer.behind_since))
+        return avoided[r - needed :]
     # With an owner missing, read the others directly: a coordinator may have no link to them.
     return avoided if len(responsive) >= table.n else []
 

@@ -368,8 +368,12 @@ class AllOwnersRead(ReplicaRead):
             self._fail(Code.QUORUM_NOT_REACHED, "", ())
         elif now_ms >= self.deadline_ms:
             self._expire()
+        elif self._is_cut_off(now_ms):
+            silent = tuple((node, "no answer") for node in read.pending)
+            self._fail(Code.QUORUM_NOT_REACHED, "", silent)
         else:
-            self._calls.wake(self, self._hedge_ms if is_early else self.deadline_ms)
+            at_ms = self._hedge_ms if is_early else now_ms + SILENT_MS / 4
+            self._calls.wake(self, min(at_ms, self.deadline_ms))
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
         super().on_response(peer, message, now_ms)

@@ -15,7 +15,7 @@ from dynamo.records.expiry import align_expiries, live_values
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import Record
 from dynamo_client._requests.expiry import read_register_expiry
-from dynamo_client._requests.quorum_read import ReplicaRead
+from dynamo_client._requests.quorum_read import AllOwnersRead, ReplicaRead
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS
 
@@ -34,8 +34,11 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
     deadline_ms = calls.now_ms() + TRANSFER_TIMEOUT_MS
     while True:
         table = router.view.table_by_id(table.id)
-        read = ReplicaRead(router, key, partition_of_key(key), table, table.r, deadline_ms)
-        answer = await calls.run(read, calls.now_ms())
+        request = router, key, partition_of_key(key), table, table.r, deadline_ms
+        answer = await calls.run(ReplicaRead(*request), calls.now_ms())
+        if not isinstance(answer, QuorumRead) and answer.code is Code.QUORUM_NOT_REACHED:
+            # The read may have avoided owners that are catching up.
+            answer = await calls.run(AllOwnersRead(*request), calls.now_ms())
         if isinstance(answer, QuorumRead):
             break
         if answer.code is Code.QUORUM_NOT_REACHED:
