@@ -31,6 +31,7 @@ from dynamo.kernel.catch_up import CatchUpMonitor
 from dynamo.model.keys import partition_of_key
 from dynamo.ring.joint import Rings
 from dynamo_client import Database, connect
+from dynamo_client.transfer.expiries import read_live_values
 
 pytestmark = pytest.mark.slow
 LONG = pytest.mark.long
@@ -149,6 +150,8 @@ def test_r_owners_suffice_if_none_is_current(monkeypatch: pytest.MonkeyPatch) ->
             assert await read(["k"]) == [7]
             async with cut_off(simulation, one, two, three), cut_off(simulation, two, three):
                 assert await read(["k"]) == [7]
+                exported = await read_live_values(db, CATALOG, cluster.item(CATALOG.id, b"k"))
+                assert len(exported.expiries_ms) == 1
                 async with cut_off(simulation, CLIENT, three):
                     assert [await read(["k"]) for _ in range(3)] == 3 * [[7]]
 
