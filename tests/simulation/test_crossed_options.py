@@ -10,8 +10,16 @@ import pytest
 from mutations.ttl import CROSSED
 
 from dynamo.messages.batch import BatchPut
-from dynamo.messages.kv import Put
-from dynamo.messages.ttl import FOREVER_MS, KEEP_MS, Touch
+from dynamo.messages.kv import GET_RESPONSE, Put
+from dynamo.messages.ttl import (
+    FOREVER_MS,
+    GET_AND_TOUCH,
+    KEEP_MS,
+    TOUCH_RESPONSE,
+    GetAndTouch,
+    Touch,
+    TouchResponse,
+)
 from dynamo.records.idempotency import is_keyed, write_identity
 from dynamo.testing.runner.scenario import Scenario
 from dynamo.testing.workloads.batches import split_batch_put
@@ -60,6 +68,7 @@ NOT_OPTIONS = {
     *("self", "unsupported", "table", "key", "value", "fn", "path", "changes"),
     *(each.name for each in kv_pb2.ChangeRequest.DESCRIPTOR.oneofs_by_name["change"].fields),
     *("r", "session"),  # these affect only reads, and no write carries them
+    "return_item",  # selects another message, which test_touches_that_return_the_item crosses
 }
 
 
@@ -106,6 +115,26 @@ def test_every_public_write_option_is_drawn_with_a_retry(monkeypatch: pytest.Mon
         for one, other in combinations(USES.keys() - {"retried"}, 2):
             drawn = {(bool(USES[one](it)), bool(USES[other](it))) for it in retries[rule]}
             assert len(drawn) == 4, f"{one} and {other} depend on each other under {rule}"
+
+
+def test_touches_that_return_the_item(monkeypatch: pytest.MonkeyPatch) -> None:
+    call, found = Calls.call, []
+
+    def call_with_item(calls: Calls, node: Any, message: Any, then: Any, *rest: Any) -> None:
+        def convert(response: Any) -> None:
+            if getattr(response, "kind", None) == GET_RESPONSE:
+                found.append(bool(response.payloads))
+                response = TouchResponse(TOUCH_RESPONSE, response.id, found[-1])
+            then(response)
+
+        if isinstance(message, Touch):
+            call(calls, node, GetAndTouch(GET_AND_TOUCH, *message[1:], 0), convert, *rest)
+        else:
+            call(calls, node, message, then, *rest)
+
+    monkeypatch.setattr(Calls, "call", call_with_item)
+    assert not Scenario(0, CROSSED).run().violation
+    assert set(found) == {True, False}
 
 
 @pytest.mark.long
