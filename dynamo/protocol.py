@@ -19,7 +19,8 @@ PROTOCOL_12: Final = 12
 PROTOCOL_13: Final = 13
 PROTOCOL_14: Final = 14
 PROTOCOL_15: Final = 15
-PROTOCOL_MAX: Final = PROTOCOL_15
+PROTOCOL_16: Final = 16
+PROTOCOL_MAX: Final = PROTOCOL_16
 """The newest version that this code supports."""
 
 
