@@ -278,7 +278,7 @@ chaos-shop: $(INSTALLED)
 
 # A cluster's life under a checked load: four sequences, secured and not, two of which upgrade from
 # RELEASE in the git history; docs/internals/chaos.md. Repeat one with SEED=42. RELEASE= omits the upgrade.
-RELEASE ?= 6d57f05
+RELEASE ?= 9956933
 lifecycle: $(INSTALLED)
 	$(BIN)/dynamo-bench lifecycle $(if $(SEED),--seed $(SEED),--sequences 4) $(if $(RELEASE),--release $(RELEASE))
 	$(BIN)/dynamo-bench lifecycle --regions $(if $(SEED),--seed $(SEED),--sequences 2) $(if $(RELEASE),--release $(RELEASE))

@@ -26,6 +26,7 @@ from dynamo.protocol import (
     PROTOCOL_12,
     PROTOCOL_13,
     PROTOCOL_14,
+    PROTOCOL_15,
     PROTOCOL_MAX,
     PROTOCOL_MIN,
 )
@@ -44,6 +45,7 @@ RELEASES = {
     "09652ea": PROTOCOL_12,
     "40745a7": PROTOCOL_13,
     "6d57f05": PROTOCOL_14,
+    "9956933": PROTOCOL_15,
 }
 """The protocol by commit."""
 WITH_REGIONS = [release for release, protocol in RELEASES.items() if protocol >= PROTOCOL_11]
