@@ -1,8 +1,10 @@
-"""With DYNAMO_COMPILE=1, compile the hot modules with mypyc (decision 007).
+"""With DYNAMO_COMPILE=1, compile the hot modules with mypyc.
 
     DYNAMO_COMPILE=1 pip install '.[node]'
 
 Extensions go only into wheels. Beside the source they would shadow later edits.
+
+See design/performance.md#the-compiled-core.
 """
 
 import os

@@ -2,8 +2,8 @@
 
 Gate a new message on the version negotiated for its link: `Link.version` in a client,
 `CoordinatorState.versions.links` in the core. Gate a new disk format, and anything that every
-member must understand, on the cluster's active version, `CoordinatorState.protocol`. See decision
-073.
+member must understand, on the cluster's active version, `CoordinatorState.protocol`. See
+design/membership.md#rolling-upgrades.
 """
 
 from dataclasses import dataclass, field

@@ -1,7 +1,9 @@
-"""Build the manual as a static site in build/docs/site: `make docs` (decision 236).
+"""Build the manual as a static site in build/docs/site: `make docs`.
 
 The pages are written to be read in the repository, so they link to files outside docs/. This
 script copies them, and every file that they link to, into one folder for Zensical.
+
+See design/clients.md#the-manuals-site.
 """
 
 import os
@@ -87,8 +89,7 @@ def _render(root: Path, source: Path) -> str:
         # In a table's code spans, GitHub needs `\|` and Python-Markdown would show the backslash.
         return re.sub(r"`[^`]*`", lambda code: code[0].replace(r"\|", "|"), row[0])
 
-    text = TABLE_ROW.sub(unescape_pipes, LINK.sub(adjust_link, source.read_text("utf-8")))
-    return NOT_SEARCHED + text if _is_decision(source) else text
+    return TABLE_ROW.sub(unescape_pipes, LINK.sub(adjust_link, source.read_text("utf-8")))
 
 
 def _build_navigation(root: Path, pages: list[Path]) -> list[dict[str, list[str]]]:
@@ -98,7 +99,7 @@ def _build_navigation(root: Path, pages: list[Path]) -> list[dict[str, list[str]
     section. The shop's pages do so in the order of the shop's README.
     """
     docs = root / "docs"
-    unplaced = {page for page in pages if not _is_decision(page)}
+    unplaced = set(pages)
     sections: dict[str, list[Path]] = {}
     for row in TABLE_ROW.findall((docs / "contents.md").read_text("utf-8")):
         if listed := [
@@ -117,10 +118,6 @@ def _build_navigation(root: Path, pages: list[Path]) -> list[dict[str, list[str]
         path = _locate(root, page)
         section_by_folder.get(path.parent, last_section).append(path)
     return [{title: [str(path) for path in paths]} for title, paths in sections.items()]
-
-
-def _is_decision(page: Path) -> bool:
-    return page.parent.name == "decisions" and page.name != "README.md"
 
 
 if __name__ == "__main__":

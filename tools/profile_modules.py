@@ -1,8 +1,10 @@
-"""Show which modules are worth compiling (decision 007). Run it on the source, without arguments.
+"""Show which modules are worth compiling. Run it on the source, without arguments.
 
 For each workload it counts the lines that the client, the nodes and the gateway execute. A module's
 figure is its largest share of any of these. Unlike a time, a count leaves out system calls and C
 libraries, which compiling does not speed up.
+
+See design/performance.md#the-compiled-core.
 """
 
 import asyncio

@@ -191,7 +191,10 @@ class Database:
         self._stack = AsyncExitStack()
         self._creations: dict[str, asyncio.Task[None]] = {}
         self._deferred: set[str] = set()
-        """Mappings whose table may be missing. Clones share the set (decision 380)."""
+        """Mappings whose table may be missing. Clones share the set.
+
+        See design/clients.md#mappings-and-the-django-cache.
+        """
         self._router: Router | None = None
         self._operations: BatchOperations | None = None
         self._session_option = session

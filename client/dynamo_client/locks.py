@@ -1,4 +1,4 @@
-"""A lock with a lease, stored as one expiring item of a strong table (decision 046).
+"""A lock with a lease, stored as one expiring item of a strong table.
 
     put(if_absent, ttl) ─▶ touch(if_version, ttl) … ─▶ delete(if_version)
 
@@ -9,6 +9,8 @@ Invariant: while `is_held` is true, the item has not expired. A node sets the ex
 request was sent, so the holder counts the TTL from the sending, on its monotonic clock, less an
 allowance for the nodes' clocks (Gray and Cheriton, "Leases", 1989). A forward step of its wall
 clock may be a pause of a virtual machine, so it counts too, until a renewal succeeds.
+
+See design/strong-tables.md#expiry-and-locks.
 """
 
 import asyncio

@@ -1,6 +1,8 @@
-"""A view of a strong table as plain values under str keys (decision 380).
+"""A view of a strong table as plain values under str keys.
 
 The view has no format of its own. Its keys are the items that have a UTF-8 key and no sort key.
+
+See design/clients.md#mappings-and-the-django-cache.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Sessions: read-your-writes and monotonic reads at any R (decision 023).
+"""Sessions: read-your-writes and monotonic reads at any R (design/requests.md#sessions).
 
 A session remembers the context of each item that it reads or writes. A read uses the caller's R and
 is repeated at more replicas only if its result is older than that (Terry et al., "Session

@@ -1,4 +1,7 @@
-"""Find the table that a user means by a name, as grants do (decision 222)."""
+"""Find the table that a user means by a name, as grants do.
+
+See design/transactions.md#names-and-grants.
+"""
 
 from contextlib import suppress
 

@@ -1,7 +1,9 @@
-"""Decides which clients to tell that their bulk work delays other clients (decision 071).
+"""Decides which clients to tell that their bulk work delays other clients.
 
 Invariant: a client is told only of other connections' small requests. It knows better than the
 node whether its own are waiting. Probes, watches and administrative requests do not count.
+
+See design/requests.md#bulk-work.
 """
 
 from math import inf

@@ -1,4 +1,4 @@
-"""Deadline check for requests that were delayed in transit (decision 017).
+"""Deadline check for requests that were delayed in transit (design/retries.md#late-requests).
 
 Invariant: no request starts after its deadline, counted from when it was sent. By then the client
 may have retried elsewhere and the value may have been overwritten more often than a record

@@ -1,4 +1,4 @@
-"""Answers fitness probes, and sends those of this node's outlier detector (decision 330).
+"""Answers fitness probes, and sends those of this node's outlier detector.
 
     from a peer ───▶ a sync of the log ─────────────────────────────────────▶ FitnessReport
     from a client ─▶ that sync, and a report from any one peer in the region ▶ FitnessReport
@@ -7,6 +7,8 @@ A node with a slow disk or without its peers answers a ping at once, but not thi
 
 Invariant: however many callers probe, one sync is pending at most, and a check of each of the two
 kinds starts at most every SHARED_MS.
+
+See design/requests.md#slow-nodes.
 """
 
 from typing import Any

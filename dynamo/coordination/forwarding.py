@@ -6,9 +6,9 @@ number and time. If the owner disconnects or times out, a write's outcome is `un
 A request fails early if its owner becomes suspect while another is not, so that the caller has time
 to retry.
 
-A counter increment without an idempotency key cannot be retried (decision 330). It goes to the
-first owner that passes a probe. If that one becomes suspect, the others get a marked copy. They
-acknowledge it if the increment has reached them, and never apply it.
+A counter increment without an idempotency key cannot be retried (design/requests.md#slow-nodes). It
+goes to the first owner that passes a probe. If that one becomes suspect, the others get a marked
+copy. They acknowledge it if the increment has reached them, and never apply it.
 """
 
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Counts a node's client requests by table and caller, and logs the slow ones (decision 347).
+"""Counts a node's client requests by table and caller, and logs the slow ones.
 
 Invariant: the counts of all nodes add up to the requests of the clients. A request is counted
 where it enters the cluster. Of a direct read only the request for the record counts. An earlier
@@ -7,6 +7,8 @@ release asks each owner of a strong item for that, so its request counts as a pa
 Requests are counted exactly. Keys and value sizes are sampled, at a distance that keeps the samples
 near SAMPLES_PER_PERIOD and shares them evenly among the busy tables. Periods end at the next
 request or report, so there is no timer. A few of the sampled reads are also checked for staleness.
+
+See design/security.md#load-figures.
 """
 
 from collections import defaultdict, deque

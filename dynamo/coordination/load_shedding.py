@@ -1,4 +1,7 @@
-"""Lowers a node's admission limit to what it can finish in time (decision 331)."""
+"""Lowers a node's admission limit to what it can finish in time.
+
+See design/requests.md#adaptive-limits.
+"""
 
 from math import inf
 

@@ -1,4 +1,4 @@
-"""Tells clients whether this node's region can serve them (decision 265).
+"""Tells clients whether this node's region can serve them (design/regions.md#client-failover).
 
 The answer depends on this region alone, so an isolated region keeps its clients.
 """

@@ -1,10 +1,13 @@
-"""Measures how long acknowledged writes can be missed: PBS's t-visibility (decision 367).
+"""Measures how long acknowledged writes can be missed: PBS's t-visibility.
 
     a sampled write starts -> its client is answered -> the remaining owners confirm it
 
 Invariant: a read of R owners can miss a write only while R owners have not confirmed it. The time
 until then is an upper bound for every reader. It needs one clock and no further message. An owner
-without a link does not count, since it is down or reports that it is catching up (decision 366).
+without a link does not count, since it is down or reports that it is catching up
+(design/security.md#catching-up).
+
+See design/security.md#measured-staleness.
 """
 
 from collections.abc import Callable

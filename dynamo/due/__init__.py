@@ -1,1 +1,4 @@
-"""The index by time of the items that expiry and tombstone GC must visit (decision 028)."""
+"""The index by time of the items that expiry and tombstone GC must visit.
+
+See design/records.md#the-due-index.
+"""

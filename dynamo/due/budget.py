@@ -1,8 +1,10 @@
-"""Paces the visits to one stage of the due index by the writes that fill it (decision 028).
+"""Paces the visits to one stage of the due index by the writes that fill it.
 
 Each write earns the visits that it causes, so an overloaded node removes items before it takes more
 writes. It earns little more: a removal costs about as much as a put, and a faster pace would
 overload the node in bursts. For the same reason, some credit may stay unspent while clients wait.
+
+See design/records.md#the-due-index.
 """
 
 from typing import Final

@@ -1,1 +1,1 @@
-"""The key file and the cipher for encryption at rest (decision 101)."""
+"""The key file and the cipher for encryption at rest (design/storage.md#encryption-at-rest)."""

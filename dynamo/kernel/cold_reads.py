@@ -1,4 +1,4 @@
-"""Parks requests whose records are not in the page cache, so that others proceed (decision 097).
+"""Parks requests whose records are not in the page cache, so that others proceed.
 
     request ─▶ key read recently, or its pages cached? ─ yes ─▶ the core
                         └ no ─▶ parked while the disk reads ─▶ the core, with its age
@@ -9,6 +9,8 @@ goes to the core at once, to be rejected without any read.
 Invariant: a message overtakes an earlier one from its sender only if both are among the reads,
 writes and responses listed here and they share no key. Any other message, such as a new epoch,
 waits for everything before it and holds back everything after it.
+
+See design/storage.md#cold-reads.
 """
 
 from collections import Counter
@@ -39,7 +41,10 @@ WARM_KEYS_MAX: Final = 32_768
 WARM_MS: Final = 30_000.0
 """The lifetime of a generation. Raising it: more of its pages may have been evicted."""
 COALESCED_KEYS: Final = range(3, 33)
-"""The sizes of a client's groups of gets (decision 089). Larger batches wait as a whole."""
+"""The sizes of a client's groups of gets. Larger batches wait as a whole.
+
+See design/requests.md#concurrent-requests.
+"""
 
 _GROUPS: Final = (REPLICA_GETS, REGISTER_GETS)
 _ROW_BYTES: Final = 4096

@@ -1,7 +1,9 @@
-"""Feeds the due items of each stage to its job, at least as fast as writes add them (decision 028).
+"""Feeds the due items of each stage to its job, at least as fast as writes add them.
 
 A few times per exchange interval, a survey lists the queues that have due entries. They then take
 turns, a batch at a time. `VisitBudget` sets the size of each step.
+
+See design/records.md#the-due-index.
 """
 
 from collections.abc import Mapping

@@ -1,6 +1,7 @@
 """Serves clients of protocols 9 and 10, which know no regions, in a cluster that has them.
 
-Such a client gets its node's region as the whole cluster. Coordinators do the rest (decision 266).
+Such a client gets its node's region as the whole cluster. Coordinators do the rest
+(design/regions.md#clients-that-predate-regions).
 
 Invariant: it reads replicas and registers directly only if the table's quorums lie within that
 region. Other direct reads are refused, which makes it ask a coordinator.
@@ -8,7 +9,7 @@ region. Other direct reads are refused, which makes it ask a coordinator.
 Its sessions trust one region's quorums, so it never changes its region: each has a fingerprint of
 its own, and the client keeps to the first that it sees. A token may still come from another
 region. Its session then accepts a value that it has deleted if a read of all N owners returns it,
-so such a read includes the other regions' owners (decision 297).
+so such a read includes the other regions' owners (design/regions.md#clients-that-predate-regions).
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Keeps clients away from the tables of an unfinished restore (decision 193).
+"""Keeps clients away from the tables of an unfinished restore.
 
 Invariant: between the first and the last epoch of a restore, a node refuses every client request
 for its tables. Reads too: they would show a part as the whole, and a strong one could decide that
@@ -6,6 +6,8 @@ an item is absent. A cluster's restore also closes table and member commands, an
 
 The restorer of one table writes as any client does, so it presents the restore's token. That is no
 secret: access control is the guard's job.
+
+See design/backups.md#restores-close-their-tables.
 """
 
 from collections.abc import Callable, Mapping, Sequence

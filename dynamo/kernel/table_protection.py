@@ -1,4 +1,4 @@
-"""Refuses the requests that would damage a transactional table (decision 201).
+"""Refuses the requests that would damage a transactional table.
 
     replace a catalog entry ─────────▶ the proposer asks `check_entry`
     drop tx.NAME; write it directly ─▶ read NAME's entry ─▶ creating or active: refuse
@@ -6,6 +6,8 @@
 
 Invariant: every release marks a table as `deleting` in the catalog before it drops its internal
 tables. The entry therefore tells such a drop from a mistaken one, whoever sends it.
+
+See design/transactions.md#protecting-tables.
 """
 
 from collections.abc import Callable, Generator, Sequence

@@ -1,4 +1,4 @@
-"""Decides whether a node without data founds the cluster or copies from it (decision 116).
+"""Decides whether a node without data founds the cluster or copies from it.
 
 Invariant: a node treats its empty store as complete only if, at one instant, its own process and
 one process of every other node in cluster.yml were all running without data.
@@ -11,6 +11,8 @@ one process of every other node in cluster.yml were all running without data.
 A process can report a roster only after all its tokens exist, and only while it waits. So all were
 waiting when the last of them started. Tokens alone would not do: they may have been seen at
 different times, with a whole cluster's life in between.
+
+See design/membership.md#founding-a-cluster.
 """
 
 from collections.abc import Mapping

@@ -9,13 +9,14 @@ Invariant: `ring` and `target` carry the epoch's number. The old members vote du
 so a change can be cancelled if the joining node dies.
 
 A *resize* changes the N of strong tables. It is a joint epoch whose target equals its ring: the old
-and the new owners are prefixes of different lengths (decision 216).
+and the new owners are prefixes of different lengths (design/strong-tables.md#resizing).
 
 A *revision* is an epoch that changes no owner, voter or quorum, such as a new table. Nodes apply it
-in place, and keep working with each other under the last other epoch, the *base* (decision 092).
+in place, and keep working with each other under the last other epoch, the *base*
+(design/membership.md#revisions).
 
 A table command in a joint epoch leads to another joint epoch. It is a *continuation* if the copies
-made so far stay valid (decision 013).
+made so far stay valid (design/membership.md#tables-during-a-ring-change).
 """
 
 from collections.abc import Iterable

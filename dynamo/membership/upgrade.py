@@ -1,4 +1,4 @@
-"""Raise the cluster's active protocol version (decision 073).
+"""Raise the cluster's active protocol version (design/membership.md#rolling-upgrades).
 
 Invariant: a version is active on a node only if every member supported it and either an operator
 finalized the upgrade or every member was bootstrapped with it. The version never decreases, so

@@ -1,4 +1,4 @@
-"""All Merkle trees of one store. They outlive ring epochs and restarts (decision 096).
+"""All Merkle trees of one store. They outlive ring epochs and restarts.
 
     checkpoint:  a snapshot of leaves and sketches, stamped with the last log group that it covers
     log group:   a journal of the changes to the leaves that the group's writes caused
@@ -9,6 +9,8 @@ The registers of strong tables have a forest of their own, in which keys are ite
 Invariant: each tree is the XOR of the hashes of the records in its tables. Whatever could break
 that clears the partition, which is then scanned again. Replay may restore fewer tables than were
 hashed before a crash, but never a wrong hash. A sketch may be wrong until the next audit.
+
+See design/storage.md#saved-merkle-trees.
 """
 
 import struct

@@ -1,4 +1,4 @@
-"""A sketch from which two replicas can compute the keys of a few items that differ (decision 316).
+"""A sketch from which two replicas can compute the keys of a few items that differ.
 
 Invariant: sum j is the XOR of the keys of the items whose hash has bit j set.
 
@@ -7,6 +7,8 @@ sums j then differ by the item's key exactly if d has bit j. With several such l
 a system of linear equations over GF(2), whose unknowns are the keys.
 
 A sketch is only a hint. Repair scans a leaf that has no solution, or that its solution did not fix.
+
+See design/storage.md#finding-missed-writes.
 """
 
 import struct

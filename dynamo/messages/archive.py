@@ -1,8 +1,10 @@
-"""Messages of continuous backup (decision 280). They need protocol 11, and the reports 12.
+"""Messages of continuous backup. They need protocol 11, and the reports 12.
 
 FollowLog, MarkLog, StopArchive ─▶ LogPosition
 ReportTables, ReportTrial ───────▶ LogPosition
 ReadLog ─────────────────────────▶ LogPage
+
+See design/backups.md#continuous-backup.
 """
 
 from typing import Any, NamedTuple

@@ -1,4 +1,7 @@
-"""The probe with which clients and coordinators find a slow node (decision 330). Protocol 12."""
+"""The probe with which clients and coordinators find a slow node. Protocol 12.
+
+See design/requests.md#slow-nodes.
+"""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""Messages for taking and restoring snapshots (decision 032).
+"""Messages for taking and restoring snapshots (design/backups.md#snapshots).
 
 BeginSnapshot ─────────────────────────▶ SnapshotBegun
 SelectTables, ReadSnapshot ────────────▶ SnapshotPage
@@ -26,7 +26,10 @@ from dynamo.model.types import Actor, ItemKey, NodeId, TableId
 
 TRANSACTION_CATALOG, TRANSACTION_PREFIX = CATALOG, ITEMS_PREFIX
 HOLD_MS = 5000.0
-"""The longest time for which BeginSnapshot stops the writes of transactional tables (122)."""
+"""The longest time for which BeginSnapshot stops the writes of transactional tables.
+
+See design/transactions.md#snapshots.
+"""
 MARKER_SUFFIX = b"\x00\x00"
 """After a partition and table id, it sorts before every item. A page of selected tables has such a
 key, with an empty record, in place of each run of other records."""

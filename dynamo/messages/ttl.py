@@ -1,4 +1,4 @@
-"""Messages and validation for TTLs (decision 028)."""
+"""Messages and validation for TTLs (design/records.md#expiry)."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""How a cluster on one host delays each step of its clock (decision 334).
+"""How a cluster on one host delays each step of its clock (design/records.md#cluster-time).
 
     system clock   ──────┘ step
     cluster time   ──────────────────────┘ the same step, unless it was undone meanwhile

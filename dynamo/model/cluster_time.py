@@ -1,4 +1,4 @@
-"""The cluster time: the wall clock that a node works with in place of its own (decision 334).
+"""The cluster time: the wall clock that a node works with in place of its own.
 
 Invariant: while at most one host's clock is wrong, a confirmed cluster time is within the skew
 bound of a correct clock. Each host has one vote, however many members it runs.
@@ -16,6 +16,8 @@ bound of a correct clock. Each host has one vote, however many members it runs.
 
 All clocks are kept as offsets from the monotonic clock, so a step of one changes no other. A peer's
 offset is bounded by the round trip that measured it (Cristian, 1989). No system clock is adjusted.
+
+See design/records.md#cluster-time.
 """
 
 from collections.abc import Callable, Mapping

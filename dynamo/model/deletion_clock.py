@@ -1,4 +1,4 @@
-"""The time up to which background jobs delete expired values on one machine (decision 334).
+"""The time up to which background jobs delete expired values on one machine.
 
 The cluster time follows a step at once if it happened while the nodes were stopped, or if nodes
 that count as separate hosts share the stepped clock. That hides values, which is reversible.
@@ -6,6 +6,8 @@ that count as separate hosts share the stepped clock. That hides values, which i
 Invariant: the deletion clock follows such a step only after it has lasted. Its offsets are from the
 machine's uptime, including sleep, so they stay valid across restarts until the machine reboots.
 A long downtime then counts as a step at the boot, because a wrong hardware clock looks the same.
+
+See design/records.md#cluster-time.
 """
 
 from typing import Final, NamedTuple

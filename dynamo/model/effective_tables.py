@@ -5,7 +5,8 @@ old and new owners together. It is then a quorum of both, so requests under eith
 overlap.
 
 A local table has one such quorum per region. While it moves, only the regions that it has both
-before and after serve requests; the others are owners for repair alone (decision 250).
+before and after serve requests; the others are owners for repair alone
+(design/regions.md#one-cluster).
 """
 
 from collections.abc import Iterable, Mapping
@@ -34,7 +35,10 @@ _INTERNED_MAX = 2048
 
 @dataclass(frozen=True, kw_only=True)
 class TargetedTable(TableConfig):
-    """An index table that is not yet where its transactional table is to be (decision 259)."""
+    """An index table that is not yet where its transactional table is to be.
+
+    See design/regions.md#transactional-tables.
+    """
 
     target: tuple[tuple[str, int], ...] = ()
 

@@ -1,6 +1,8 @@
-"""What one member reports about its load (decision 347). Every field has a default.
+"""What one member reports about its load. Every field has a default.
 
 Members count disjoint requests and partitions, so their reports add up to the cluster's.
+
+See design/security.md#load-figures.
 """
 
 from collections.abc import Iterable, Mapping

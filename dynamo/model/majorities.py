@@ -1,4 +1,4 @@
-"""The majority that decides an epoch (decision 250)."""
+"""The majority that decides an epoch (design/regions.md#one-cluster)."""
 
 from collections.abc import Collection, Sequence
 

@@ -1,4 +1,4 @@
-"""Finds the nodes that work much worse than the others, for clients and coordinators (330).
+"""Finds the nodes that work much worse than the others, for clients and coordinators.
 
     trusted ──a slow or failed request──▶ watched ──two failed probes──▶ ejected
        ▲                                     │                              │
@@ -10,6 +10,8 @@ node, and a pause of the caller, therefore eject nobody.
 
 Invariants: an ejection leaves fewer than half of the members ejected, or only workers of one node.
 It only orders the members, so no guarantee depends on it. A trusted member is not probed.
+
+See design/requests.md#slow-nodes.
 """
 
 from collections.abc import Callable, Collection

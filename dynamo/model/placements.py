@@ -1,10 +1,12 @@
-"""Placements: how many owners a table has in each region, as one integer (decision 250).
+"""Placements: how many owners a table has in each region, as one integer.
 
     {eu: 2, us: 2, ap: 1}  with slots eu = 0, us = 1, ap = 2   ->   2 | 2 << 6 | 1 << 12
 
 A placement takes a prefix of each region's preference list, so equal placements have equal owners.
 It names Merkle trees and stable vectors. A cluster without regions has slot 0 only, and the
 placement of a table is then its N.
+
+See design/regions.md#one-cluster.
 """
 
 from collections.abc import Iterable

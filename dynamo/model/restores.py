@@ -1,4 +1,7 @@
-"""The restores that a cluster has agreed on, as part of its schema (decision 193)."""
+"""The restores that a cluster has agreed on, as part of its schema.
+
+See design/backups.md#restores-close-their-tables.
+"""
 
 from typing import Any, NamedTuple
 
@@ -6,7 +9,8 @@ from dynamo.model.types import TableId
 
 ID_GAP_MIN, ID_GAP_MAX = 1 << 16, 1 << 26
 """The range of the random number of table ids that a new or restored cluster skips, so that its
-ids differ from those that a client remembers of a lost cluster (decision 194)."""
+ids differ from those that a client remembers of a lost cluster
+(design/backups.md#table-ids-after-a-restore)."""
 RESTORED_FLAG = "restored"
 """In a table that is sent to clients: the latest restore of the cluster created it."""
 RESTORING_FLAG = "restoring"

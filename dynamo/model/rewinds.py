@@ -1,4 +1,4 @@
-"""What a cluster remembers of its returns to an earlier state (decision 195).
+"""What a cluster remembers of its returns to an earlier state (design/backups.md#rewinds).
 
 A *rewind* is an epoch that follows such a return: a restore, reverted volumes, or an accepted loss.
 It records the time, from which every node and client derives the same consequences.

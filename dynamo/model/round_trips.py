@@ -1,4 +1,4 @@
-"""Round-trip times to the other regions, which are added to timeouts (decision 257).
+"""Round-trip times to the other regions, which are added to timeouts (design/regions.md#timeouts).
 
 The estimate is the lower quartile of a region's recent samples. It therefore measures distance, and
 not a paused node or a response that an outage delayed. Within a region it is zero.

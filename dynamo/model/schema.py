@@ -1,4 +1,4 @@
-"""The cluster's tables: an immutable value agreed on with the ring, per epoch (decision 025).
+"""The cluster's tables: an immutable value agreed on with the ring, per epoch.
 
     create ─▶ a table id that was never used
     alter  ─▶ the stricter of the old and new quorums ─▶ owners in sync ─▶ the new quorums
@@ -7,9 +7,11 @@
 `dynamo.model.effective_tables` derives the stricter quorums.
 
 Anti-entropy creates no votes in strong tables, so a change of their N is a *resize*: a joint epoch
-in which every new and remaining owner copies the table (decision 216).
+in which every new and remaining owner copies the table (design/strong-tables.md#resizing).
 
 cluster.yml defines the tables of the first epoch only; admin commands make all later changes.
+
+See design/membership.md#table-changes.
 """
 
 from collections.abc import Iterable, Mapping
@@ -102,7 +104,8 @@ class Schema(NamedTuple):
     """Sorted (id, region) for each region that a table has left, where copies may remain."""
     shadowed: tuple[int, ...] = ()
     """The sorted ids of the item tables of transactional tables whose name a dropped table had too.
-    A repeated drop of that name must not reach them (decision 232). Needs protocol 12."""
+    A repeated drop of that name must not reach them
+    (design/clients.md#differences-between-table-kinds). Needs protocol 12."""
     copy_start: CopyStart | None = None
     """Set if the epoch `version` continues the copying of an earlier one. It is stored here because
     released clients ignore further fields of a schema, but not of a topology. Needs protocol 14."""

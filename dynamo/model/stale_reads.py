@@ -1,4 +1,7 @@
-"""Counts of sampled reads that were stale, and the estimates from them (decision 367)."""
+"""Counts of sampled reads that were stale, and the estimates from them.
+
+See design/security.md#measured-staleness.
+"""
 
 from collections.abc import Sequence
 from math import sqrt
@@ -109,7 +112,7 @@ def weigh_evidence(
     bound: float | None = None,
     untried: Sequence[tuple[str, float]] = (),
 ) -> StaleEstimate:
-    """Return the best evidence on the share of stale reads, and its verdict (decision 346).
+    """Return the best evidence on the share of stale reads, and its verdict.
 
     From the strongest to the weakest:
 
@@ -123,6 +126,8 @@ def weigh_evidence(
     `untried` has the modelled shares for faults and regions, which no measurement covers. One that
     is no worse than `modelled` is overruled with it. `is_present` gives settings that are in use
     the benefit of the sampling error.
+
+    See design/performance.md#tuning-advice.
     """
     if is_guaranteed:
         return StaleEstimate(0.0, "strict quorums")

@@ -1,8 +1,11 @@
-"""In which regions transactional tables and the tables behind them belong (decision 259).
+"""In which regions transactional tables and the tables behind them belong.
 
 A table's *target* is recorded in its index table, and all its tables move there. The shared
 `tx-` tables must survive the loss of every region that some transactional table survives. The
-jobs table of the DynamoDB gateways follows them while there is any other table (decision 318).
+jobs table of the DynamoDB gateways follows them while there is any other table
+(design/regions.md#transactional-tables).
+
+See design/regions.md#transactional-tables.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,4 +1,7 @@
-"""How far each other region's writes have arrived in this one (decision 252)."""
+"""How far each other region's writes have arrived in this one.
+
+See design/regions.md#watermarks-and-lag.
+"""
 
 from collections.abc import Iterable
 from typing import NamedTuple

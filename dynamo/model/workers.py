@@ -1,7 +1,9 @@
-"""The names of a node's workers: the processes among which it divides its data (decision 307).
+"""The names of a node's workers: the processes among which it divides its data.
 
 Each worker is a member of the ring. The first has the node's name, and the others are `n1+1`,
 `n1+2` and so on. No node's name may contain the separator, so a name alone tells its node.
+
+See design/membership.md#workers.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Sends batches, scans and long queries in slices beside other requests (decision 071).
+"""Sends batches, scans and long queries in slices beside other requests.
 
 A slice takes a fixed time, for its round trips and its sync, plus a time per item. An occasional
 slice of one item measures the fixed time, and the others are sized to take a small multiple of it.
@@ -7,6 +7,8 @@ spent on its items, however slow the disks or the network are.
 
 Invariant: every item is sent exactly once. What remains after YIELD_SHARE of its timeout is sent
 without pacing, as is everything while there are no other requests.
+
+See design/requests.md#bulk-work.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Change streams of plain and strong tables (decisions 031 and 036).
+"""Change streams of plain and strong tables.
 
 Invariant: the cursor moves past a write only after the consumer has taken that write, or, in a
 plain table, a version that supersedes it.
@@ -6,6 +6,9 @@ plain table, a version that supersedes it.
 A stream polls any node for the keys written after its cursor, then reads those items. Every owner
 reports each write, so the stream remembers a position per item and drops repeats. Nodes keep no
 state about consumers.
+
+See design/strong-tables.md#change-streams and
+design/strong-tables.md#every-version-of-a-strong-item.
 """
 
 from collections import OrderedDict, deque

@@ -1,4 +1,7 @@
-"""The overload retry policy shared by the Python client and the gRPC API (decision 071)."""
+"""The overload retry policy shared by the Python client and the gRPC API.
+
+See design/requests.md#overload.
+"""
 
 from typing import Final
 

@@ -1,7 +1,9 @@
-"""Session catch-up: repeat a read until it covers what the session has seen (decision 023).
+"""Session catch-up: repeat a read until it covers what the session has seen.
 
 Invariant: a result is returned only after its `SessionReadCheck` has accepted it. The check also
 chooses the R of each attempt.
+
+See design/requests.md#sessions.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,8 @@
 """Complete a page of a strong table by reading the items that its coordinator left unresolved.
 
 Each item is linearizable by itself: it is what a get would have returned at some moment during the
-call. The page is not a snapshot. Protocol 9 coordinators resolve no items (decision 072).
+call. The page is not a snapshot. Protocol 9 coordinators resolve no items
+(design/strong-tables.md#queries).
 """
 
 from collections.abc import Awaitable, Callable

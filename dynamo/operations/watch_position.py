@@ -1,7 +1,10 @@
-"""A change stream's position in the versions of one strong item (decision 036).
+"""A change stream's position in the versions of one strong item.
 
 Invariant: delivered version numbers are consecutive, except after a deletion, when the item may
-have been collected (decision 093). Any other gap is reported as CURSOR_TOO_OLD.
+have been collected (design/strong-tables.md#collecting-deleted-items). Any other gap is reported as
+CURSOR_TOO_OLD.
+
+See design/strong-tables.md#every-version-of-a-strong-item.
 """
 
 from typing import NamedTuple

@@ -1,8 +1,10 @@
-"""Read several partitions of a scan at once, where each request may cross regions (decision 304).
+"""Read several partitions of a scan at once, where each request may cross regions.
 
 Invariant: the result is what consecutive pages would have returned. Pages are joined in partition
 order, up to the first that fails or does not end its partition, and the others are discarded.
 Nothing is kept between calls, so no page is older than the call that returns it.
+
+See design/regions.md#scans.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""TTL rules: which values are visible, how they are extended and reaped (decision 028).
+"""TTL rules: which values are visible, how they are extended and reaped (design/records.md#expiry).
 
     put with TTL ─▶ expires at E ─▶ touched before any clock reaches E ─▶ expires later
                          ├─ E has passed on the reader's clock ─▶ hidden

@@ -1,4 +1,4 @@
-"""Operation ids derived from a caller's idempotency key (decision 064).
+"""Operation ids derived from a caller's idempotency key (design/retries.md#idempotency-keys).
 
     keyed id = attempt stamp (8 bytes) + increment flag (1) + hash of the key (7) + marker (4)
 

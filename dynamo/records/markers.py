@@ -1,4 +1,4 @@
-"""Lifetime markers: values without a payload that span a document's generation (decision 039).
+"""Lifetime markers: values without a payload that span a document's generation.
 
 Invariant: a change or touch also extends a marker, which no removal of entries affects. Entries
 that its coordinator lacked therefore still join the generation when the records are merged.
@@ -8,6 +8,8 @@ A *renewal* takes a new dot, so no concurrent delete of the item undoes a change
 
 A marker always has an expiry. An emptied document is thus collected, and clients of earlier
 releases skip the marker. Nodes need protocol 14.
+
+See design/records.md#expiry-of-documents.
 """
 
 import mmh3

@@ -1,10 +1,12 @@
-"""Fast path for the most common write: replacing an item's only value (decision 059).
+"""Fast path for the most common write: replacing an item's only value.
 
     [vector,       floor, ids,          (old value)]
     [vector + dot, floor, ids + old id, (new value)]     ids and old payload are not decoded
 
 Invariant: the record and context equal those of the general path, byte for byte. Siblings, gaps,
 retries, expiries and deletes always take the general path.
+
+See design/performance.md#the-fast-path-for-overwrites.
 """
 
 from typing import Any, Final

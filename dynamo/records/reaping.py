@@ -1,4 +1,4 @@
-"""Decides which expired values an owner may delete, given the other copies (decision 028).
+"""Decides which expired values an owner may delete, given the other copies.
 
 Invariant: a write is deleted only if no copy has extended it, and every owner has seen it. An owner
 that had not would take a retry for a new write, with a later expiry. That attempt could be touched
@@ -6,6 +6,8 @@ before the delete arrives, and would then be deleted with the rest of its write.
 
 A document cannot be stripped while it waits. Coordinators instead refuse the retry of a change that
 is older than its TTL. Only an increment with an idempotency key waits: its age is unknown.
+
+See design/records.md#deleting-expired-values.
 """
 
 from collections.abc import Iterable, Sequence

@@ -5,17 +5,19 @@ each side either holds the value or has not seen its dot, so siblings never outn
 writes (Preguiça et al., "Dotted Version Vectors", 2010; Dynamo paper, section 4.4).
 
 Retries through several coordinators give one write several *attempts*, each with a dot, and with an
-idempotency key each with an id. The record keeps them all, under one rule (decision 028):
+idempotency key each with an id. The record keeps them all, under one rule
+(design/records.md#expiry):
 
     A write has one value and one expiry. It has its payload if any attempt has it, and expires
     with its last attempt. It is read, extended, stripped and reaped as a whole.
 
-Replacing one attempt replaces all, unless stamps decide (decision 064). The ids of replaced values
-are kept for a bounded window; a retry at or below the low watermark (`floor`) is refused rather
-than applied twice.
+Replacing one attempt replaces all, unless stamps decide (design/retries.md#idempotency-keys). The
+ids of replaced values are kept for a bounded window; a retry at or below the low watermark
+(`floor`) is refused rather than applied twice.
 
 A partitioned coordinator can deliver its attempt much later, when only the id shows that the value
-was replaced. Retried ids therefore have a separate, longer window (decision 018).
+was replaced. Retried ids therefore have a separate, longer window
+(design/retries.md#marked-retries).
 """
 
 import struct
@@ -65,7 +67,7 @@ RETRIED_MS: Final = 3_600_000
 
 class Value(NamedTuple):
     """One live value under its dot; `payload` is None in a last-write-wins tombstone, and in an
-    expired value that was stripped (decision 028)."""
+    expired value that was stripped (design/records.md#expiry)."""
 
     actor: Actor
     counter: int

@@ -1,9 +1,11 @@
-"""Writing to an item whose stamps lie in the future, as after clocks were set back (decision 005).
+"""Writing to an item whose stamps lie in the future, as after clocks were set back.
 
 A coordinator refuses a write that is too old for the item and names a stamp that it would accept.
 A caller that knows that no attempt was applied repeats the write under a new id with that stamp.
 
 Invariant: watermarks never fall and a packed id never changes, so deduplication is unaffected.
+
+See design/records.md#last-write-wins.
 """
 
 from dynamo.errors import Code, Failure

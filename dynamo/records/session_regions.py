@@ -1,10 +1,12 @@
-"""When a session used each region, and so which watermarks its reads need elsewhere (decision 267).
+"""When a session used each region, and so which watermarks its reads need elsewhere.
 
 A history proves by itself that a result is recent enough. A quorum does so only in the region that
 took the write.
 
 Invariant: a read relies on its quorum only if it began after its region had received all that the
 session may have seen or written in another. Times are Unix seconds.
+
+See design/regions.md#sessions-and-streams.
 """
 
 from collections.abc import Callable

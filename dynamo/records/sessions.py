@@ -1,4 +1,4 @@
-"""Session guarantees: read-your-writes and monotonic reads (decision 023).
+"""Session guarantees: read-your-writes and monotonic reads (design/requests.md#sessions).
 
     read at R ─▶ covers the session's history? ─▶ yes: return it and remember it
                                                └▶ no: read at N-W+1, then N, then N-W+1, ...

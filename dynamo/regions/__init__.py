@@ -1,1 +1,4 @@
-"""Replication of local tables between regions, and its watermarks (decisions 251 and 252)."""
+"""Replication of local tables between regions, and its watermarks.
+
+See design/regions.md#shipping and design/regions.md#watermarks-and-lag.
+"""

@@ -35,7 +35,10 @@ GRACE_MS = 50.0
 """How long after its arrival a shipment waits for owners beyond the W-th. Raising it: a slow owner
 adds more to the lag; lowering it: increments stay unconfirmed more often."""
 EXTENSION_MS = 1000.0
-"""How much longer it waits to confirm `MANY_INCREMENTS` of one counter (decision 253)."""
+"""How much longer it waits to confirm `MANY_INCREMENTS` of one counter.
+
+See design/regions.md#counters.
+"""
 MANY_INCREMENTS = 32
 TIMEOUT_MS = 2000.0
 """How long it waits for W owners. It must be below the sender's timeout."""

@@ -1,4 +1,4 @@
-"""Computes and spreads the watermarks between regions (decision 252).
+"""Computes and spreads the watermarks between regions (design/regions.md#watermarks-and-lag).
 
 Invariant: every write acknowledged in this region before the *outgoing* watermark for another one
 has been stored on W disks there. It rises to

@@ -1,4 +1,4 @@
-"""Delays the responses to puts that outrun shipping (decision 251).
+"""Delays the responses to puts that outrun shipping (design/regions.md#shipping).
 
 Invariant: no write fails or changes its order, and a region that stores nothing slows nobody.
 """

@@ -1,4 +1,4 @@
-"""Which of this node's partitions may lack writes, for health checks (decision 339).
+"""Which of this node's partitions may lack writes, for health checks.
 
 Invariant: a partition is *confirmed* against a co-owner if a comparison has merged everything that
 the co-owner had, and began after the last event through which this node could have missed a write:
@@ -7,6 +7,8 @@ the epoch began, their link opened, a record was found corrupt, or a write was r
 Constant writes thus leave a partition confirmed. It is *unequal* if its hashes differed in the last
 comparison, and *diverged* if repair has failed to change that. This module only observes: it sends
 nothing and schedules nothing.
+
+See design/security.md#safe-stops.
 """
 
 from collections.abc import Callable, Collection, Mapping

@@ -4,8 +4,9 @@ Invariant: a page omits no item up to its last key. A replica that is rebuilding
 record refuses, because missing items would look deleted. For a strong table it must be a voter, and
 it returns votes (only keys to a protocol 9 coordinator).
 
-Pages of index rows and change logs leave tombstones out (decision 217). Another replica's outdated
-row is harmless there: index rows only nominate items, and a log's rows are removed only by expiry.
+Pages of index rows and change logs leave tombstones out (design/transactions.md#index-reads).
+Another replica's outdated row is harmless there: index rows only nominate items, and a log's rows
+are removed only by expiry.
 """
 
 from collections.abc import Callable

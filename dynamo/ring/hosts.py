@@ -1,4 +1,4 @@
-"""The host of a new member that names none (decision 206).
+"""The host of a new member that names none (design/membership.md#hosts).
 
 Members with the same address and zone share a host. Any other member is a host of its own, named
 after it. A cluster on a single loopback address has one machine only, and simulates one per node.

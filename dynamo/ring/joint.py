@@ -155,10 +155,12 @@ class Rings:
         return table.n < self._region_nodes and table.sloppy and not table.is_strong
 
     def count_current_needed(self, table: TableConfig, r: int) -> int:
-        """Return how many of the R owners of a read must not be catching up (decision 366).
+        """Return how many of the R owners of a read must not be catching up.
 
         With R + W <= N, none of them need have a write, so all must be current. Otherwise only a
         write to fallback nodes can have bypassed them all, and one current owner has it.
+
+        See design/security.md#catching-up.
         """
         if r + table.w <= table.n:
             return r

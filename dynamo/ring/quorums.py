@@ -1,4 +1,4 @@
-"""Which replicas make a quorum of a partition (decision 013).
+"""Which replicas make a quorum of a partition (design/membership.md#ring-changes).
 
     old   n1 n2 n3          with R or W = 2:   n1 n3       is a quorum
     new   n1    n3 n4                          n1 n2 n4    is one too; n1 n2 is not

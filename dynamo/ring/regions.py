@@ -1,4 +1,4 @@
-"""Plans a ring with regions, one region at a time (decision 250)."""
+"""Plans a ring with regions, one region at a time (design/regions.md#one-cluster)."""
 
 from collections.abc import Sequence
 from functools import lru_cache

@@ -1,7 +1,9 @@
-"""Estimates the disk space that a change of the ring or of a table needs (decision 013).
+"""Estimates the disk space that a change of the ring or of a table needs.
 
 A node deletes what it gives away only after the change, so it needs room for all that it takes.
 The estimate assumes that a table's partitions are equally large.
+
+See design/membership.md#availability-during-a-change.
 """
 
 from collections import Counter

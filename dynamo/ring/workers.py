@@ -1,4 +1,4 @@
-"""Divides each node's replicas among its workers (decision 307).
+"""Divides each node's replicas among its workers (design/membership.md#workers).
 
     the ring of nodes      n2     n1     n3
     the ring of workers    n2+1   n1     n3+1   │   n2 n1+1 n3

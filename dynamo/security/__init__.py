@@ -1,1 +1,4 @@
-"""Users, roles, access keys, rate limits and the audit log (decisions 109 to 111)."""
+"""Users, roles, access keys, rate limits and the audit log.
+
+See design/security.md#authorization and design/security.md#audit-logs.
+"""

@@ -125,7 +125,10 @@ def _may_resize(principal: Principal, fields: tuple[Any, ...], config: ClusterCo
 
 
 def _would_gain(principal: Principal, name: str, config: ClusterConfig) -> bool:
-    """Return whether dropping a plain table would open a transactional one (decision 222)."""
+    """Return whether dropping a plain table would open a transactional one.
+
+    See design/transactions.md#names-and-grants.
+    """
     if is_internal(name) or config.table(name) is None:
         return False
     items = ITEMS_PREFIX + shorten_name(name)

@@ -1,10 +1,12 @@
-"""Which namespace a user's transaction tokens are in, and the change between them (decision 237).
+"""Which namespace a user's transaction tokens are in, and the change between them.
 
 Users who can write `tx-tokens` may commit with an engine of their own, so they share a namespace.
 Every other user has a private one.
 
 Invariant: a policy that takes `tx-tokens` from a user also says until when that user's tokens are
 looked up in the shared namespace too.
+
+See design/transactions.md#token-namespaces.
 """
 
 from hashlib import blake2b

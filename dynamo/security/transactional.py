@@ -1,4 +1,4 @@
-"""What grants and rate limits on a transactional table's own name mean (decision 222).
+"""What grants and rate limits on a transactional table's own name mean.
 
     NAME       the plain table of that name if there is one, otherwise the transactional table
     tx:NAME    always the transactional table
@@ -6,6 +6,8 @@
 
 Invariant: a grant or a limit on NAME never covers a plain and a transactional table at once.
 Creating a plain table never takes a role's access to a transactional one away.
+
+See design/transactions.md#names-and-grants.
 """
 
 from collections.abc import Container, Iterable, Mapping

@@ -1,7 +1,9 @@
-"""Copies a policy into a backup, and from there into another cluster (decision 199).
+"""Copies a policy into a backup, and from there into another cluster.
 
 Invariant: an import only adds, and never to an existing user's or role's grants or limits, so it
 locks nobody out. No saved key or user gets a grant that it did not have when it was saved.
+
+See design/backups.md#users-and-access-keys.
 """
 
 from collections import defaultdict

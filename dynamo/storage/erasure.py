@@ -1,4 +1,4 @@
-"""Erases the tables that have left a node's region from its files (decision 255).
+"""Erases the tables that have left a node's region from its files (design/regions.md#residency).
 
     rows ─▶ wait until handoff has deleted the tables' records, registers and hints
          ─▶ forget their keys and values in the change index and the sketches

@@ -6,7 +6,8 @@ have copied the table from each other.
 
 A rolled-back disk may report a value whose tombstone was collected. If an owner lacks the newest
 value and its floor covers it, a round therefore waits for further promises, until they show
-whether enough owners can have that value for it to be decided (decision 093).
+whether enough owners can have that value for it to be decided
+(design/strong-tables.md#collecting-deleted-items).
 """
 
 from collections.abc import Collection, Iterable

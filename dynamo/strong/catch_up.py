@@ -1,4 +1,4 @@
-"""How an owner takes over the values that it missed, for anti-entropy (decision 327).
+"""How an owner takes over the values that it missed, for anti-entropy.
 
 Invariant: a value is copied only if it has a higher ballot, and never counts as a vote. A proposer
 that then chooses it chooses a proposal at least as new as every vote, so no decision is lost.
@@ -8,6 +8,8 @@ this node asked for it can therefore have been collected only by a removal here 
 
 That fails if the co-owner's disk was rolled back. A value that is absent here and below the floor
 is therefore not copied. A round decides whether it was missed or collected (`ballot_round`).
+
+See design/storage.md#repair-of-strong-items.
 """
 
 from collections.abc import Callable

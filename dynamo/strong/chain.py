@@ -1,4 +1,4 @@
-"""Reconstructs an item's versions from the values that its owners accepted (decision 036).
+"""Reconstructs an item's versions from the values that its owners accepted.
 
     accepted   3·n1 ◀── 5·n1 ◀── 6·n2 ◀── 8·n1     each value names its decided base
                          ▲
@@ -14,6 +14,8 @@ before the cursor.
 
 A value written after the item was collected has no base. Every owner logged the tombstone, whose
 base is the last version, so the path continues at the newest base that is below that value.
+
+See design/strong-tables.md#every-version-of-a-strong-item.
 """
 
 from collections.abc import Set as AbstractSet

@@ -1,4 +1,4 @@
-"""An owner's side of the reads that clients send straight to a majority (decision 129).
+"""An owner's side of the reads that clients send straight to a majority.
 
 Invariant: an owner reports a ballot only if it is the last that it has accepted itself, that is
 durable, and the request is from its own base epoch. Equal ballots from a majority are therefore a
@@ -6,6 +6,8 @@ linearizable read, as in `ballot_round.ReadRound`.
 
 It has no vote on an item that it has only copied, that is corrupt or awaits a sync, or whose value
 has expired, because that must be decided first. No item waits for the disk to sync another.
+
+See design/requests.md#strong-reads.
 """
 
 from collections.abc import Callable

@@ -1,8 +1,10 @@
-"""The pure function that applies a pop or an expire to a register (decision 030).
+"""The pure function that applies a pop or an expire to a register.
 
 Invariant: as for an increment, the receipt gives every attempt the same outcome. That of a pop
 includes the removed value. The register keeps it for a while, unless the caller has read it. Once
 it is gone, a retry is refused as too old, and never removes another value.
+
+See design/strong-tables.md#increments.
 """
 
 from typing import Final

@@ -1,4 +1,7 @@
-"""The order in which the owners of a strong item act as its proposer (decision 258)."""
+"""The order in which the owners of a strong item act as its proposer.
+
+See design/regions.md#strong-writes.
+"""
 
 from functools import partial
 

@@ -1,10 +1,12 @@
-"""Holds back an item's increments, so that a compare-and-set can succeed (decision 030).
+"""Holds back an item's increments, so that a compare-and-set can succeed.
 
 An increment never conflicts, so a stream of them would defeat every read-modify-write.
 
     a repeated conflict ─▶ pause ─▶ a write is applied, or the time is up ─▶ the increments proceed
 
 Invariant: a pause only delays requests, as the network may, and delays each attempt at most once.
+
+See design/strong-tables.md#contention.
 """
 
 from collections import OrderedDict

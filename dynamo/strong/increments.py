@@ -1,4 +1,4 @@
-"""The pure function that applies an increment to a register (decision 030).
+"""The pure function that applies an increment to a register (design/strong-tables.md#increments).
 
 Invariant: as in `register`, an operation has one outcome, which includes its number. The cause of a
 refusal can pass, so a refusal is recorded too if another attempt may exist.

@@ -1,8 +1,10 @@
-"""Combines the Paxos messages of one event into one message per node and phase (decision 030).
+"""Combines the Paxos messages of one event into one message per node and phase.
 
 Invariant: a batch means exactly what its messages would mean one by one. Each keeps its own id and
 ballot, and a refusal is always a message of its own. To the protocol, a message that waits here
 until the end of the event is one that spent longer in the network.
+
+See design/strong-tables.md#batches.
 """
 
 from collections import defaultdict

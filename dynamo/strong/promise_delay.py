@@ -1,10 +1,12 @@
-"""After a crash, an owner promises last until it has caught up (decision 070).
+"""After a crash, an owner promises last until it has caught up.
 
 A revert that loses less than one progress mark looks like a crash, but may have erased a vote. With
 an owner that missed the same write, this node could then form a quorum that overwrites it. Delaying
 its promise lets the other owners form the quorum first.
 
 Invariant: to a proposer this is only a slow link, so it can neither break nor block a round.
+
+See design/repair.md#rolled-back-disks.
 """
 
 from collections import deque

@@ -1,7 +1,9 @@
-"""The fence, and the promises that it lets an acceptor keep in memory (decision 184).
+"""The fence, and the promises that it lets an acceptor keep in memory.
 
 Invariant: the logged fence exceeds every ballot promised here. After a restart, every absent
 register counts as having promised the fence, so forgetting its actual promise breaks none.
+
+See design/strong-tables.md#the-ballot-fence.
 """
 
 from typing import Final

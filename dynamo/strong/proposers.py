@@ -12,7 +12,8 @@ The requests of different items share messages (`outbox`). Items with large valu
 budget, because even a small write makes the nodes send each other the old value.
 
 `prepare` runs the first phase before any request waits. To the acceptors, the accept that follows
-is merely late, so they reject it if another ballot has intervened (decision 303).
+is merely late, so they reject it if another ballot has intervened
+(design/shop.md#the-critical-path-of-a-purchase).
 
 A joining node votes only after a majority of the old owners (`acceptor_store`). A round that needs
 its vote therefore takes one more round trip.

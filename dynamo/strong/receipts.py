@@ -1,4 +1,4 @@
-"""The results of an item's recent increments, pops and expires, for their retries (decision 030).
+"""The results of an item's recent increments, pops and expires, for their retries.
 
     operation id = stamp (8 bytes) + slot (12)
     receipt = operation id + verdict (1) + number (8)
@@ -12,6 +12,8 @@ most the register's floor. Either way it is never applied again, whatever ids th
 
 Receipts stay packed, because each round copies them: first those without a key, then the others,
 each sorted by stamp.
+
+See design/strong-tables.md#increments.
 """
 
 from struct import Struct

@@ -243,7 +243,10 @@ def raise_version(register: Register, floor: int) -> Register:
 
 
 def hide_value(register: Register) -> Register:
-    """Return what readers see of an expired value that must not be deleted yet (decision 334)."""
+    """Return what readers see of an expired value that must not be deleted yet.
+
+    See design/records.md#cluster-time.
+    """
     return register._replace(payload=None)
 
 

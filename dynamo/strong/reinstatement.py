@@ -1,9 +1,11 @@
-"""The change that returns a register from a quarantined store to its item (decision 335).
+"""The change that returns a register from a quarantined store to its item.
 
 Invariant: it replaces only a register that no write has changed since the old one was lost. It runs
 in an ordinary round, so it also follows every round that has found the item absent meanwhile.
 Repeating it changes nothing while the register remembers the old one's last change. After that,
 only `replaces_tombstone` can undo a delete.
+
+See design/storage.md#recovery-of-unreplicated-items.
 """
 
 from dynamo.messages.events import Reinstate

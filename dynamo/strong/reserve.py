@@ -1,4 +1,4 @@
-"""Decides which changes of a register a full disk admits (decision 200).
+"""Decides which changes of a register a full disk admits (design/storage.md#full-disks).
 
 Invariant: an admitted change stores no user value that the register did not already hold. A
 transactional item is deleted in several writes of its envelope, which move its value or add a claim

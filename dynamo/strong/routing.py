@@ -1,4 +1,4 @@
-"""Sends an item's write rounds to one proposer, in a cluster with regions (decision 258).
+"""Sends an item's write rounds to one proposer, in a cluster with regions.
 
     request ─▶ the first responsive owner, home region first ─▶ StrongReceived, then its response
         no receipt, silence or a lost link ─▶ the next owner, as a retry
@@ -9,6 +9,8 @@ Invariants:
 - A request from a peer is never forwarded, so there are no loops.
 - A forwarded change is `tried` until its proposer says that it was not applied.
 - Safety does not depend on nodes choosing the same proposer: two only compete for ballots.
+
+See design/regions.md#strong-writes.
 """
 
 from collections.abc import Callable

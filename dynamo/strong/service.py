@@ -1,4 +1,4 @@
-"""Coordinates client requests to strong tables (decision 030). Any member can coordinate.
+"""Coordinates client requests to strong tables. Any member can coordinate.
 
 StrongPut, StrongIncrement, StrongPop, StrongExpire, StrongTouch ─▶ a write round (`proposers`)
 StrongGet ─▶ a read round; a write round if the owners disagree or the value has expired
@@ -6,6 +6,8 @@ StrongPrepare ─▶ the first phase of a write round, ahead of its request
 StrongVersions ─▶ the item's version history (`versions`)
 
 With regions, write rounds run at one owner in the table's home region (`routing`).
+
+See design/strong-tables.md#one-register-per-item.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,10 +1,12 @@
-"""Advisory FIFO queues, in which the clients that contend for an item take turns (decision 030).
+"""Advisory FIFO queues, in which the clients that contend for an item take turns.
 
 Invariant: no read or write consults a queue. A turn only tells a client when its conditional write
 is likely to succeed, so a queue that is lost, duplicated or ignored costs only conflicts.
 
 The first ticket of each queue has the turn. It ends when its client leaves, disconnects or lets the
 time run out. A waiter that has sent no heartbeat is skipped.
+
+See design/strong-tables.md#contention.
 """
 
 from collections import OrderedDict

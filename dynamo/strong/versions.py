@@ -1,9 +1,11 @@
-"""Serves the version history of a strong item to change stream consumers (decision 036).
+"""Serves the version history of a strong item to change stream consumers.
 
 The coordinator collects the owners' accepted values and resolves them with `chain`. A watch reports
 each item once, with its highest accepted ballot (its mark). If that ballot were decided only later,
 the consumer would miss the version. So the coordinator first runs a no-op Paxos round to decide it,
 and then queries the owners again.
+
+See design/strong-tables.md#every-version-of-a-strong-item.
 """
 
 from collections.abc import Callable

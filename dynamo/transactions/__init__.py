@@ -1,4 +1,4 @@
-"""Transactional tables: multi-item transactions, secondary indexes and a change log (decision 120).
+"""Transactional tables: multi-item transactions, secondary indexes and a change log.
 
     table_model/  these tables as the CLI and the console present them
     service/      the nodes' service for gRPC callers and restricted users
@@ -8,4 +8,6 @@
     storage/      that interface and the stored formats
 
 Any process that runs the protocols may stop at any step: others finish or undo its work.
+
+See design/transactions.md#commit.
 """

@@ -1,6 +1,8 @@
-"""The index and expiry fields that hold a time, a UUID or a boolean (decision 121).
+"""The index and expiry fields that hold a time, a UUID or a boolean.
 
 Each also accepts its text, in ISO 8601 for times, because JSON and commands have only that form.
+
+See design/transactions.md#indexes-and-change-logs.
 """
 
 from datetime import UTC, date, datetime, time, timedelta

@@ -1,10 +1,12 @@
-"""Limits the requests in flight to those that finish within a target time (decision 331).
+"""Limits the requests in flight to those that finish within a target time.
 
 By Little's law, requests in flight = throughput x latency. More than throughput x target only
 lengthens the queues, until every request misses its deadline and no work is useful.
 
 Invariant: there is no limit until the throughput has been measured under load, and none below
 LIMIT_MIN. A sudden burst is therefore admitted whole, and an ordinary load never meets a limit.
+
+See design/requests.md#adaptive-limits.
 """
 
 from math import exp, inf

@@ -1,6 +1,8 @@
-"""The interface through which a client reaches an embedded node (decision 350).
+"""The interface through which a client reaches an embedded node.
 
 The node package implements it and the client package accepts it, so neither imports the other.
+
+See design/clients.md#the-embedded-store.
 """
 
 from abc import ABC, abstractmethod

@@ -1,4 +1,4 @@
-"""Whether a gateway can serve, as `/health` reports it (decision 203)."""
+"""Whether a gateway can serve, as `/health` reports it (design/security.md#health-checks)."""
 
 import asyncio
 

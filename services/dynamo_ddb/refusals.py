@@ -1,6 +1,8 @@
-"""The features of DynamoDB that the gateway refuses, each with its alternative (decision 291).
+"""The features of DynamoDB that the gateway refuses, each with its alternative.
 
 Errors and the manual's list are both made from these. A shape marks a parameter with `Refused`.
+
+See design/transactions.md#refused-features.
 """
 
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Links, anchors and source paths in the manual point at things that exist."""
+"""Links, anchors and source paths in the manual, and citations in the code, all resolve."""
 
 import re
 from pathlib import Path
@@ -8,6 +8,10 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 SOURCE_FOLDERS = ("dynamo", "node", "client", "bench", "services", "tests", "protos")
+DESIGN = ROOT / "docs/internals/design"
+TEXT_SUFFIXES = {"", ".md", ".proto", ".py", ".sh", ".toml", ".yaml", ".yml"}
+CITATION = re.compile(r"(?<![\w/])((?:docs|design)/[\w/-]+\.md)(?:#([\w-]+))?")
+NUMBERED_DECISION = re.compile(r"[Dd]ecisions?[\s#/-]+\d{3}\b")
 
 
 def read_anchors(page):
@@ -18,6 +22,18 @@ def read_anchors(page):
 @pytest.fixture(scope="module")
 def source_paths():
     return [str(path) for folder in SOURCE_FOLDERS for path in (ROOT / folder).rglob("*.py")]
+
+
+@pytest.fixture(scope="module")
+def texts():
+    paths = list(ROOT.glob("*"))
+    for folder in (*SOURCE_FOLDERS, "tools", "deploy", "docs", ".ci"):
+        paths += (ROOT / folder).rglob("*")
+    return {
+        path.relative_to(ROOT): path.read_text("utf-8", errors="replace")
+        for path in paths
+        if path.suffix in TEXT_SUFFIXES and path.is_file() and "node_modules" not in path.parts
+    }
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -58,7 +74,29 @@ def test_the_shop_guide_lists_every_table():
     assert sorted(listed) == sorted(re.findall(r'TableSpec\(\s*"(\w+)"', code))
 
 
-def test_every_decision_is_in_the_index():
-    folder = ROOT / "docs/internals/decisions"
-    index = (folder / "README.md").read_text()
-    assert not [record.name for record in folder.glob("[0-9]*.md") if record.name not in index]
+def test_every_design_page_is_in_the_index():
+    index = (DESIGN / "README.md").read_text()
+    pages = [page.name for page in DESIGN.glob("[a-z]*.md")]
+    assert pages
+    assert not [name for name in pages if f"({name})" not in index]
+
+
+def test_the_code_cites_pages_and_headings_that_exist(texts):
+    citations = [
+        (source, path, anchor)
+        for source, text in texts.items()
+        if source.suffix != ".md" and source.name != "test_site.py"  # which invents its pages
+        for path, anchor in CITATION.findall(text)
+    ]
+    assert citations
+    broken = []
+    for source, path, anchor in citations:
+        page = (ROOT if path.startswith("docs/") else DESIGN.parent) / path
+        if not page.exists() or (anchor and anchor not in read_anchors(page)):
+            broken.append(f"{source}: {path}#{anchor}")
+    assert not broken
+
+
+def test_nothing_cites_a_decision_by_number(texts):
+    citing = [str(path) for path, text in texts.items() if NUMBERED_DECISION.search(text)]
+    assert not citing, "cite a heading instead, such as design/repair.md#tombstone-gc"

@@ -1,4 +1,7 @@
-"""Feature parity of the Python client, gRPC and the CLI (decision 058), on three nodes."""
+"""Feature parity of the Python client, gRPC and the CLI, on three nodes.
+
+See design/clients.md#one-data-model.
+"""
 
 import asyncio
 import json

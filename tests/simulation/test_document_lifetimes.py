@@ -1,4 +1,7 @@
-"""Documents lose no extension, and a lone host stays writable (decision 039)."""
+"""Documents lose no extension, and a lone host stays writable.
+
+See design/records.md#expiry-of-documents.
+"""
 
 from dataclasses import replace
 from itertools import count, permutations

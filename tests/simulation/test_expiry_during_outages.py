@@ -1,4 +1,7 @@
-"""Clients, backups, workers and regions while expired values cannot be deleted (decision 028)."""
+"""Clients, backups, workers and regions while expired values cannot be deleted.
+
+See design/records.md#deleting-expired-values.
+"""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,7 @@
-"""A paused coordinator resumes with stale requests in its queue (decision 017)."""
+"""A paused coordinator resumes with stale requests in its queue.
+
+See design/retries.md#late-requests.
+"""
 
 import math
 

@@ -116,8 +116,8 @@ async def run_consumer_group(simulation: Simulation, db: Database) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_group_processes_every_version_written_by_batches(seed: int) -> None:
-    # A lost disk together with a ring change may invalidate a cursor (decision 036), so a run has
-    # one or the other.
+    # A lost disk together with a ring change may invalidate a cursor
+    # (design/strong-tables.md#every-version-of-a-strong-item), so a run has one or the other.
     excluded = ("lost disk",) if seed % 2 else MemberFaults.KINDS
     kinds = tuple(kind for kind in CONFIG.kinds if kind not in excluded)
     Simulation(seed, CONFIG._replace(kinds=kinds)).run(run_consumer_group)

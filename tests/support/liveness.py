@@ -38,7 +38,8 @@ COPY_MS = 5000.0
 RESTRICTED_WRITES = ("restricted put", "restricted update", "restricted transaction")
 UNSAFE_MS = (-10.0, 30.0)
 """No write that cannot be repeated is sent at these times from the beginning of the fault. It would
-be in its node then, or rely on a probe from before, and may end unknown (decision 330)."""
+be in its node then, or rely on a probe from before, and may end unknown
+(design/requests.md#slow-nodes)."""
 FIRST_REQUEST_MS = 110.0
 """With regions, a restricted write can be in flight for this much longer: a simulated service's
 first request asks every member for the tables."""

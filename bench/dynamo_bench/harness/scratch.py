@@ -1,7 +1,9 @@
-"""Scratch tables, which keep a benchmark's writes away from real data (decision 345).
+"""Scratch tables, which keep a benchmark's writes away from real data.
 
 A scratch table's name says which process owns it and when it expires, so a later run can remove
 what a killed one left without disturbing one that is still running.
+
+See design/performance.md#scratch-tables.
 """
 
 import asyncio

@@ -1,7 +1,10 @@
-"""Keep a client on one cluster when a clone with the same id answers too (decision 198).
+"""Keep a client on one cluster when a clone with the same id answers too.
 
 Invariant: a node is refused only while the client is linked to one that contradicts it. Without
-links, a clone cannot be told from the cluster's own rebuild, which clients must follow (194).
+links, a clone cannot be told from the cluster's own rebuild, which clients must follow
+(design/backups.md#table-ids-after-a-restore).
+
+See design/backups.md#clones-and-shared-locations.
 """
 
 import logging

@@ -1,4 +1,4 @@
-"""Probes the regions, and moves the client between them (decision 265).
+"""Probes the regions, and moves the client between them (design/regions.md#client-failover).
 
     in use ──no quorum for LOST_AFTER_MS, or no link──▶ the best region that has one
        ▲                                                        │

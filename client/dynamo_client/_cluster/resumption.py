@@ -1,10 +1,12 @@
-"""Restores a client whose process, machine or event loop was suspended (decision 017).
+"""Restores a client whose process, machine or event loop was suspended.
 
     pause noticed ─▶ test each link ─▶ redial the dead ones ─▶ fetch the ring and the time
 
 Meanwhile `Calls` holds new requests, each for at most half of its time. A request that was sent on
 a dead connection would time out, or end with an unknown outcome. Links are tested rather than
 replaced, because a busy event loop or a step of the wall clock looks like a pause too.
+
+See design/retries.md#late-requests.
 """
 
 import asyncio

@@ -1,8 +1,10 @@
-"""Lets open tables outlive the loss and restore of their cluster (decision 194).
+"""Lets open tables outlive the loss and restore of their cluster.
 
 Invariant: an id that this client has seen stands for tables of one name and conflict rule only. It
 leads to another id only after the cluster was restored, rewound or founded again. A table that was
 merely dropped and created again is another table.
+
+See design/backups.md#table-ids-after-a-restore.
 """
 
 from dynamo.model.table_config import TableConfig

@@ -1,7 +1,9 @@
-"""Makes a table usable by every client as soon as `create_table` returns (decision 065).
+"""Makes a table usable by every client as soon as `create_table` returns.
 
 The creator waits until the nodes have the new epoch; by then they have announced it to their
 clients. A client that misses a name fetches the table list before it raises UnknownTable.
+
+See design/clients.md#processes-and-event-loops.
 """
 
 import asyncio

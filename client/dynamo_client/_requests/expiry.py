@@ -1,4 +1,4 @@
-"""Read a strong item's expiry or time of writing from its replicas (decision 028)."""
+"""Read a strong item's expiry or time of writing from its replicas (design/records.md#expiry)."""
 
 import asyncio
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""The first round trip of a request whose caller is blocked, in that thread (decision 088).
+"""The first round trip of a request whose caller is blocked, in that thread.
 
     send ─▶ wait on the sockets ─▶ the expected responses, in time ─▶ result
                      └─▶ anything else ─▶ the request's state machine, which is given the responses
@@ -6,6 +6,8 @@
 Invariant: a round sends what the state machine would have sent first, and returns a result only
 where that would have finished without another message. Hedges, retries and merges stay there. No
 other request is in flight, so there is nothing to admit, coalesce or shed.
+
+See design/clients.md#the-blocking-client.
 """
 
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""Coalesces concurrent gets into one message per replica (decision 089).
+"""Coalesces concurrent gets into one message per replica (design/requests.md#concurrent-requests).
 
     gets of one event loop iteration ─▶ same table, R and owners ─▶ one GroupedRead ─▶ each future
 

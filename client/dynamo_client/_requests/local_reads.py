@@ -1,4 +1,7 @@
-"""Reads of an embedded store that need no message (decision 350). Any thread may read."""
+"""Reads of an embedded store that need no message. Any thread may read.
+
+See design/clients.md#the-embedded-store.
+"""
 
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,9 @@
-"""The table of a mapping that is named like an example table (decision 380).
+"""The table of a mapping that is named like an example table.
 
 Invariant: the choice depends only on the list of tables, and changes no existing table. All
 processes of a shared store therefore choose the same name, whatever they write meanwhile.
+
+See design/clients.md#mappings-and-the-django-cache.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,7 @@
-"""Direct reads of many strong items, with one message per owner and group (decision 324)."""
+"""Direct reads of many strong items, with one message per owner and group.
+
+See design/requests.md#batches.
+"""
 
 from functools import partial
 from typing import Final

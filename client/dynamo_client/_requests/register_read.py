@@ -1,4 +1,4 @@
-"""Linearizable reads of strong items straight from their owners (decision 129).
+"""Linearizable reads of strong items straight from their owners (design/requests.md#strong-reads).
 
     items with the same owners ─▶ one owner for values, the rest of a majority for ballots
 

@@ -1,10 +1,12 @@
-"""Reads of strong items from one owner, for callers that accept stale values (decision 325).
+"""Reads of strong items from one owner, for callers that accept stale values.
 
 An owner cannot tell whether what it accepted was decided, and one that missed a write lacks it
 until anti-entropy runs. So its answer counts only if it names a ballot on which a majority agreed.
 
 Invariant: the result is a decided register, which was the latest one at some moment since
 STALE_MS_MAX before the read began.
+
+See design/requests.md#reads-from-one-replica.
 """
 
 from collections import OrderedDict

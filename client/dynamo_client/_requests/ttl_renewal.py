@@ -1,9 +1,11 @@
-"""The expiry that an update without `ttl=` gives an item of a table with a TTL (decision 028).
+"""The expiry that an update without `ttl=` gives an item of a table with a TTL.
 
 Invariant: the item never expires earlier than it would have without the update.
 
 An item stores its expiry, but not whose TTL that was. A short lifetime may be the item's own, or
 be left by an import or by an earlier TTL of the table. It therefore only causes a warning.
+
+See design/records.md#expiry.
 """
 
 import warnings

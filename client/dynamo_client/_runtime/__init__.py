@@ -1,1 +1,1 @@
-"""Support for forks, threads and green threads (decision 065)."""
+"""Support for forks, threads and green threads (design/clients.md#processes-and-event-loops)."""

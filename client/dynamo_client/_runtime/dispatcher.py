@@ -1,4 +1,4 @@
-"""Runs the sync client's requests in the calling thread or in the loop's thread (decision 088).
+"""Runs the sync client's requests in the calling thread or in the loop's thread.
 
 Invariant: only the holder of one lock touches the loop, its sockets and the client's state. The
 loop's thread holds it except while it sleeps with no request in flight.
@@ -9,6 +9,8 @@ loop's thread holds it except while it sleeps with no request in flight.
 A borrower hands its request over when it is slow, a link fails or another thread needs the loop.
 A signal handler can raise anywhere in the main thread, so an unexpected exception resets the
 request state and the links. A task could not be reset, so the main thread never runs or wakes one.
+
+See design/clients.md#the-blocking-client.
 """
 
 import asyncio

@@ -1,6 +1,8 @@
-"""Save and restore users, roles, access keys and rate limits (decision 199).
+"""Save and restore users, roles, access keys and rate limits.
 
 Invariant: the secret of an access key leaves the nodes only for an encrypted copy.
+
+See design/backups.md#users-and-access-keys.
 """
 
 import asyncio

@@ -1,1 +1,1 @@
-"""The read cache (decision 372)."""
+"""The read cache (design/clients.md#the-read-cache)."""

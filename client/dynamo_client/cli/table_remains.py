@@ -1,4 +1,4 @@
-"""Find out what the regions that a table has left still have of it (decision 255).
+"""Find out what the regions that a table has left still have of it (design/regions.md#residency).
 
 Invariant: nothing is reported only if every member of those regions has said that it erased the
 table, or has no files, and has no store set aside from which it has not.

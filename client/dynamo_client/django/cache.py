@@ -2,7 +2,8 @@
 
 A value is `[expiry in Unix seconds or None, pickle]` in msgpack, which workers of every release can
 read. The stored expiry allows timeouts below the store's shortest TTL. An integer has a pickle of
-fixed width at a fixed offset, so that the nodes can increment it (decision 380).
+fixed width at a fixed offset, so that the nodes can increment it
+(design/clients.md#mappings-and-the-django-cache).
 """
 
 import os

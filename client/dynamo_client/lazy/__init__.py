@@ -1,1 +1,1 @@
-"""The asyncio client that connects on first use (decision 065)."""
+"""The asyncio client that connects on first use (design/clients.md#processes-and-event-loops)."""

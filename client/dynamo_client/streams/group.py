@@ -1,4 +1,4 @@
-"""Consumer groups: several consumers share a table's changes, with failover (decision 033).
+"""Consumer groups: several consumers share a table's changes, with failover.
 
     async with orders.group("mailer", db.strong("ledger")) as changes:
         async for change in changes:
@@ -7,6 +7,8 @@
 Requesting the next change acknowledges the previous one. Delivery is at least once: a change is
 repeated if its consumer crashes, stalls or loses the slice before it commits the cursor.
 While the application processes a change, a background task renews the lease.
+
+See design/strong-tables.md#consumer-groups.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The assignment of a consumer group's slices, stored as one strong item (decision 033).
+"""The assignment of a consumer group's slices, stored as one strong item.
 
 Invariant: a slice has one holder, and only the holder moves its cursor. Compare-and-set on the item
 enforces this.
@@ -9,6 +9,8 @@ the same lease from before it sent that heartbeat, so it stops first. Both use t
 clocks, which are never compared.
 
 The field names of these classes are the stored format.
+
+See design/strong-tables.md#consumer-groups.
 """
 
 from collections.abc import Collection, Mapping

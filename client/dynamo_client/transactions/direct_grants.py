@@ -1,4 +1,7 @@
-"""The grants on `tx` tables that release 0.2.0 needs, and their conversion (decision 222)."""
+"""The grants on `tx` tables that release 0.2.0 needs, and their conversion.
+
+See design/transactions.md#names-and-grants.
+"""
 
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple

@@ -1,10 +1,12 @@
-"""Repeats a write at the nodes' transaction service until its outcome is known (decision 221).
+"""Repeats a write at the nodes' transaction service until its outcome is known.
 
 Invariant: all attempts of a write have one token, so at most one of them commits. While one is
 unanswered, only a commit or a replay is final: the attempt may still succeed where others failed.
 
 A write without a caller's token gets a random one. Not in a cluster with regions, where tokens
 cross the WAN, and not on a full disk, which has no room for them: there it is sent once.
+
+See design/transactions.md#the-transaction-service.
 """
 
 from collections.abc import Awaitable, Callable, Iterator

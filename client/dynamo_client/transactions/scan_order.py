@@ -1,7 +1,9 @@
-"""Refuses to resume a scan in another order than it began in (decision 194).
+"""Refuses to resume a scan in another order than it began in.
 
 A scan follows the hashes of the keys, which the id of the scanned table seeds. After a restore the
 same key marks another position, so each record carries the id under which it was found.
+
+See design/backups.md#table-ids-after-a-restore.
 """
 
 from functools import partial

@@ -1,6 +1,7 @@
 """Read an item together with its expiry times from a quorum of its replicas.
 
-Scan pages carry no expiry times, and their format is fixed for old clients (decision 068).
+Scan pages carry no expiry times, and their format is fixed for old clients
+(design/backups.md#imports-and-exports).
 """
 
 from typing import NamedTuple

@@ -1,8 +1,10 @@
-"""Extends a page of a scan over the empty partitions that follow it (decision 094).
+"""Extends a page of a scan over the empty partitions that follow it.
 
 Invariant: a partition is skipped only if as many owners as a page needs have no row of the table in
 it, not even a tombstone. Reading it would then have returned nothing. If an owner does not respond
 in time, the page is sent as it is.
+
+See design/requests.md#queries-and-scans.
 """
 
 from collections.abc import Callable, Sequence

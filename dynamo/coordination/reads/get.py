@@ -11,8 +11,8 @@ the records differed. A replica that is rebuilding does not count, and one that 
     the caller wants blocking repair    `_write_back`
 
 Blocking repair keeps a later read from returning an older value (Attiya, Bar-Noy and Dolev,
-"Sharing memory robustly", 1995; decision 024). The get reads durable records from max(R, W) owners,
-and responds only once W owners hold their merge.
+"Sharing memory robustly", 1995; design/requests.md#blocking-read-repair). The get reads durable
+records from max(R, W) owners, and responds only once W owners hold their merge.
 """
 
 from dynamo.component import Component, Decision, NeedsRepair

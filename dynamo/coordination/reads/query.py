@@ -5,10 +5,11 @@
 
 Any node can coordinate. Only owners count, even on a sloppy table, because a fallback has hints for
 only some items of a range. No state is kept between pages, so the next page may use another node or
-ring (decision 026).
+ring (design/requests.md#queries-and-scans).
 
 In a strong table the replicas vote on each item. If the first majority disagrees, the remaining
-owners are asked; what is still unresolved then is left to the caller (decision 072).
+owners are asked; what is still unresolved then is left to the caller
+(design/strong-tables.md#queries).
 """
 
 from typing import Any
@@ -334,7 +335,7 @@ class QueryCoordinator(Component):
         self, query: _PendingQuery, response: QueryResponse, now_ms: float
     ) -> list[Decision]:
         """Extend a small last page of a partition if the next is empty here. Scans across regions
-        read many partitions at once instead (decision 304)."""
+        read many partitions at once instead (design/regions.md#scans)."""
         state, after = self._state, query.request.after
         if not (response.upto or state.ring.regions) and _reaches_end_of_partition(query):
             size = sum([len(data) for _, answer in query.answers for _, data in answer.items])

@@ -1,4 +1,4 @@
-"""Lets the change stream of a local table continue in another region (decision 267).
+"""Lets the change stream of a local table continue in another region.
 
 A stream polls one region. Its cursor also has *standby* positions in the logs of the others: the
 ends that those logs had at a time before which every acknowledged write has been delivered.
@@ -10,6 +10,8 @@ a write's W copies, as its owner or as its fallback.
 
 A cursor that moves loses its other standbys, because the new region may deliver older values than
 the previous one did.
+
+See design/regions.md#sessions-and-streams.
 """
 
 from collections import deque

@@ -1,10 +1,12 @@
-"""Measures staleness by comparing a sample of reads with the other owners (decision 367).
+"""Measures staleness by comparing a sample of reads with the other owners.
 
     a sampled read -> keep the local record -> ask the other owners for `same` or their record
       -> find the oldest write that W owners have and the read's result lacks
 
 The result is rebuilt by the rules of a read: the local record, then the owners in the order of
 their answers, until they suffice. Nothing is repaired, because that would bias the sample.
+
+See design/security.md#measured-staleness.
 """
 
 from collections.abc import Sequence

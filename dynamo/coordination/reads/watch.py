@@ -7,7 +7,8 @@ With regions, the members of a local table are those of the region that serves i
       -> WatchResponse with the distinct keys and the next cursor (dynamo.model.cursors)
 
 Any node can coordinate, and no state is kept between pages. A page has keys, not values. The
-consumer reads those with blocking repair, so successive values never go back (decisions 024, 031).
+consumer reads those with blocking repair, so successive values never go back
+(design/requests.md#blocking-read-repair, design/strong-tables.md#change-streams).
 """
 
 from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""Counter compaction that tolerates duplicated increments (decision 063).
+"""Counter compaction that tolerates duplicated increments (design/retries.md#counter-increments).
 
 An increment is stored as its own entry, so copies made by several coordinators count once. Later
 one coordinator folds it into its *share*, a sum whose id belongs to no request.
@@ -10,7 +10,7 @@ and none held a write that the coordinator lacks. From then on no owner makes an
 
 With regions, every owner means those of all regions. A client that fails over repeats a keyed
 increment in another region, so that trade is never made for one until W owners in each region have
-it (decision 253).
+it (design/regions.md#counters).
 """
 
 from collections import OrderedDict

@@ -1,4 +1,4 @@
-"""Apply a change to the few entries of a document that it depends on (decision 029).
+"""Apply a change to the few entries of a document that it depends on.
 
     stored record ─▶ excerpt ─▶ the usual rules ─▶ changed excerpt ─▶ new record
            └───────▶ the hidden entries ────────────────────────────────┘
@@ -12,6 +12,8 @@ excerpt therefore has the record's history and ids, and these values:
     this node's latest counter entry                    `CounterConfirmations.confirmed_up_to`
 
 A rule that reads any other value must add it here.
+
+See design/records.md#crdt-documents.
 """
 
 from bisect import bisect_right, insort

@@ -1,8 +1,10 @@
-"""Keep an owner that may lack a fence from coordinating the fenced write (decision 070).
+"""Keep an owner that may lack a fence from coordinating the fenced write.
 
 Invariant: a write reported as not applied is fenced on all owners of that time. An owner lacks the
 fence only if it has since lost or rolled back its disk, or was not an owner then. Either the write
 is then older than this process or its current owners, or this process took part in the inquiry.
+
+See design/retries.md#lost-fences.
 """
 
 from collections.abc import Set as AbstractSet

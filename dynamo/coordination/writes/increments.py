@@ -1,8 +1,10 @@
-"""Fast path for the most common change of a document: one increment, without a TTL (decision 029).
+"""Fast path for the most common change of a document: one increment, without a TTL.
 
 Invariant: the record equals that of `documents.apply_changes`, byte for byte. The rules that fold
 entries and prune ids are the same functions. The unchanged runs of entries are known here, so the
 patch needs no search for differences.
+
+See design/records.md#crdt-documents.
 """
 
 from bisect import bisect_right

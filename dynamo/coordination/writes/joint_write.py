@@ -1,4 +1,4 @@
-"""Counts the copies of a write to a partition that is moving (decision 013).
+"""Counts the copies of a write to a partition that is moving.
 
     old   n1   n2   n3 ✗            n1 and n2 are W = 2 of the old owners
     new   n1   n4 ✗ n3 ✗            n2 also stores a hint for n4, which makes 2 of the new
@@ -8,6 +8,8 @@ least one is a member of that ring, because the change may end or be cancelled w
 
 If no fallback is left, a node whose copy counts in only one ring stores an extra hint for an absent
 owner of the other. Any W such nodes can therefore complete a sloppy write.
+
+See design/membership.md#availability-during-a-change.
 """
 
 from collections.abc import Collection

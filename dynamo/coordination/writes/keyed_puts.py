@@ -1,4 +1,4 @@
-"""The read that precedes a put with an idempotency key (decision 064).
+"""The read that precedes a put with an idempotency key (design/retries.md#idempotency-keys).
 
 Invariant: if W owners have acknowledged an attempt and N-W+1 owners answer this read, the repeat
 continues under the first attempt's id. Without the read, a coordinator that missed the first

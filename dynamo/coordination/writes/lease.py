@@ -1,8 +1,10 @@
-"""The document lease, which only a cluster at protocol 14 has (decision 039).
+"""The document lease, which only a cluster at protocol 14 has.
 
 Nodes of 0.6.0 delete expired documents without an absent host, and assume that it extended none
 later than `LEASE_MS` after its last contact with another host. Such nodes may be members, or return
 by a rollback, until protocol 15 is active. This release obeys the lease, but never relies on it.
+
+See design/records.md#expiry-of-documents.
 """
 
 from collections.abc import Callable

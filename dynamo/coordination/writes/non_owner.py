@@ -1,4 +1,4 @@
-"""Coordination by a non-owner while no owner is reachable (decision 022).
+"""Coordination by a non-owner while no owner is reachable.
 
     owners       n1 ✗   n2 ✗   n3 ✗
     n4 (local)   durable hint for n1 ─▶ n5: HintPut(owner = n2) ─▶ W = 2
@@ -14,7 +14,9 @@ counting as seen (`Identity.hint_dropped`). The same applies if the node becomes
 dots are in hints (`Identity.note_hinted_dot`).
 2. The watermark of collected tombstones. It rejects any operation old enough to be affected.
 3. Fences. It rejects operations older than the last outcome lookup it answered for the item, which
-may have been reported as not applied (decision 020).
+may have been reported as not applied (design/retries.md#outcome-lookups).
+
+See design/requests.md#when-no-owner-is-reachable.
 """
 
 from collections import OrderedDict

@@ -1,6 +1,6 @@
 """Outcome lookup: determine whether a write whose response was lost took effect.
 
-    read the item's records and hints from all members (decision 020)
+    read the item's records and hints from all members (design/retries.md#outcome-lookups)
       one has the write     -> replicate the merge; `applied` once W owners have it durably
                                (a member that is late is then not waited for)
       all respond, none has -> write a fence to all N owners, then read the non-owners again;

@@ -191,8 +191,9 @@ def check_operation_id(
     """Return why the operation id is unacceptable, or None.
 
     An id from the future would push all others out of the retry window. It is refused rather than
-    clamped, because all attempts must share one stamp (decision 005). The refusal is retryable
-    unless the stamp is implausible, since this node's own clock may have jumped.
+    clamped, because all attempts must share one stamp (design/records.md#last-write-wins). The
+    refusal is retryable unless the stamp is implausible, since this node's own clock may have
+    jumped.
     """
     operation = request.operation
     if len(operation) != OPERATION_BYTES:

@@ -4,7 +4,8 @@ On a sloppy table another node then stores the owner's copy as a *hint*, and han
 `fallbacks` chooses these nodes. If no owner is reachable, the coordinator is one (`non_owner`).
 
 Invariant: a hint is sent only after the local copy is durable. It is therefore never the only copy
-of a dot whose gap the owners, including this node, could agree to close (decisions 011 and 019).
+of a dot whose gap the owners, including this node, could agree to close
+(design/repair.md#hinted-handoff, design/records.md#closing-gaps).
 """
 
 from dynamo.component import Decision

@@ -1,4 +1,4 @@
-"""Admission control by size: large writes queue until earlier ones are answered (decision 071).
+"""Admission control by size: large writes queue until earlier ones are answered.
 
 Invariant: the admitted, unanswered large writes exceed the window by at most two messages. A
 coordinator sends each value to every replica, and a link that exceeds its send buffer is closed, so
@@ -13,6 +13,8 @@ yield, because it has often spent much of its timeout in the client.
 
 To the rest of the node a queued write is one that spent longer in the network: it is released with
 its age, and `dynamo.coordination.deadlines` rejects it if its deadline has passed.
+
+See design/requests.md#overload.
 """
 
 from collections.abc import Callable

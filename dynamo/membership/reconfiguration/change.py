@@ -1,4 +1,4 @@
-"""Tracks a ring change per partition and decides when it may be finalized (decision 013).
+"""Tracks a ring change per partition and decides when it may be finalized.
 
 Invariant: the final epoch is proposed only when, for every moving partition and every N/R/W:
 
@@ -19,6 +19,8 @@ A table that was created during the change never had a quorum of old owners alon
 from the start.
 
 Any member may propose the final epoch from the members' reports; Paxos picks one proposal.
+
+See design/membership.md#ring-changes.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence

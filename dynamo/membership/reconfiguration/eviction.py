@@ -1,4 +1,4 @@
-"""Plans the eviction of a lost region: one epoch without its members and replicas (decision 263).
+"""Plans the eviction of a lost region: one epoch without its members and replicas.
 
     stock {eu: 2, us: 2, ap: 1}, W = 3     evict eu      {us: 2, ap: 1}, 3 - 2 = 1 certain copy
 
@@ -8,6 +8,8 @@ have copied the table from each other.
 
 A ring change is cancelled, and a move that involves the region is undone, because only the old
 owners are certain to have every write.
+
+See design/regions.md#eviction.
 """
 
 from collections.abc import Set as AbstractSet

@@ -1,4 +1,4 @@
-"""Keeps a joining node that does not answer out of the quorums (decision 013).
+"""Keeps a joining node that does not answer out of the quorums.
 
     joint ──a joining node stays unreachable──▶ pending ──all have reported──▶ joint
 
@@ -7,6 +7,8 @@ old ring alone.
 
 Invariant: nothing is copied in a pending epoch, and no final epoch follows it. To the next joint
 epoch it is therefore what the old ring is to the first.
+
+See design/membership.md#availability-during-a-change.
 """
 
 from collections.abc import Set as AbstractSet

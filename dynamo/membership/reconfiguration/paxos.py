@@ -6,7 +6,7 @@ higher ballot.
 Voters are incarnations. A node that lost its disk has forgotten its promises; it restarts as a new
 incarnation, which has no vote. If the disk was only reverted to an image, the new incarnation may
 stand in for the old one in a unanimous round. That round sees every acceptance that any disk has
-kept, and intersects every quorum that can still form (decision 070).
+kept, and intersects every quorum that can still form (design/repair.md#rolled-back-disks).
 
 With regions, a majority is a majority of the regions, each by a majority of its voters. The oldest
 region breaks ties. Losing a large region then blocks no more than losing a small one.

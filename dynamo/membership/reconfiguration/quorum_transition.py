@@ -1,4 +1,4 @@
-"""Tracks when an altered table may switch to its new N, R and W (decision 025).
+"""Tracks when an altered table may switch to its new N, R and W.
 
     all members have the epoch ─▶ old hints are delivered ─▶ all owners are in sync ─▶ switch
 
@@ -7,6 +7,8 @@ hint reaches only one owner, so an anti-entropy match counts only after all hint
 only at owners that already enforce the epoch barrier.
 
 An unreachable member delays the switch. That is safe: the stricter quorums apply meanwhile.
+
+See design/membership.md#table-changes.
 """
 
 from collections.abc import Iterator

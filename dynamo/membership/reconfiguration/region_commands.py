@@ -1,10 +1,12 @@
-"""Turns a region command into the topology to propose (decision 262).
+"""Turns a region command into the topology to propose.
 
 init     the same owners, under a name
 add      a joint epoch in which no partition moves; it ends when the new members have reported
 remove   the same; it ends when the leaving members have handed over what they still store
 
 `eviction` plans the removal of a region that is lost.
+
+See design/regions.md#adding-and-removing-regions.
 """
 
 from dynamo.errors import InvalidRequest

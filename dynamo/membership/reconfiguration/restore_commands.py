@@ -1,4 +1,4 @@
-"""Turns a restore command into the topology to propose (decision 193).
+"""Turns a restore command into the topology to propose.
 
     begin restore ─▶ closed ─ load restore ─▶ all tables are new ─ end restore ─▶ open
                        └─ abort restore ─▶ open     └─ abort restore ─▶ new, empty tables; open
@@ -8,6 +8,8 @@
 Invariant: the tables of a cluster's restore have ids that nothing has used before, and no client
 can reach them until `end restore`. None of these epochs is a revision, so a coordinator that has
 missed one reaches no quorum.
+
+See design/backups.md#restores-close-their-tables.
 """
 
 from dataclasses import asdict

@@ -1,4 +1,4 @@
-"""The one step that ends every return to an earlier state (decision 195).
+"""The one step that ends every return to an earlier state (design/backups.md#rewinds).
 
 restore of a backup or a point in time     its `load restore` epoch
 restore of a strong table                  its `end table restore` epoch, for that table alone

@@ -1,10 +1,12 @@
-"""Moves transactional tables between regions, after the tables that they depend on (decision 259).
+"""Moves transactional tables between regions, after the tables that they depend on.
 
     command ─▶ `tx-index.NAME` records the target ─▶ the shared, index and log tables span the old
     regions and the new ─▶ `tx.NAME` moves ─▶ the others leave the old regions
 
 Invariant: commit records, receipts, index rows and the log survive the loss of every region that
 the items survive. The schema alone records a move, so any node continues it.
+
+See design/regions.md#transactional-tables.
 """
 
 from collections.abc import Collection, Mapping, Sequence

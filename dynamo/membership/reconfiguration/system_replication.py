@@ -1,4 +1,4 @@
-"""Keeps the system tables replicated as widely as the tables that depend on them (decision 216).
+"""Keeps the system tables replicated as widely as the tables that depend on them.
 
     shared `tx-` tables   N >= min(3, members that hold data), and >= every transactional table's N
     index rows            N >= that of their table's items
@@ -6,6 +6,8 @@
 The nodes raise these values of N unasked. They lower them only so that a member can leave, and then
 wait a while for that command to be repeated. In a cluster with regions, the rules of
 `system_regions` apply instead.
+
+See design/strong-tables.md#resizing.
 """
 
 from collections.abc import Iterable

@@ -1,7 +1,8 @@
 """A per-peer response timeout: mean + 6 x mean deviation of the round-trip time, clamped.
 
 Both are moving averages, as in TCP (Jacobson 1988). Late responses are sampled too, so a false
-suspicion lengthens the next timeout. Decision 009 compares this with phi accrual.
+suspicion lengthens the next timeout. For a comparison with phi accrual, see
+design/membership.md#failure-detection.
 """
 
 MEAN_WEIGHT = 0.125

@@ -1,4 +1,4 @@
-"""SWIM failure detector (paper, section 4.8.3; decision 009).
+"""SWIM failure detector (paper, section 4.8.3; design/membership.md#failure-detection).
 
     idle for an interval ─▶ probe ─▶ timeout ─▶ SUSPECT ─▶ indirect probes
         a relay reaches the peer ─▶ ALIVE, but this node still routes around it

@@ -1,8 +1,10 @@
-"""The trees whose hashes differed in their last comparison, for health checks (decision 339).
+"""The trees whose hashes differed in their last comparison, for health checks.
 
 A tree is *equal* if each of its leaves was equal at some time of a comparison, so writes in flight
 rarely matter. A leaf that is written constantly may never be equal. One that keeps differing
 although its local hash stays the same is not being repaired.
+
+See design/security.md#safe-stops.
 """
 
 from collections.abc import Callable, Iterable

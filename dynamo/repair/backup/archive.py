@@ -1,10 +1,12 @@
-"""Keeps the log for continuous backups, and serves it to their archivers (decision 280).
+"""Keeps the log for continuous backups, and serves it to their archivers.
 
 Invariants: from the response to HOLD until RESUME, the node accepts no value for a transactional
 table, and all that it accepted before are durable; otherwise RESUME reports that. The writes are
 delayed, not refused. Node metadata, which includes secrets, is never served.
 
 The oldest archiver of an archive gets its lease, so all nodes come to choose the same one.
+
+See design/backups.md#continuous-backup.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

@@ -1,8 +1,10 @@
-"""Records how far each lease of an archiver has been offered the log (decision 280).
+"""Records how far each lease of an archiver has been offered the log.
 
 Invariant: a position is saved with its lease before the archiver learns it. A lease ends with its
 connection, which no revert preserves, and its id is never reused. So a store that has the pair also
 has the log that the archiver read up to there, whatever was reverted or restarted since.
+
+See design/backups.md#continuous-backup.
 """
 
 from contextlib import suppress

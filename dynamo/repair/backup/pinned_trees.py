@@ -1,7 +1,9 @@
-"""The Merkle roots of a pinned view, and what the view holds besides (decision 102).
+"""The Merkle roots of a pinned view, and what the view holds besides.
 
 Invariant: each row of a known table is either hashed in a listed root, or in a listed run. A *run*
 is the rows of one partition and table among the records, the registers or one owner's hints.
+
+See design/backups.md#incremental-backups.
 """
 
 from bisect import bisect_right

@@ -1,7 +1,9 @@
-"""What the backup schedules have told one node about their locations (decision 197).
+"""What the backup schedules have told one node about their locations.
 
 Invariant: silence never turns a warning off. A trial restore that is not reported in time is
 overdue, also across a restart.
+
+See design/backups.md#verification.
 """
 
 from collections.abc import Collection

@@ -1,4 +1,4 @@
-"""Loads the records of a snapshot into a node (decisions 032 and 193).
+"""Loads the records of a snapshot into a node.
 
     BeginRestore ─▶ the stable vectors are reset, and earlier writes get an unknown outcome
     PutRestored ──▶ records are merged, and acknowledged when durable
@@ -14,6 +14,8 @@ of its partitions, so a node that has received none knows no such dot.
 
 A snapshot lacks collected tombstones, so the outcome of an earlier write to an absent item is
 unknown.
+
+See design/backups.md#snapshots and design/backups.md#restores-close-their-tables.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Restricts a pinned view to some tables (decision 276).
+"""Restricts a pinned view to some tables (design/backups.md#regions).
 
 Invariant: no key or value of another table is returned. Each run of such records becomes one
 *marker* row, so that a page is bounded work and the client still has a key to continue from.

@@ -1,12 +1,14 @@
-"""Serves a point-in-time view of the store, hints included, page by page (decision 032).
+"""Serves a point-in-time view of the store, hints included, page by page.
 
 Nodes pin their stores at different moments. A record that an unpinned node hands to a pinned one
 and then drops would be in neither view. An owner therefore refuses hints and former-owner handoffs
 until the first page is read, by which time all nodes have pinned. For the same time it accepts
-no value for a transactional table (decision 122).
+no value for a transactional table (design/transactions.md#snapshots).
 
 A pinned view costs memory and disk, so there is at most one. It is released when its client
 disconnects, or sends nothing for IDLE_MS. Writes and ring changes continue meanwhile.
+
+See design/backups.md#snapshots.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""Reads every copy of expired items before they are deleted (decisions 028 and 039, protocol 14).
+"""Reads every copy of expired items before they are deleted (protocol 14).
 
 A document's change extends entries that its coordinator may never have had, so it need not carry
 their payloads. Its only copies may be hints, or records on former or future owners. The same holds
@@ -7,8 +7,11 @@ for a plain value's retry with a later expiry, and for a touch with a lower W th
 Invariant: within an epoch, copies move only towards the owners. Reading all possible holders, and
 then the owners again, therefore finds every change, also during a ring change.
 
-A region that the table has left gets no keys (decision 255). Its members first confirm that they
-have nothing of the whole tree (`safety_check`). Until all do, the items count as refused.
+A region that the table has left gets no keys (design/regions.md#residency). Its members first
+confirm that they have nothing of the whole tree (`safety_check`). Until all do, the items count as
+refused.
+
+See design/records.md#deleting-expired-values and design/records.md#expiry-of-documents.
 """
 
 from collections.abc import Callable, Sequence

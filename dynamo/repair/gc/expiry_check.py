@@ -1,4 +1,4 @@
-"""Reads a batch of expired items from other owners (decision 028).
+"""Reads a batch of expired items from other owners (design/records.md#deleting-expired-values).
 
     ReplicaGets of digests ─▶ all equal: confirmed
                            └▶ otherwise: ReplicaGets of records ─▶ confirmed with those

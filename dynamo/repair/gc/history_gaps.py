@@ -1,4 +1,4 @@
-"""Closes the gaps in a record's causal history once no node has a dot in them (decision 019).
+"""Closes the gaps in a record's causal history once no node has a dot in them.
 
 Closing a gap marks its dots as overwritten. A dot that a coordinator sent and forgot in a crash may
 survive in a hint or on a former owner, and would be discarded if it arrived afterwards. So:
@@ -11,6 +11,8 @@ survive in a hint or on a former owner, and would be discarded if it arrived aft
 Invariant: a hint or a former owner's record is deleted only after the owner has it durably, so a
 copy that moves during the check is seen in one of the two rounds. If a response is missing, the
 gaps stay until a later write triggers another check.
+
+See design/records.md#closing-gaps.
 """
 
 from collections.abc import Callable, Mapping

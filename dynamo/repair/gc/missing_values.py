@@ -1,7 +1,7 @@
 """Decides what it means that a co-owner stores a value which was seen here and is gone.
 
 Either the value was collected and the co-owner's disk was rolled back, or the local disk has lost
-it without a checksum error (decision 012).
+it without a checksum error (design/repair.md#tombstone-gc).
 
 Invariant: the co-owner is sent a tombstone only if the local tree has equalled some co-owner's
 since it was loaded or scanned, and an audit has then found every record of that tree (`absences`).

@@ -1,4 +1,4 @@
-"""Tombstone GC where Merkle roots do not match (decisions 012 and 255).
+"""Tombstone GC where Merkle roots do not match.
 
 Roots rarely match across a WAN or in a hot partition, because writes are always in flight. A repair
 pass proves what a match is needed for: that this node has everything a co-owner had at the time
@@ -8,6 +8,8 @@ when the pass began. So
   - a safety check counts once a pass with every co-owner has begun after it.
 
 Without regions, a match is cheaper and usually happens, so a pass follows only mismatches.
+
+See design/repair.md#tombstone-gc and design/regions.md#residency.
 """
 
 from collections.abc import Iterable

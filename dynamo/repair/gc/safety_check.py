@@ -1,4 +1,4 @@
-"""Checks, before tombstone GC, that no hint or former owner has an older value (decision 021).
+"""Checks, before tombstone GC, that no hint or former owner has an older value.
 
 An owner can vouch only for its own dots, and anti-entropy does not see hints or former owners. So
 every other member first confirms that it has no hint for the partition and, if it is not an owner,
@@ -10,6 +10,8 @@ The request has no keys, so expiry and gap checks also use it for the regions th
 
 A confirmation requires equal epochs and holds for that epoch, because later hints carry newer dots.
 A removed member can rejoin only with an empty store, so all its dots count as seen.
+
+See design/repair.md#tombstone-gc.
 """
 
 from collections.abc import Iterable, Mapping

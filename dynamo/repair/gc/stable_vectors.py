@@ -1,4 +1,4 @@
-"""Version vectors that prove when a tombstone may be removed (decision 012).
+"""Version vectors that prove when a tombstone may be removed (design/repair.md#tombstone-gc).
 
     seen vector     per node and tree: every dot up to it has been in the node's records
     stable vector   the pointwise minimum of all owners' durable seen vectors
@@ -20,7 +20,7 @@ for it. Otherwise no owner might recognize the values of a rolled-back disk.
 
 Removing a tombstone raises the *floor*, a low watermark up to which write outcomes are unknown. The
 floor is never reset and spreads with partition copies and anti-entropy. Otherwise a later owner
-could report an applied write as not applied (decision 034).
+could report an applied write as not applied (design/repair.md#gc-watermarks).
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

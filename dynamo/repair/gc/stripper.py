@@ -1,4 +1,4 @@
-"""Frees the payloads of expired values that cannot be deleted yet (decision 028).
+"""Frees the payloads of expired values that cannot be deleted yet.
 
 Deleting needs every member that may have a copy, because any one may have the only later expiry.
 Meanwhile each node strips its copies: a value keeps its dot, id and expiry, and loses its payload.
@@ -6,7 +6,10 @@ Meanwhile each node strips its copies: a value keeps its dot, id and expiry, and
 Invariant: stripping changes no history and deletes nothing elsewhere. Every copy of a touch has the
 payload, which a merge restores. That holds for any W, and for hints and former owners too.
 
-Documents are not stripped: a change also extends entries whose payloads it lacks (decision 039).
+Documents are not stripped: a change also extends entries whose payloads it lacks
+(design/records.md#expiry-of-documents).
+
+See design/records.md#deleting-expired-values.
 """
 
 from collections.abc import Callable, Sequence

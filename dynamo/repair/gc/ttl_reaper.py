@@ -1,4 +1,4 @@
-"""Turns expired values into tombstones (decision 028).
+"""Turns expired values into tombstones (design/records.md#deleting-expired-values).
 
 An owner confirms each expiry with all co-owners (`expiry_check`), deletes the value and replicates
 the delete. That has its own dot, and is collected like any other tombstone. A value that an owner

@@ -9,7 +9,7 @@ repeating it after a crash is harmless.
 
 A co-owner that was disconnected while the hint waited may have lost its disk, and been rebuilt
 without the write. The hint then also goes to W-1 co-owners before it is deleted. If one of them
-does not store it, this node keeps a hint for that one (decision 011).
+does not store it, this node keeps a hint for that one (design/repair.md#hinted-handoff).
 """
 
 from collections.abc import Callable, Iterable, Iterator

@@ -1,4 +1,4 @@
-"""Hands records that this node no longer owns to their owners, then deletes them (decision 016).
+"""Hands records that this node no longer owns to their owners, then deletes them.
 
 This frees space, like Cassandra's `cleanup`. It also protects sloppy writes whose only copies are
 on a fallback and a former owner. It runs only between ring changes, and while this node's region is
@@ -14,6 +14,8 @@ its home; repair passes take the record to the other regions.
 
 Deleting records forgets this node's dots in them. That is recorded first (`FORGOT`), so that its
 writes do not claim to have seen those dots if it owns the partition again.
+
+See design/repair.md#former-owners.
 """
 
 from collections.abc import Callable, Iterable

@@ -330,7 +330,8 @@ class HintStore:
     def _is_last_resort(self, key: ItemKey) -> bool:
         """Return whether a write may depend on this node's hint.
 
-        An owner is sent a hint only if no fallback is left (decision 013).
+        An owner is sent a hint only if no fallback is left
+        (design/membership.md#availability-during-a-change).
         """
         owners, table = self._owners(key), self._tables[table_of_key(key)]
         if owners is None or self.me in owners:

@@ -1,6 +1,8 @@
-"""Passes over records within a region, where CPU time is scarcer than round trips (decision 008).
+"""Passes over records within a region, where CPU time is scarcer than round trips.
 
 Such a pass has one request in flight, decodes no record to save bytes, and merges in small steps.
+
+See design/repair.md#anti-entropy.
 """
 
 from collections.abc import Sequence

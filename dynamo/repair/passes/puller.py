@@ -1,4 +1,4 @@
-"""The initiator's side of a pass with one co-owner (decision 254).
+"""The initiator's side of a pass with one co-owner (design/repair.md#passes).
 
     summaries ─▶ roots ─▶ pause ─▶ branches ─▶ pause ─▶ leaves ─▶ pause, compare them again
       ─▶ in a large tree, pull their recently written items and compare them again

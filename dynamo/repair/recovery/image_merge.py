@@ -1,7 +1,9 @@
-"""The rebuild of a reverted disk, whose sources may be reverted too (decision 070).
+"""The rebuild of a reverted disk, whose sources may be reverted too.
 
 Invariant: an image never counts as one of the N-W+1 sources. If too few others exist, a partition
 is merged once every co-owner has been read to its end, and so has all writes that any disk kept.
+
+See design/repair.md#rolled-back-disks.
 """
 
 from collections.abc import Callable

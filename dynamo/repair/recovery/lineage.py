@@ -1,10 +1,12 @@
-"""Tell from two handshakes that their nodes have one cluster id but not one history (decision 198).
+"""Tell from two handshakes that their nodes have one cluster id but not one history.
 
 A cluster that was founded separately has other *ancestors*: the oldest incarnations that its nodes
 have heard of. One that was started on copied directories has the same, but its nodes have
 *witnessed* starts of each other that the original's nodes never made.
 
 Nodes of release 0.3.0 send neither, and so contradict nothing.
+
+See design/backups.md#clones-and-shared-locations.
 """
 
 from collections.abc import Collection, Iterable

@@ -1,4 +1,4 @@
-"""Detects a disk image that was taken since the node's last start (decision 070).
+"""Detects a disk image that was taken since the node's last start.
 
     items are written ─▶ log the next mark ─▶ once it is durable, send it to the witnesses
     a handshake returns the last mark that the peer received ─▶ compare it with the local one
@@ -7,6 +7,8 @@ A *mark* is a boot number and a count. The *witnesses* are the co-owners on othe
 
 Invariant: a mark is sent only when it is durable, so no peer knows a higher count of a boot than an
 intact disk does. A boot without a local count is no evidence. An idle node logs no marks.
+
+See design/repair.md#rolled-back-disks.
 """
 
 from collections.abc import Collection, Mapping

@@ -10,10 +10,10 @@ sources, `dynamo member force NODE …` accepts the loss. The copy then ends whe
 been read, except those of the named nodes that have not returned.
 
 A source that omitted a corrupt record does not count either. If too few intact sources exist, the
-copy ends when every source has been read (decision 069).
+copy ends when every source has been read (design/repair.md#rebuilds).
 
 A local table is copied within its region. If too few sources are left there, the partition is
-*refilled* from N-W+1 owners of another region as well (decision 279).
+*refilled* from N-W+1 owners of another region as well (design/regions.md#refilling-a-region).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,4 +1,4 @@
-"""Tracks which members are rebuilding on a disk that was reverted to an image (decision 070).
+"""Tracks which members are rebuilding on a disk that was reverted to an image.
 
 When every volume is restored from its own snapshot, all but the newest count as rolled back. No
 quorum of intact disks remains, but an image has nothing to wait for:
@@ -12,6 +12,8 @@ that is down may have the only record of a delete or an epoch, so it is awaited.
 
 Invariant: a merged partition stays missing while there is a strong table. It casts no vote, and is
 no complete source for a copy or a backup.
+
+See design/repair.md#rolled-back-disks.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

@@ -1,4 +1,4 @@
-"""Detects a peer that restarted from an old disk image and would reissue dots (decision 070).
+"""Detects a peer that restarted from an old disk image and would reissue dots.
 
 Each node remembers the latest boot of its peers. A handshake reveals a rollback if it has:
 
@@ -8,6 +8,8 @@ Each node remembers the latest boot of its peers. A handshake reveals a rollback
 
 Incarnations are compared only for equality, because a replacement disk may have been initialized
 under a wrong clock.
+
+See design/repair.md#rolled-back-disks.
 """
 
 from typing import NamedTuple
@@ -42,7 +44,8 @@ class KnownBoots(NamedTuple):
         """Return whether this start is that of a rolled-back disk.
 
         `history` lists the disk's earlier starts. Only a conflicting entry is evidence. A missing
-        one is not, because the first release does not record its starts (decision 070).
+        one is not, because the first release does not record its starts
+        (design/repair.md#rolled-back-disks).
         """
         if incarnation != self.incarnation:
             return incarnation in self.former

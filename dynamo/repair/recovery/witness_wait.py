@@ -1,7 +1,9 @@
-"""A restarted node's wait for the peers that could report its disk as rolled back (decision 070).
+"""A restarted node's wait for the peers that could report its disk as rolled back.
 
 The first peer to accept the node may have been away since the image was taken. The node therefore
 casts no vote until each witness has accepted it or has proved unreachable.
+
+See design/repair.md#rolled-back-disks.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,1 +1,1 @@
-"""Each node's tamper-evident logs of admin actions and denials (decision 110)."""
+"""Each node's tamper-evident logs of admin actions and denials (design/security.md#audit-logs)."""

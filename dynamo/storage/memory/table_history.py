@@ -1,10 +1,12 @@
-"""A separate change history for each table that has been watched (decision 031).
+"""A separate change history for each table that has been watched.
 
 Invariant: a table's history has every write of it from the group `since` on, at the position that
 `changed_keys` gives it. A reader can therefore switch between the two at any position.
 
 The histories share one budget, and only the largest are shortened. So each is sure of an equal
 share, and the writes of a table that nobody watches evict nothing.
+
+See design/strong-tables.md#change-streams.
 """
 
 from bisect import bisect_left

@@ -1,8 +1,10 @@
-"""Tells a key that is not in the table from one that a damaged page hides (decision 001).
+"""Tells a key that is not in the table from one that a damaged page hides.
 
 LMDB has no page checksums, so a flipped bit in a key, or in the branch above it, makes a lookup
 miss. The search then ends beside a row that fails its checksum, or that is on the wrong side of the
 key. A page that has lost whole rows, or is an older version of itself, shows neither sign.
+
+See design/records.md#causal-histories.
 """
 
 import lmdb

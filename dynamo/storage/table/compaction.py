@@ -1,4 +1,4 @@
-"""Decides when the table's unused space returns to the file system (decision 062).
+"""Decides when the table's unused space returns to the file system (design/storage.md#compaction).
 
 A pass flushes the memtable so that deletes reach the table, punches holes over free pages (which
 needs no free space), and rewrites the file if that is worthwhile and a copy fits. Otherwise it
@@ -6,7 +6,7 @@ repacks the heap's sparse segments in place. A full disk also starts a walk that
 Its steps run as slices after a checkpoint or in place of one, so they never overlap a table write.
 
 Under sustained writes a pass is *deferred* while there is room: free pages are about to be reused,
-and segments to lose more of their values (decision 313).
+and segments to lose more of their values (design/storage.md#write-amplification).
 
 A store that has just been opened may be closed again at once. It starts with repacking, which
 resumes after a restart, and postpones a long rewrite, which does not.

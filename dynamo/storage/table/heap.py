@@ -1,4 +1,4 @@
-"""Packs medium-sized values into full pages, apart from the key tree (decision 100).
+"""Packs medium-sized values into full pages, apart from the key tree.
 
     keys        key             -> C1 · segment (5) · offset (4) · length (2) · head (12) · crc (4)
     heap        segment · page  -> one LMDB page of the segment's concatenated values
@@ -9,6 +9,8 @@ The pointer holds the value's first bytes and the heap the rest, so digest reads
 Invariant: a segment's live bytes are the total length of the pointers into it, because both change
 in one transaction. Segments are immutable and are deleted with their last live value. A damaged
 pointer or count is never acted on, so damage can leak a segment but cannot delete a live one.
+
+See design/storage.md#the-value-heap.
 """
 
 import struct

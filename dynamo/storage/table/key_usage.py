@@ -1,7 +1,9 @@
-"""The list of the encryption keys that a store's files may contain (decision 101).
+"""The list of the encryption keys that a store's files may contain.
 
 Invariant: a key is listed before anything is written with it, and unlisted only by the rename that
 installs a rewritten table. The list is not encrypted, so a missing key is named before any read.
+
+See design/storage.md#encryption-at-rest.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Refills the sparse leaf pages of the key tree in place (decision 062).
+"""Refills the sparse leaf pages of the key tree in place (design/storage.md#compaction).
 
 Small records live in the leaves, which LMDB merges only below a quarter full. Deleting or shrinking
 them therefore frees few pages. Here a run of rows is deleted and inserted again.

@@ -1,4 +1,4 @@
-"""Stores a large metadata value as rows of one page each (decision 313).
+"""Stores a large metadata value as rows of one page each (design/storage.md#write-amplification).
 
     name                          -> the whole value, or
     name · 00 · number (6 digits) -> one piece of it

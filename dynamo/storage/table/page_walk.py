@@ -1,4 +1,4 @@
-"""Load the pages that a read of the table will touch, without ever blocking (decision 097).
+"""Load the pages that a read of the table will touch, without ever blocking.
 
 LMDB reads through a memory map, where an uncached page stops the thread. These walks follow the
 same B+trees with reads that fail instead of waiting, ask the kernel for each missing page, and
@@ -6,6 +6,8 @@ yield until it has arrived. All missing pages of one level are requested togethe
 
 A walk is only a hint. A commit may reuse its pages meanwhile, so it can meet any bytes; it then
 raises one of `WALK_ERRORS`. It does not follow the tails of keys longer than 510 bytes.
+
+See design/storage.md#cold-reads.
 """
 
 import os

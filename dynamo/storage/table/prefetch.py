@@ -1,9 +1,11 @@
-"""Decides when LMDB reads are worth prefetching, and tracks the prefetches (decision 097).
+"""Decides when LMDB reads are worth prefetching, and tracks the prefetches.
 
 A prefetch walks the B-tree (`page_walk`) and costs several times as much as a cached read. So walks
 run only while the event loop's thread reads from the disk, through page faults or through the walks
 themselves. Gets and scans are switched on separately, because tombstone GC scans data that clients
 never read. The limits below are for a slow disk; a faster disk's pages count for less.
+
+See design/storage.md#cold-reads.
 """
 
 from collections.abc import Callable, Hashable

@@ -1,4 +1,4 @@
-"""Limits how many heap segments are being emptied at once (decision 062).
+"""Limits how many heap segments are being emptied at once (design/storage.md#compaction).
 
 Repacking walks the keys in order, and a segment is freed only when its last value has moved. The
 segments of small checkpoints span all keys, so an unlimited walk would need room for a second copy

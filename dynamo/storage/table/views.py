@@ -1,4 +1,4 @@
-"""A point-in-time view of the LMDB table that holds no transaction (decision 032).
+"""A point-in-time view of the LMDB table that holds no transaction (design/backups.md#snapshots).
 
     checkpoint thread    save the rows that a write will change ─▶ commit the write
     event loop           read a page of the table ─▶ correct it with the saved rows

@@ -1,4 +1,4 @@
-"""Reads durable log groups by number, for continuous backups (decision 280).
+"""Reads durable log groups by number, for continuous backups (design/backups.md#continuous-backup).
 
 Invariant: a read returns consecutive groups, or reports a gap. A segment is read from its start up
 to its first invalid group, so neither a discarded tail nor a stored value can pass for a group.

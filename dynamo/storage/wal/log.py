@@ -7,7 +7,7 @@ Invariant: groups become durable in order. After a failed write or sync the kern
 dirty pages, so the log refuses all further work and the process must exit.
 
 A segment's name holds its generation. Groups of another generation are ignored, so a rename
-recycles a segment. The log is rarely read, and evicts itself from the page cache (decision 027);
+recycles a segment. The log is rarely read, and evicts itself from the page cache;
 groups are padded to a page boundary so that the kernel need not read pages back.
 
 A segment that a checkpoint has covered is *kept* while a continuous backup lacks it, up to a bound.

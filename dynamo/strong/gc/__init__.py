@@ -1,1 +1,1 @@
-"""Garbage collection of strong items (decision 093)."""
+"""Garbage collection of strong items (design/strong-tables.md#collecting-deleted-items)."""

@@ -1,10 +1,12 @@
-"""Moves expired and deleted registers towards their removal (decisions 046 and 093).
+"""Moves expired and deleted registers towards their removal.
 
     expired ─▶ deleted ─▶ marked with the time ─▶ tombstone_age_ms later: removed (`removal`)
 
 Deleting and marking are no-op rounds, as a read would run. They are decided by a quorum and appear
 in change streams, and a duplicate changes nothing. The first reachable owner is in charge of a
 partition. The others follow later, for the tombstones that only they have.
+
+See design/strong-tables.md#expiry-and-locks and design/strong-tables.md#collecting-deleted-items.
 """
 
 from collections.abc import Callable

@@ -17,7 +17,8 @@ A write with several uncertain attempts may have several dots, so three exceptio
 2. At the end, only successors whose put was acknowledged directly must have replaced it. Any
    other may have been read, replaced and lost in a crash without meeting the second dot.
 3. A retry hidden by a partition may restore it, if it was replaced without knowledge of the
-   retry and the record has since forgotten the id (decision 018). `check_final` counts these.
+   retry and the record has since forgotten the id (design/retries.md#marked-retries). `check_final`
+   counts these.
 """
 
 from collections.abc import Iterable
@@ -180,7 +181,8 @@ def _select_newer(history: KeyHistory, missing: int, found: int, stamp: int) -> 
     The delete's tombstone may already have been collected.
     """
     orders = [history.writes[number].lww_order for number in numbers(found)]
-    # A coordinator may raise a keyed write's stamp (decision 005); the read shows the stored one.
+    # A coordinator may raise a keyed write's stamp (design/records.md#last-write-wins); the read
+    # shows the stored one.
     orders += [(stamp, restamp(id, stamp)) for _, id in orders if is_keyed(id)]
     if not orders and not stamp:
         orders = [

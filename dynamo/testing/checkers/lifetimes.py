@@ -131,7 +131,10 @@ class ExpiringHistory(KeyHistory):
         return [each for each in self.lifetimes if max(each.stamps) >= least]
 
     def _is_replaced(self, lifetime: Lifetime) -> bool:
-        """A repeat with an idempotency key may count as a new write (decision 064)."""
+        """A repeat with an idempotency key may count as a new write.
+
+        See design/retries.md#idempotency-keys.
+        """
         write = lifetime.write
         may_be_new = lifetime.is_repeated_late or (self.rule != "siblings" and lifetime.stamps[1:])
         if is_keyed(write.operation) and may_be_new:

@@ -1,4 +1,4 @@
-"""Checks that watermarks are true bounds (decision 252).
+"""Checks that watermarks are true bounds (design/regions.md#watermarks-and-lag).
 
 Whenever a node has the watermark T from a region, every write acknowledged there before T, to a
 local table that the node's region serves, must be on W disks of the node's region. A disk that was

@@ -1,7 +1,9 @@
-"""The TTL workload with `GetAndTouch` in place of `Touch`, and with deletes (decision 028).
+"""The TTL workload with `GetAndTouch` in place of `Touch`, and with deletes.
 
 Its result must obey the bounds of a touch and be the latest value. After an acknowledged delete it
 must find nothing, even if its coordinator has missed the delete.
+
+See design/records.md#touches.
 """
 
 from typing import Any

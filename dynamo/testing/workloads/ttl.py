@@ -2,8 +2,9 @@
 
 One client owns each item and derives bounds on its expiry in virtual time, allowing for clock skew.
 A read that ends before the lower bound must return the value; one that begins after the upper bound
-must not. A value read as expired may return only if a request went unanswered (decision 028).
-The bounds also hold while one node's clock is minutes or years off (decision 334).
+must not. A value read as expired may return only if a request went unanswered
+(design/records.md#expiry). The bounds also hold while one node's clock is minutes or years off
+(design/records.md#cluster-time).
 """
 
 from collections import Counter

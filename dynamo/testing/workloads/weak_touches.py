@@ -1,7 +1,9 @@
-"""Checks that a touch with `w=1` outlives the expiry on the owners that missed it (decision 028).
+"""Checks that a touch with `w=1` outlives the expiry on the owners that missed it.
 
 Each client writes items and touches them shortly before their expiry. The tables have W=N, so a
 touch reads one owner, and succeeds on an isolated one. The run must lose no disk.
+
+See design/records.md#touches.
 """
 
 from collections import Counter

@@ -1,4 +1,7 @@
-"""Report the nodes of a clone, and moves that a clone could explain too (decision 198)."""
+"""Report the nodes of a clone, and moves that a clone could explain too.
+
+See design/backups.md#clones-and-shared-locations.
+"""
 
 from collections.abc import Iterator
 

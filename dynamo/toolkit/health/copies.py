@@ -1,4 +1,7 @@
-"""Which tables may lack copies, and when each was last compared and swept (decision 339)."""
+"""Which tables may lack copies, and when each was last compared and swept.
+
+See design/security.md#safe-stops.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple

@@ -1,10 +1,12 @@
-"""What the loss of each node, host, zone and region would do to each table (decision 207).
+"""What the loss of each node, host, zone and region would do to each table.
 
 A set of partitions is an integer with one bit for each, so the cost depends on the number of
 distinct quorums and hardly on the number of tables or partitions.
 
 A local table has one quorum in each of its regions. It is available while any of them is, because
 clients fail over, and a write is at risk in the region that acknowledged it.
+
+See design/security.md#predicted-losses.
 """
 
 from collections.abc import Collection, Mapping

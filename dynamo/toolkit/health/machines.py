@@ -1,8 +1,10 @@
-"""Which members really run on one machine, whatever the ring says (decision 207).
+"""Which members really run on one machine, whatever the ring says.
 
 Members share a machine if they report the same kernel boot, which containers share too. For one
 that reports none, its address decides. If every address is a loopback address, each one stands for
 a machine, and a single one for a machine per node.
+
+See design/security.md#predicted-losses.
 """
 
 from collections.abc import Sequence

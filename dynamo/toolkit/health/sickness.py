@@ -1,4 +1,7 @@
-"""Checks for members that half work: a bad disk, pauses and packet loss (decision 337)."""
+"""Checks for members that half work: a bad disk, pauses and packet loss.
+
+See design/security.md#sick-nodes.
+"""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Whether it is safe to stop a node now (decision 339).
+"""Whether it is safe to stop a node now (design/security.md#safe-stops).
 
 It is safe if the other owners of each item are healthy, in sync and enough for a quorum, in each
 region. Fallback nodes do not count: they have none of the existing data.

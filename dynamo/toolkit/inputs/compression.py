@@ -1,4 +1,4 @@
-"""All decompression of files and messages (decision 068).
+"""All decompression of files and messages (design/backups.md#imports-and-exports).
 
 Invariant: no call expands more than a bounded piece, and the total is bounded too: by the caller's
 limit for `inflate`, and by the size of the input for a stream.

@@ -1,6 +1,7 @@
 """Has a hung server restarted: its event loop keeps resetting a timer that runs elsewhere.
 
-The timer is systemd's watchdog, or else a native thread that ends the process (decision 338).
+The timer is systemd's watchdog, or else a native thread that ends the process
+(design/security.md#the-watchdog).
 """
 
 import asyncio

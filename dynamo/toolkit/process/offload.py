@@ -1,4 +1,4 @@
-"""Moves work on very large values off a server's event loop (decision 238).
+"""Moves work on very large values off a server's event loop (design/transactions.md#large-items).
 
 The size of a value shows only in the middle of the work. `compute` therefore starts a function on
 the loop, abandons it once it has charged too many bytes, and runs it again in a thread. It must

@@ -1,7 +1,9 @@
-"""The clocks of the `time` module, unaffected by freezegun and time-machine (decision 334).
+"""The clocks of the `time` module, unaffected by freezegun and time-machine.
 
 Clients, embedded stores and fixtures run inside applications, whose tests replace the clocks of the
 whole process. Their code therefore imports this module as `time`.
+
+See design/records.md#cluster-time.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Which changes of a catalog entry the nodes accept (decision 201).
+"""Which changes of a catalog entry the nodes accept (design/transactions.md#protecting-tables).
 
 Invariant: every interface of every release creates, alters and drops a table by replacing its
 entry. The node that proposes the replacement calls `check_entry`, so no caller can skip a rule.

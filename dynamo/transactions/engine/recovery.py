@@ -10,7 +10,8 @@ A mark is removed once every intent is applied. The last two verdicts therefore 
 intent is still there afterwards, which a reader checks by reading again and a writer by its swap.
 
 In a cluster with regions, `tx-commits` may be in regions that a table does not list. Its marks are
-therefore *concealed*: they name partitions instead of keys (decision 260).
+therefore *concealed*: they name partitions instead of keys
+(design/regions.md#no-user-data-in-shared-tables).
 """
 
 import asyncio

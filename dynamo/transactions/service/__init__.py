@@ -1,1 +1,4 @@
-"""The service through which the nodes run transactions for their callers (decision 221)."""
+"""The service through which the nodes run transactions for their callers.
+
+See design/transactions.md#the-transaction-service.
+"""

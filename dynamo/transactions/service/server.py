@@ -86,7 +86,10 @@ class Caller(Protocol):
         """Return whether the caller may read some part of the table."""
 
     def may_read_former(self, log: LogInfo) -> bool:
-        """Return whether the caller may read the log of a dropped table (decision 202)."""
+        """Return whether the caller may read the log of a dropped table.
+
+        See design/transactions.md#reused-names.
+        """
 
     def list_readers(self, table: str) -> bytes:
         """Return the `LogInfo.readers` of a table that is dropped now."""

@@ -1,4 +1,4 @@
-"""The encoding of an index key that has several fields (decision 295).
+"""The encoding of an index key that has several fields (design/transactions.md#index-keys).
 
     escaped part · 00 01 · escaped part · 00 01 · … · last part
 

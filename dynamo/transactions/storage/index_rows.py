@@ -10,7 +10,8 @@ of order within their group, so each gets a *tail row*, which is ordered by the 
     sort key  the rest, escaped · hash of the item's keys · row id
 
 The hash of a row that has a tail row starts with `_MARKER`. The others, of release 0.2.0 or with a
-rest that is too long, thus come first in their group, and a query reads all of them (decision 239).
+rest that is too long, thus come first in their group, and a query reads all of them
+(design/transactions.md#index-keys).
 """
 
 from typing import Any, NamedTuple

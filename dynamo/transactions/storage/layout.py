@@ -9,7 +9,7 @@
     tx-tokens      rows     a receipt for each committed token
 
 In a cluster with regions, new logs use `tx-log.NAME` and `tx-heads.NAME`, which stay in the table's
-own regions (decision 260).
+own regions (design/regions.md#no-user-data-in-shared-tables).
 
 Keys in shared tables start with `NAME/`, so that a grant can cover one table's part.
 """

@@ -4,7 +4,7 @@ DynamoDB counts little more than an item's content: binary without base64, two d
 and nothing for the types and lengths of attributes and set members. An item of 400 KB can so take
 several times that as msgpack, even compressed. Here the content is stored bare, and types and
 lengths go to columns of their own, which compress well once maps and sets are sorted by them.
-The order within maps and sets is therefore not kept (decision 218).
+The order within maps and sets is therefore not kept (design/transactions.md#large-items).
 """
 
 import zlib

@@ -1,6 +1,8 @@
-"""Transactional and DynamoDB tables as the CLI and the console present them (decision 230).
+"""Transactional and DynamoDB tables as the CLI and the console present them.
 
 Nothing here does I/O. Bad input raises InvalidRequest.
+
+See design/transactions.md#the-cli-and-the-console.
 """
 
 from dynamo.codecs.json_view import format_value

@@ -1,4 +1,4 @@
-"""Finds the transactional items that are due to expire, without reading all of them (decision 225).
+"""Finds the transactional items that are due to expire, without reading all of them.
 
 Each node keeps *entries* on disk that say "look at this item at this time", in one queue for each
 table and partition. The node follows its own writes, and adds an entry for each item that expires.
@@ -10,6 +10,8 @@ saved together with the entries, so a restart repeats no finished scan.
 
 Invariant: each expiring item that this node has voted for has an entry that is due in time, unless
 the bookmark shows that its write or its place in a scan has yet to be read.
+
+See design/transactions.md#background-work.
 """
 
 from collections import Counter, deque

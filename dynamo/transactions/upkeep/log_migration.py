@@ -1,9 +1,11 @@
-"""Moves a change log from the shared tables to its own, while it is in use (decision 298).
+"""Moves a change log from the shared tables to its own, while it is in use.
 
     copy the rows and the head ─▶ swap the shared head for `FORWARDED` ─▶ delete the shared rows
 
 Invariant: the swap succeeds only if nothing was published since the copy, so the log keeps its id,
 its records and their sequence numbers. Every step can be repeated, by several callers at once.
+
+See design/regions.md#no-user-data-in-shared-tables.
 """
 
 from dynamo.model.transactional_regions import Regions

@@ -1,7 +1,9 @@
-"""One node's part of the upkeep of all transactional tables (decision 225).
+"""One node's part of the upkeep of all transactional tables.
 
 Work belongs to the first reachable owner of the data that it concerns. Every step is safe to repeat
 and to run on several nodes at once, so nodes that disagree about ownership only waste requests.
+
+See design/transactions.md#background-work.
 """
 
 import asyncio

@@ -1,10 +1,12 @@
-"""Makes indexes and change logs agree with the items after a torn rewind (decision 195).
+"""Makes indexes and change logs agree with the items after a torn rewind.
 
 An item, its index rows and its log may each have returned to another instant. So every index is
 built again, and every log starts again at the rewind's floor.
 
 Invariant: no engine uses a table whose catalog entry has not been written since (`Catalog`), and
 that write is the last step here. Every step can be repeated, by several nodes at once.
+
+See design/backups.md#rewinds.
 """
 
 import asyncio

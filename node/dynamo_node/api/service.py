@@ -517,5 +517,8 @@ def encode_quorum(name: str, quorum: int | None, table: TableConfig) -> int:
 
 
 def encode_ttl(ttl_ms: int | None) -> int:
-    """Return a TTL for the kernel, which takes 0 as the table's default (decision 028)."""
+    """Return a TTL for the kernel, which takes 0 as the table's default.
+
+    See design/records.md#expiry.
+    """
     return 0 if ttl_ms is None else ttl_ms or FOREVER_MS

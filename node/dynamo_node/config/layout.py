@@ -1,4 +1,4 @@
-"""The layout: the tables, and each node's place in the ring (decision 363).
+"""The layout: the tables, and each node's place in the ring (design/security.md#changed-settings).
 
 cluster.yml sets it at the founding, and commands change it afterwards. The file may therefore be
 out of date. Only a value that was edited since a node's last start must agree with the cluster.

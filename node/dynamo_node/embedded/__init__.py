@@ -1,1 +1,4 @@
-"""The embedded store: one node in the application's process, without ports (decision 350)."""
+"""The embedded store: one node in the application's process, without ports.
+
+See design/clients.md#the-embedded-store.
+"""

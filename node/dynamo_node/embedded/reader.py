@@ -1,8 +1,10 @@
-"""Reads of an embedded node's items in the application's threads (decision 350).
+"""Reads of an embedded node's items in the application's threads.
 
 Invariant: a result is what the node would have answered at some moment during the call. A read
 changes none of the node's state and never pauses its loop, so the caller may be interrupted
 anywhere. Whatever is unusual is declined, and the client then sends an ordinary request.
+
+See design/clients.md#the-embedded-store.
 """
 
 import asyncio

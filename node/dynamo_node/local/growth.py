@@ -1,7 +1,7 @@
 """`dynamo-node up --grow`: wait for the new nodes to join, then raise the tables' N.
 
 Each step is chosen from the cluster's current topology, so an interrupted growth resumes. The nodes
-raise the N of the system tables themselves (decision 216).
+raise the N of the system tables themselves (design/strong-tables.md#resizing).
 """
 
 import asyncio

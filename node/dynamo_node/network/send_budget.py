@@ -1,8 +1,10 @@
-"""Refuse a client's large reads while its send buffer is nearly full (decision 326).
+"""Refuse a client's large reads while its send buffer is nearly full.
 
 Invariant: large responses fill at most three quarters of a client's send buffer, unless one is
 larger than that by itself. The rest is for small responses and refusals, so the link of a client
 that reads is not closed.
+
+See design/storage.md#full-send-buffers.
 """
 
 from typing import Any, Final

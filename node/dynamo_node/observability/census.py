@@ -1,10 +1,12 @@
-"""Counts the live items of tables on request, and finds the largest ones (decision 347).
+"""Counts the live items of tables on request, and finds the largest ones.
 
 Invariant: members that agree on who is up count disjoint partitions, each as its first owner.
 
 The work is paid from a budget that grows by CPU_SHARE of the time. Without credit, no table is
 counted again unless its partitions have moved, and a count in progress slows to that share while
 clients use the node.
+
+See design/security.md#load-figures.
 """
 
 import asyncio

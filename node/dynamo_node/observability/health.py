@@ -1,4 +1,7 @@
-"""Whether a node can serve, as `/health` and gRPC health report it (decision 203)."""
+"""Whether a node can serve, as `/health` and gRPC health report it.
+
+See design/security.md#health-checks.
+"""
 
 from collections.abc import Set
 

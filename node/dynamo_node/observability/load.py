@@ -1,7 +1,9 @@
-"""The content of a LoadResponse, limited to what its reader may see (decision 347).
+"""The content of a LoadResponse, limited to what its reader may see.
 
 A table needs `read` on some part of it, a key `read` on that key and a reader in a region that
 stores it, and other users' clients need `admin` on all tables.
+
+See design/security.md#load-figures.
 """
 
 from typing import Any, cast

@@ -1,10 +1,12 @@
-"""Rewrite the recovered stores without the tables that have left the node's region (decision 255).
+"""Rewrite the recovered stores without the tables that have left the node's region.
 
     recovered-N ─copy─▶ rewriting ─▶ rewritten-N ─delete the original─▶ recovered-N
 
 Invariant: only a store whose data `recover` has merged or found on other replicas is rewritten,
 and only after the node has handed over and erased the table itself. It keeps every readable record
 of the other tables. A `damaged-N` may hold the moved table's only copy, so it never changes.
+
+See design/regions.md#residency.
 """
 
 import asyncio

@@ -1,7 +1,9 @@
-"""Combine the node metadata of a quarantined store with that of the current one (decision 061).
+"""Combine the node metadata of a quarantined store with that of the current one.
 
 Invariant: the node regains a vote, or counts in read quorums again, only if the merged store holds
 everything that both incarnations promised and acknowledged.
+
+See design/storage.md#quarantine.
 """
 
 from collections.abc import Callable

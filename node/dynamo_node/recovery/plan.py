@@ -1,4 +1,7 @@
-"""What `recover` leaves for the node to reinstate, and how far it has got (decision 335)."""
+"""What `recover` leaves for the node to reinstate, and how far it has got.
+
+See design/storage.md#recovery-of-unreplicated-items.
+"""
 
 import os
 from hashlib import blake2b

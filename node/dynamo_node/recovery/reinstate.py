@@ -1,8 +1,10 @@
-"""Return the registers that `recover` has selected to the running cluster (decision 335).
+"""Return the registers that `recover` has selected to the running cluster.
 
 Invariant: a store leaves quarantine only after a quorum has decided each selected register, or a
 later write of its item. Until then every start of the node resumes. A register that is known to be
 decided is not proposed again: that could undo a later delete whose tombstone has been collected.
+
+See design/storage.md#recovery-of-unreplicated-items.
 """
 
 import asyncio

@@ -1,7 +1,9 @@
-"""Decide which records of a quarantined store return to service (decision 335).
+"""Decide which records of a quarantined store return to service.
 
 Invariant: a record of a rebuilt partition returns only if no other replica can have had it, and no
 delete that the old store missed can have been collected since.
+
+See design/storage.md#recovery-of-unreplicated-items.
 """
 
 from collections.abc import Iterable

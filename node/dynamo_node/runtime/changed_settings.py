@@ -1,7 +1,9 @@
-"""Compare a starting node's settings with its last start and its running peers (decision 363).
+"""Compare a starting node's settings with its last start and its running peers.
 
 Invariants: once protocol 13 is active, a change of `limits` keeps the cluster's fingerprint. A node
 whose settings are those of its last start is never refused.
+
+See design/security.md#changed-settings.
 """
 
 import asyncio

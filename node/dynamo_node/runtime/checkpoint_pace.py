@@ -1,4 +1,4 @@
-"""Chooses the pauses between the slices of a checkpoint (decision 314).
+"""Chooses the pauses between the slices of a checkpoint (design/storage.md#checkpoint-pacing).
 
 Replicas take the same writes, so they checkpoint at the same time, and no quorum avoids them. A
 checkpoint therefore runs as slowly as the memtable and the log allow, and more slowly still while

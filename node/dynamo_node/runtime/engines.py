@@ -1,4 +1,7 @@
-"""Open a node's store, and quarantine it only if verification confirms damage (decision 061)."""
+"""Open a node's store, and quarantine it only if verification confirms damage.
+
+See design/storage.md#quarantine.
+"""
 
 from pathlib import Path
 

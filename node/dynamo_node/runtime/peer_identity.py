@@ -1,7 +1,9 @@
-"""Keep the nodes of a copied cluster from passing for members of this one (decision 198).
+"""Keep the nodes of a copied cluster from passing for members of this one.
 
 Invariants: only a peer at an address that this node knows can report its disk as rolled back. No
 single restart, new disk, rolled-back disk or new address gets a peer refused for good.
+
+See design/backups.md#clones-and-shared-locations.
 """
 
 from collections.abc import Mapping

@@ -1,11 +1,13 @@
-"""Refuses an admin command whose data would not fit on its new owners (decision 013).
+"""Refuses an admin command whose data would not fit on its new owners.
 
     planned command ─▶ the disks ─▶ in doubt, the tables' sizes ─▶ the command is planned again
 
 The node asks as a client, because a joining node has no links yet. A node that does not respond is
 not checked; its copying pauses if it runs short of space. If it is joining, the change begins as
 pending (`dynamo.membership.reconfiguration.newcomers`). A change of N is refused if its interim
-quorums need that node (decision 025).
+quorums need that node (design/membership.md#table-changes).
+
+See design/membership.md#availability-during-a-change.
 """
 
 import asyncio

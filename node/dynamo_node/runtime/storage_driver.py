@@ -7,7 +7,8 @@ The next group accumulates while one syncs, so groups grow with load. A failed s
 because the disk's content is unknown until a restart reads it.
 
 When writes outrun checkpoints, the checkpoint first stops pausing, then log groups are delayed.
-Every kind of write waits for its group, so writers slow to the checkpoint's rate (decision 071).
+Every kind of write waits for its group, so writers slow to the checkpoint's rate
+(design/requests.md#overload).
 """
 
 import asyncio

@@ -1,6 +1,7 @@
 """Keeps a 0.2.0 client's commit records from taking a table's keys out of its regions.
 
-That client runs transactions itself, and names the keys in `tx-commits` (decision 260).
+That client runs transactions itself, and names the keys in `tx-commits`
+(design/regions.md#no-user-data-in-shared-tables).
 """
 
 from collections.abc import Mapping

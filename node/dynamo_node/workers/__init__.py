@@ -1,1 +1,4 @@
-"""A node that uses several cores (decision 307). Its first worker runs the others."""
+"""A node that uses several cores. Its first worker runs the others.
+
+See design/membership.md#workers.
+"""

@@ -1,4 +1,4 @@
-"""Who may read the stream of a deleted table (decision 202).
+"""Who may read the stream of a deleted table (design/transactions.md#reused-names).
 
 Invariant: a grant that is made after a table's deletion does not cover its stream, unless it is on
 `*`. Readers are recorded by access key, because the names of users and roles can be reused too.

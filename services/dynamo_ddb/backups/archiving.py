@@ -1,6 +1,8 @@
-"""The job that writes a region's continuous backup, and expires it (decisions 290 and 319).
+"""The job that writes a region's continuous backup, and expires it.
 
 The archive has all tables of the region, and is written while any of them has recovery on.
+
+See design/transactions.md#point-in-time-recovery.
 """
 
 import asyncio

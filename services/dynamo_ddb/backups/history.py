@@ -1,4 +1,7 @@
-"""Reads one table's past from the gateways' continuous backups (decision 290)."""
+"""Reads one table's past from the gateways' continuous backups.
+
+See design/transactions.md#point-in-time-recovery.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,6 +1,8 @@
-"""The on-demand backups of a location, and who may use them (decisions 287 and 289).
+"""The on-demand backups of a location, and who may use them.
 
 The location is their only record, so a new cluster with the same location can restore them.
+
+See design/transactions.md#dynamodb-backups.
 """
 
 import asyncio

@@ -1,8 +1,9 @@
-"""Runs each open job on one gateway at a time (decision 288).
+"""Runs each open job on one gateway at a time (design/transactions.md#gateway-jobs).
 
 Invariant: a lease ends for its holder before another gateway takes it. The holder counts from the
 start of its last renewal, and the others from when they first saw that renewal, so no two clocks
-are compared. A gateway runs no job on a table that its region may not copy (decision 276).
+are compared. A gateway runs no job on a table that its region may not copy
+(design/backups.md#regions).
 """
 
 import asyncio

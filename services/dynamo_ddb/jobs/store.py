@@ -1,4 +1,4 @@
-"""The records of jobs, in a transactional table that the first job creates (decision 288).
+"""The records of jobs, in a transactional table that the first job creates.
 
 open    / ID        an unfinished job
 KIND    / ID        a finished one
@@ -6,6 +6,8 @@ token   / DIGEST    the job that a ClientToken started
 dropped / TABLE     why a job dropped the table that it had created
 retention / SUFFIX  how long a continuous backup is kept
 archives            by region, the suffix of its continuous backup's job and folder
+
+See design/transactions.md#gateway-jobs.
 """
 
 import secrets

@@ -1,4 +1,7 @@
-"""The S3 objects that exports and imports may use with the gateway's credentials (decision 289)."""
+"""The S3 objects that exports and imports may use with the gateway's credentials.
+
+See design/transactions.md#dynamodb-backups.
+"""
 
 import ipaddress
 import os

@@ -1,7 +1,9 @@
-"""Enforces the maximum on-demand throughput of tables and global indexes (decision 293).
+"""Enforces the maximum on-demand throughput of tables and global indexes.
 
 A request takes its lowest possible cost before it runs, which bounds concurrent ones, and the rest
 when its size is known. That may overdraw a bucket, which delays later requests.
+
+See design/transactions.md#throughput.
 """
 
 from collections.abc import Awaitable, Iterable

@@ -1,6 +1,8 @@
-"""`SSESpecification`, which the cluster's encryption at rest implements (decision 292).
+"""`SSESpecification`, which the cluster's encryption at rest implements.
 
 Invariant: a table is reported as encrypted only if every node was, when it last answered.
+
+See design/transactions.md#encryption.
 """
 
 import asyncio

@@ -1,8 +1,10 @@
-"""Global tables: the replica updates of UpdateTable, and their description (decision 261).
+"""Global tables: the replica updates of UpdateTable, and their description.
 
 A global table is one transactional table with replicas in several regions. The cluster's schema
 says which; the table's definition only adds which one is the witness, and each one's overrides.
 An added replica also has its own deletion protection, which requests signed for its region address.
+
+See design/regions.md#dynamodb-global-tables.
 """
 
 from collections.abc import Callable, Collection

@@ -1,9 +1,11 @@
-"""The account of an order's money: what the shop owes, and whether the order may ship (341).
+"""The account of an order's money: what the shop owes, and whether the order may ship.
 
     refunded + charged back + paid by hand + declined = promised + surplus
 
 Returns, refunds by staff and a cancellation promise money. Refunds and chargebacks repay it,
 whoever started them. A surplus was repaid without a promise, as in the provider's dashboard.
+
+See design/shop.md#the-orders-account.
 """
 
 from typing import NamedTuple

@@ -1,7 +1,9 @@
-"""What cancellations and refunds take off a sale, by tax rate (240).
+"""What cancellations and refunds take off a sale, by tax rate.
 
 Invariant: at no rate do an order's credits exceed what was sold, and they equal it once the whole
 order is refunded. A chargeback is not a credit unless it repays a promise: the sale still stands.
+
+See design/shop.md#order-and-invoice-numbers.
 """
 
 from collections import Counter

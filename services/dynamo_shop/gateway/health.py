@@ -1,4 +1,7 @@
-"""`/healthz`: whether this gateway reaches a service that can serve (decision 203)."""
+"""`/healthz`: whether this gateway reaches a service that can serve.
+
+See design/security.md#health-checks.
+"""
 
 import asyncio
 from typing import Any

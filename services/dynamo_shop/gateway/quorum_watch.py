@@ -1,4 +1,4 @@
-"""Tell all services of a late request that the store's quorum is silent (decision 010).
+"""Tell all services of a late request that the store's quorum is silent (design/shop.md#carts).
 
 Otherwise each process finds that out by itself, and a page waits for one after the other.
 """

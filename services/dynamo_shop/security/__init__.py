@@ -1,1 +1,4 @@
-"""A secured shop: mutual TLS between services, and a store user for each (decision 149)."""
+"""A secured shop: mutual TLS between services, and a store user for each.
+
+See design/shop.md#service-credentials.
+"""

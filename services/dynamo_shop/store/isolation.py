@@ -1,7 +1,7 @@
 """What a process does while it is cut off from the other regions, or from most replicas.
 
 Requests that cannot succeed fail at once. Otherwise each would wait for its deadline, and fill the
-slots that carts need. Carts and browsing fall back to one replica (decision 010).
+slots that carts need. Carts and browsing fall back to one replica (design/shop.md#carts).
 """
 
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,4 +1,4 @@
-"""Which regions store the shop's tables (decision 275)."""
+"""Which regions store the shop's tables (design/shop.md#regions)."""
 
 from collections import Counter
 from collections.abc import Mapping

@@ -1,8 +1,10 @@
-"""Detect a silent partition before the health probe does, for browsing and carts (decision 010).
+"""Detect a silent partition before the health probe does, for browsing and carts.
 
 A late read starts a check. Each round sends a quorum read, then completes a read from one replica.
 The quorum is silent if no quorum read of SILENT_ROUNDS rounds has a response, and one more fails.
 Rounds are counted instead of time, because a busy store or process slows both kinds of read.
+
+See design/shop.md#carts.
 """
 
 import asyncio

@@ -117,7 +117,8 @@ class Tables:
     def get_restore_id(self) -> str:
         """Return a name for the latest restore of the whole cluster, or "" if there has been none.
 
-        It derives from the tables' ids, which each restore draws at random (decision 194).
+        It derives from the tables' ids, which each restore draws at random
+        (design/backups.md#table-ids-after-a-restore).
         """
         assert self._database is not None, "no service declares a table"
         view = self._database.view()

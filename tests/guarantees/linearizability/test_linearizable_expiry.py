@@ -1,4 +1,7 @@
-"""P7 with TTLs: once a client sees a value as expired, every client does (decision 046)."""
+"""P7 with TTLs: once a client sees a value as expired, every client does.
+
+See design/strong-tables.md#expiry-and-locks.
+"""
 
 from dataclasses import replace
 from typing import Any

@@ -1,8 +1,8 @@
 """The Dynamo paper, section 4.9: adding and removing nodes.
 
 Unlike in the paper, a change is decided by consensus and passes through a joint epoch in which both
-old and new owners count (decision 013). A joining node copies each partition once from each of
-N-W+1 former owners.
+old and new owners count (design/membership.md#ring-changes). A joining node copies each partition
+once from each of N-W+1 former owners.
 """
 
 from collections import Counter

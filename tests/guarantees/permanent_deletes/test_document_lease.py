@@ -1,4 +1,7 @@
-"""What a node owes to those of 0.6.0, which delete documents without a host (decision 039)."""
+"""What a node owes to those of 0.6.0, which delete documents without a host.
+
+See design/records.md#expiry-of-documents.
+"""
 
 import msgspec
 import pytest

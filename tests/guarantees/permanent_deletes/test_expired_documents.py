@@ -1,6 +1,8 @@
-"""P6 for CRDT documents: all entries expire together and never reappear (decision 039).
+"""P6 for CRDT documents: all entries expire together and never reappear.
 
 The TTL counts from the last change or touch.
+
+See design/records.md#expiry-of-documents.
 """
 
 from dataclasses import replace

@@ -1,4 +1,7 @@
-"""P6: expired values never return, and values touched in time survive (decision 028)."""
+"""P6: expired values never return, and values touched in time survive.
+
+See design/records.md#expiry.
+"""
 
 from dataclasses import replace
 

@@ -1,4 +1,7 @@
-"""Expired values free their space while an owner is away, and no touch is lost (decision 028)."""
+"""Expired values free their space while an owner is away, and no touch is lost.
+
+See design/records.md#deleting-expired-values.
+"""
 
 from random import Random
 

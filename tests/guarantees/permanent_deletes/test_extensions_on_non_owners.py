@@ -1,4 +1,7 @@
-"""The reaper finds a later expiry that only a former owner or a hint has (decision 028)."""
+"""The reaper finds a later expiry that only a former owner or a hint has.
+
+See design/records.md#deleting-expired-values.
+"""
 
 from itertools import pairwise
 

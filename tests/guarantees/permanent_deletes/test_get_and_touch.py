@@ -1,4 +1,7 @@
-"""A get and touch in one round is as fresh as a get, and revives nothing (decision 028)."""
+"""A get and touch in one round is as fresh as a get, and revives nothing.
+
+See design/records.md#touches.
+"""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""A write has one value and one expiry, however often it was sent (decision 028)."""
+"""A write has one value and one expiry, however often it was sent (design/records.md#expiry)."""
 
 import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster

@@ -1,7 +1,9 @@
-"""P5: blocking read repair makes reads atomic rather than regular (decision 024).
+"""P5: blocking read repair makes reads atomic rather than regular.
 
 A plain read may return a partial write that the next read misses. With blocking repair, a read
 responds only once its result is durable on W owners.
+
+See design/requests.md#blocking-read-repair.
 """
 
 import pytest

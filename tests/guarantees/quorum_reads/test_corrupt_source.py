@@ -1,4 +1,7 @@
-"""P5: a source that omits a corrupt record is never counted as a complete copy (decision 069)."""
+"""P5: a source that omits a corrupt record is never counted as a complete copy.
+
+See design/repair.md#rebuilds.
+"""
 
 import pytest
 from membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster, address_of

@@ -1,4 +1,7 @@
-"""P2: non-owner coordination (decision 022) across membership changes."""
+"""P2: non-owner coordination across membership changes.
+
+See design/requests.md#when-no-owner-is-reachable.
+"""
 
 import pytest
 from membership_cluster import CART, N1, N2, N3, N4, WALL_MS, MembershipCluster, populated_cluster

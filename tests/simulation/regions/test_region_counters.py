@@ -1,4 +1,7 @@
-"""An increment that reaches two regions counts once, and counters stay small (decision 253)."""
+"""An increment that reaches two regions counts once, and counters stay small.
+
+See design/regions.md#counters.
+"""
 
 import asyncio
 

@@ -1,7 +1,7 @@
 """Converts invoices into purchases and returns, and computes the expected totals.
 
 Each (article, price) pair is a separate product. Cancelled invoices become returns against earlier
-purchases. Lines that cannot be replayed are counted by reason (decision 045).
+purchases. Lines that cannot be replayed are counted by reason (design/shop.md#replaying-invoices).
 """
 
 import re

@@ -58,7 +58,8 @@ class SurvivalAnalysis:
     def keeps_current_owners(self, table: TableConfig, tolerance: FaultTolerance) -> bool:
         """Return whether each item still has an owner that is not catching up after any loss.
 
-        With fallback nodes, none is current after half of them were lost (decision 366).
+        With fallback nodes, none is current after half of them were lost
+        (design/security.md#catching-up).
         """
         (count, unit), rings, table = tolerance, self._cluster.rings, self._place(table)
         if not rings.has_fallbacks(table):

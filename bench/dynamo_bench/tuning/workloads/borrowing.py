@@ -1,6 +1,8 @@
-"""Lets a user who may not create tables run a workload in an unused table (decision 345).
+"""Lets a user who may not create tables run a workload in an unused table.
 
 The run's keys begin with a scratch name, so it overwrites nothing and can find its items again.
+
+See design/performance.md#scratch-tables.
 """
 
 import re

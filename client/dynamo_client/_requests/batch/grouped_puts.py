@@ -1,9 +1,11 @@
-"""Coalesces concurrent strong puts into one request per coordinator (decision 089).
+"""Coalesces concurrent strong puts into one request per coordinator.
 
     puts of one event loop iteration ─▶ same table and coordinator ─▶ one StrongPutBatch
 
 Invariant: a group is only the first attempt of its puts. Each keeps its operation id, returns as
 soon as the node has answered it, and otherwise continues by itself until its own deadline.
+
+See design/requests.md#concurrent-requests.
 """
 
 from typing import Any, Final
@@ -32,7 +34,8 @@ class PutCoalescer:
     """Collects strong puts until the end of the event loop's iteration, if there are several.
 
     A group takes one of the client's slots. Groups therefore hold no more puts than the client
-    always admits, and beyond that load each put faces admission control by itself (decision 331).
+    always admits, and beyond that load each put faces admission control by itself
+    (design/requests.md#adaptive-limits).
     """
 
     def __init__(self, router: Router) -> None:

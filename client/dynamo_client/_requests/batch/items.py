@@ -1,6 +1,7 @@
 """The state of a batch, in parallel lists indexed by item.
 
-A `ItemLocation` is allocated only for an item that falls back to a single operation (decision 027).
+A `ItemLocation` is allocated only for an item that falls back to a single operation
+(design/requests.md#batches).
 """
 
 from typing import TypeAlias

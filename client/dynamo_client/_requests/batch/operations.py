@@ -1,8 +1,8 @@
 """Batch reads and writes, grouped into one message per node where possible.
 
-Invariant: each item's result is one that a single operation could have returned (decision 027). An
-item that fails, or whose replicas disagree, falls back to a single get or put. A put keeps its
-operation id.
+Invariant: each item's result is one that a single operation could have returned
+(design/requests.md#batches). An item that fails, or whose replicas disagree, falls back to a single
+get or put. A put keeps its operation id.
 """
 
 import asyncio

@@ -1,8 +1,10 @@
-"""The first attempt at a batch of strong writes, as one request per coordinator (decision 030).
+"""The first attempt at a batch of strong writes, as one request per coordinator.
 
 Invariant: each write goes to the node that a single put would choose, and ends as that put's first
 attempt could have. One without a verdict continues as a `CoordinatedCall` with the same operation
 id, so the retry policy exists only once.
+
+See design/strong-tables.md#batches.
 """
 
 import asyncio

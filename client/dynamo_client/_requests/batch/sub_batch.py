@@ -138,7 +138,7 @@ class SubBatchSender:
 
     Decoding a batch takes as long as the nodes take to read one. Decoding all of them in one
     iteration would delay every next request until its end, leaving client and nodes idle in turn
-    for a third of the time (decision 027).
+    for a third of the time.
     """
 
     __slots__ = ("_calls", "_is_taken", "_waiting")

@@ -1,4 +1,4 @@
-"""When a read-modify-write waits for a turn, and what it does after a conflict (decision 030).
+"""When a read-modify-write waits for a turn, and what it does after a conflict.
 
     no recent conflict ─▶ attempt ─▶ conflict ─▶ wait for a turn ─▶ attempt ─▶ leave
     a recent conflict or wait ──────────────────────▲
@@ -8,6 +8,8 @@ queue or does not answer, they retry with jittered backoff.
 
 A client that always wins meets no conflict, and could starve the queue. One that uses an item
 continuously therefore takes a turn at intervals, to learn whether others are waiting.
+
+See design/strong-tables.md#contention.
 """
 
 import asyncio

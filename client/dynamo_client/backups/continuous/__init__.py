@@ -1,1 +1,4 @@
-"""Continuous backup and point-in-time recovery (decisions 280 to 282)."""
+"""Continuous backup and point-in-time recovery.
+
+See design/backups.md#continuous-backup and design/backups.md#restore-points.
+"""

@@ -1,4 +1,4 @@
-"""Runs a continuous backup (decision 280).
+"""Runs a continuous backup (design/backups.md#continuous-backup).
 
     mark points ─▶ queue ─▶ copy the logs into the span ─▶ commit
     take a backup when one is due, a log has a gap or the chain is damaged ─▶ the next span

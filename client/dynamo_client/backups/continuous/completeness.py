@@ -1,4 +1,4 @@
-"""Decide which tables a restore point has whole (decision 281).
+"""Decide which tables a restore point has whole (design/backups.md#restore-points).
 
 Invariant: a table is complete only if fewer logs are missing than had to acknowledge any of its
 writes since none was. Nodes are counted, not owners, so this holds for every ring since then, and

@@ -1,11 +1,13 @@
-"""An archiver's requests to the nodes: its lease, restore points and log pages (decision 281).
+"""An archiver's requests to the nodes: its lease, restore points and log pages.
 
     RENEW ─▶ HOLD ─▶ MARK ─▶ RESUME     each is a round over the nodes that responded to the first;
                                         only transactional tables need HOLD and RESUME
 
 Invariant: a cut has only the nodes whose hold lasted from before the first MARK until after the
 last. A write of a transactional table in the cut therefore has all its predecessors in it, as in a
-snapshot (decision 122), whatever the clocks say.
+snapshot (design/transactions.md#snapshots), whatever the clocks say.
+
+See design/backups.md#restore-points.
 """
 
 import asyncio

@@ -1,7 +1,9 @@
-"""Builds the state at a restore point, as the snapshot of that moment would be (decision 282).
+"""Builds the state at a restore point, as the snapshot of that moment would be.
 
 Invariant: all of the backup and the log is read and verified before a restore changes anything.
 Equal input gives equal bytes, as resuming a restore requires.
+
+See design/backups.md#point-in-time-restores.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""For each table, the latest time that a location can restore (decision 197).
+"""For each table, the latest time that a location can restore (design/backups.md#verification).
 
 Every report about a location derives from this figure: `backup list` and its `--max-age`,
 `backup verify`, trial restores, and through the archiver `doctor`, the metrics and the alerts.

@@ -1,1 +1,4 @@
-"""Find what has changed since the parent backup without reading the rest (decision 102)."""
+"""Find what has changed since the parent backup without reading the rest.
+
+See design/backups.md#incremental-backups.
+"""

@@ -56,7 +56,7 @@ class Basis(msgspec.Struct, array_like=True, frozen=True):
         """Return whether nodes with these nonces may have been reverted to before this backup.
 
         They would issue its dots and ballots again for other values. A node that has the nonce is
-        also a witness to the revert of an absent one (decision 070).
+        also a witness to the revert of an absent one (design/repair.md#rolled-back-disks).
         """
         kept = [self.nonce in nonces[node] for node in self.surveyed if node in nonces]
         return not (kept and all(kept))

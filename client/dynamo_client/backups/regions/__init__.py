@@ -1,1 +1,1 @@
-"""What regions add to snapshots and restores (decisions 276 and 277)."""
+"""What regions add to snapshots and restores (design/backups.md#regions)."""

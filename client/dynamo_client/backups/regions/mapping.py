@@ -1,4 +1,4 @@
-"""Place a saved table in the regions of the cluster that restores it (decision 277).
+"""Place a saved table in the regions of the cluster that restores it (design/backups.md#regions).
 
 Invariant: a table that had regions is created only in those, or where the caller maps them.
 """

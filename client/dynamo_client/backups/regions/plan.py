@@ -1,4 +1,4 @@
-"""Choose which tables a snapshot takes, and from which regions (decision 276).
+"""Choose which tables a snapshot takes, and from which regions (design/backups.md#regions).
 
 Invariants: a table is read only if a selected region stores it. Every write that a region had
 acknowledged when the snapshot began is included, unless the scope lists its table as skipped or

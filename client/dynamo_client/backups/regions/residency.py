@@ -1,4 +1,4 @@
-"""Which tables a process may copy to its own storage (decision 276).
+"""Which tables a process may copy to its own storage (design/backups.md#regions).
 
 Invariant: only those that its region stores, unless an operator names other regions. `Planner`
 applies the same selection to every snapshot and log, at the nodes.

@@ -1,1 +1,4 @@
-"""Full and incremental backups in a directory or an S3 bucket (decision 102)."""
+"""Full and incremental backups in a directory or an S3 bucket.
+
+See design/backups.md#incremental-backups.
+"""

@@ -1,4 +1,4 @@
-"""Tell apart the clusters that back up to one location (decision 198).
+"""Tell apart the clusters that back up to one location.
 
 A fingerprint is not enough: a copied cluster.yml, or a cluster that was founded again, has the same
 one. A *series* is the backups of one fingerprint whose nodes share a store from one backup to the
@@ -9,6 +9,8 @@ series, followed by those of its rebuilds.
 Invariants: a series follows another only if it has the same fingerprint and name, was restored or
 copied from it or has replaced all its stores, and the other has had no backup and no restore point
 since. A running cluster's own backups never include those of a series that follows it.
+
+See design/backups.md#clones-and-shared-locations.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence

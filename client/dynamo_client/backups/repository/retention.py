@@ -1,10 +1,12 @@
-"""Delete the backups of one cluster that a retention policy no longer covers (decision 197).
+"""Delete the backups of one cluster that a retention policy no longer covers.
 
 Invariants: nothing is deleted until a newer backup of the same cluster has been read back intact.
 Every backup that remains can still be restored, even if the deletion is interrupted, because a kept
 backup keeps its ancestors and children are deleted before their parents. The last backup of a table
-that was left out, or lost with its region, stays (decision 276). Ages are measured in the cluster
-time, never by this machine's clock alone (decision 334).
+that was left out, or lost with its region, stays (design/backups.md#regions). Ages are measured in
+the cluster time, never by this machine's clock alone (design/records.md#cluster-time).
+
+See design/backups.md#verification.
 """
 
 from collections.abc import Sequence

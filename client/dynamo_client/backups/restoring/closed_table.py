@@ -1,4 +1,7 @@
-"""Closes one table to all other clients while a restore fills it (decision 193)."""
+"""Closes one table to all other clients while a restore fills it.
+
+See design/backups.md#restores-close-their-tables.
+"""
 
 import secrets
 from collections.abc import AsyncIterator

@@ -1,10 +1,13 @@
-"""Decide which values a transactional table had committed in a snapshot (decision 187).
+"""Decide which values a transactional table had committed in a snapshot.
 
 Invariant: an item gets the value that a read would return after a restore of the whole snapshot.
-A snapshot has each write's predecessors (decision 122), so an intent in it has committed exactly if
-its primary has the mark. That primary is an item of the same table, or a register of `tx-commits`.
+A snapshot has each write's predecessors (design/transactions.md#snapshots), so an intent in it has
+committed exactly if its primary has the mark. That primary is an item of the same table, or a
+register of `tx-commits`.
 
 One pass suffices, so the records may come from the nodes. Memory grows with intents and marks only.
+
+See design/backups.md#restoring-one-transactional-table.
 """
 
 import asyncio

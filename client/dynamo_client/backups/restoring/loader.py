@@ -1,4 +1,4 @@
-"""Close one table, write its items and open it (decision 193), for every restore and import job.
+"""Close one table, write its items and open it, for every restore and import job.
 
     close ─▶ write ─▶ open
                ├─ an error that would recur ─▶ drop the table if it is new ─▶ open
@@ -6,6 +6,8 @@
 
 Invariant: a writer that has lost its lease changes nothing that its successor has written. A write
 is a compare-and-set, and asks `is_leased` after reading the version that it replaces.
+
+See design/backups.md#restores-close-their-tables.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable

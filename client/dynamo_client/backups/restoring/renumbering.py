@@ -1,10 +1,12 @@
-"""Moves a snapshot's counters past all that the lost cluster can have issued (decision 195).
+"""Moves a snapshot's counters past all that the lost cluster can have issued.
 
 The cluster went on after the snapshot, and clients remember its strong versions and the sequence
 numbers of its change logs. A restore adds one *gap* to both.
 
 Invariant: no version of an item, and no sequence number of a shard, stands for two changes. A
 remembered version fails its condition, and a remembered position lies before the oldest record.
+
+See design/backups.md#rewinds.
 """
 
 from contextlib import suppress

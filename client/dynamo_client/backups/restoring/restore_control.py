@@ -1,4 +1,7 @@
-"""The requests with which a client begins, follows and ends a restore (decision 193)."""
+"""The requests with which a client begins, follows and ends a restore.
+
+See design/backups.md#restores-close-their-tables.
+"""
 
 import asyncio
 from collections.abc import Callable

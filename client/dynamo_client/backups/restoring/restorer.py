@@ -1,9 +1,11 @@
-"""Restore a snapshot into a new cluster, which serves nobody else meanwhile (decision 193).
+"""Restore a snapshot into a new cluster, which serves nobody else meanwhile.
 
     close the cluster ─▶ check that it is empty ─▶ replace the tables ─▶ load the records ─▶ open it
 
 Each step but the check and the loading is an epoch, so an interrupted restore stays closed until it
 is resumed or aborted.
+
+See design/backups.md#restores-close-their-tables.
 """
 
 import asyncio

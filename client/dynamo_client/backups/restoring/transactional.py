@@ -1,4 +1,7 @@
-"""The settings of one transactional table: in a snapshot, and in its target (decision 187)."""
+"""The settings of one transactional table: in a snapshot, and in its target.
+
+See design/backups.md#restoring-one-transactional-table.
+"""
 
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,6 +1,8 @@
-"""Backups of one transactional table, for a service that offers them to its users (decision 287).
+"""Backups of one transactional table, for a service that offers them to its users.
 
 This is all that the DynamoDB gateway uses of the backup code.
+
+See design/transactions.md#dynamodb-backups.
 """
 
 from dynamo.encryption.errors import KeyUnavailable

@@ -1,4 +1,4 @@
-"""Delete an on-demand backup without taking it from another cluster (decision 198).
+"""Delete an on-demand backup without taking it from another cluster.
 
 A machine image looks like its original after a reboot, a restored clone like its successor, and a
 backup of release 0.3.0 names no cluster. Such a deletion only leaves a mark, which hides the
@@ -6,6 +6,8 @@ backup from the cluster that wrote it.
 
 Invariant: the files stay unless the backup is surely the deleting cluster's own, or no possible
 owner has contested the mark for REBUILD_GRACE.
+
+See design/backups.md#clones-and-shared-locations.
 """
 
 from collections.abc import Collection, Mapping

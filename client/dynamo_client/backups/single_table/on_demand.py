@@ -1,4 +1,7 @@
-"""The DynamoDB gateways' on-demand backups, as the `dynamo` commands see them (decision 287)."""
+"""The DynamoDB gateways' on-demand backups, as the `dynamo` commands see them.
+
+See design/transactions.md#dynamodb-backups.
+"""
 
 import re
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Which cluster may delete an on-demand backup (decision 198).
+"""Which cluster may delete an on-demand backup (design/backups.md#clones-and-shared-locations).
 
 Invariant: a cluster deletes another's backup only as its presumed successor: it has the same
 fingerprint and name, and the other has taken none since its own first, nor for REBUILD_GRACE.

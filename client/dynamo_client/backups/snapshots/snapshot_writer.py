@@ -134,7 +134,7 @@ class SnapshotSources(ViewReader):
         """Pin views in which no write of a transactional table lacks one that preceded it.
 
         The first round stops those writes on every node, the second pins what was written before,
-        and the first page lets them continue (decision 122).
+        and the first page lets them continue (design/transactions.md#snapshots).
         """
         calls = self._db._require_router().calls
         started_ms = calls.now_ms()

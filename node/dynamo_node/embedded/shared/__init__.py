@@ -1,1 +1,4 @@
-"""A store that several processes share, whose node has a process of its own (decision 350)."""
+"""A store that several processes share, whose node has a process of its own.
+
+See design/clients.md#the-embedded-store.
+"""

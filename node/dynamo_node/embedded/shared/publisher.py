@@ -1,7 +1,9 @@
-"""Keep a shared store's memory of answers in step with its node (decision 350).
+"""Keep a shared store's memory of answers in step with its node.
 
 Invariant: an answer is read from the store when it is published, and is durable then. Every change
 of a record passes `LogEngine.on_write`. A new epoch, policy or restore fence empties the memory.
+
+See design/clients.md#the-embedded-store.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
 """Staff forms that edit stored values: concurrent edits, field errors and uploaded images.
 
 A form carries a digest of each value that it showed. On submission, a field that its sender left
-alone takes the stored value, and one that two people changed is refused (decision 243).
+alone takes the stored value, and one that two people changed is refused
+(design/shop.md#staff-forms).
 """
 
 import base64

@@ -1,4 +1,4 @@
-"""A service's view of the restore id, which the config service keeps (249)."""
+"""A service's view of the restore id, which the config service keeps (design/shop.md#restores)."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

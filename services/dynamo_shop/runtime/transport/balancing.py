@@ -1,7 +1,9 @@
-"""Connections to the instances behind one address, and the choice among them (decision 181).
+"""Connections to the instances behind one address, and the choice among them.
 
 Calls go round robin to the instances that report SERVING and answer pings. If none reports SERVING,
 as when the store has no quorum, calls go to all of them: they can still answer from their caches.
+
+See design/shop.md#retries-and-balancing.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Calls between services of one process, without the network (decision 148).
+"""Calls between services of one process, without the network (design/shop.md#in-process-calls).
 
 Messages are still serialized, and deadlines and errors behave as over gRPC, so a service cannot
 tell where its peer runs.

@@ -1,4 +1,4 @@
-"""Which calls to another process are retried, and how many (decision 181).
+"""Which calls to another process are retried, and how many (design/shop.md#retries-and-balancing).
 
 Invariant: in T seconds, N first attempts cause at most BURST + N * SHARE + T * FLOOR_PER_S retries
 to a peer that keeps failing.
@@ -30,7 +30,10 @@ def is_read(method: str) -> bool:
 
 
 def is_optional(method: str) -> bool:
-    """Return whether RPCs of this name only save a later call some time (decision 303)."""
+    """Return whether RPCs of this name only save a later call some time.
+
+    See design/shop.md#the-critical-path-of-a-purchase.
+    """
     return method.startswith("Prepare")
 
 

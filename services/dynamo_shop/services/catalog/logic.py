@@ -33,7 +33,7 @@ NO_PRICE = Money("", 0)
 _FORMAT = 1
 _REGULAR_PRICE = ("ZZ", "regular price")
 """The market and name of the listing that stores the regular price. No country has that code, and
-0.2.0 cannot merge a product with another field (decision 244)."""
+0.2.0 cannot merge a product with another field (design/shop.md#scheduled-and-regular-prices)."""
 
 
 class Listing(NamedTuple):

@@ -1,4 +1,4 @@
-"""Per-field last-write-wins merge of product siblings (Dynamo, section 4.4; decision 010).
+"""Per-field last-write-wins merge of product siblings (Dynamo, section 4.4; design/shop.md#carts).
 
     merge(a, b).field = max(a.field, b.field)    by (stamp, content)
     stamp of a change = max(now, 1 + every stamp the writer read)

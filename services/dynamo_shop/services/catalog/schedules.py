@@ -1,8 +1,10 @@
-"""Scheduled price changes, such as the start and the end of a sale (decision 228).
+"""Scheduled price changes, such as the start and the end of a sale.
 
 A timer writes the new price into the product, so search, pricing and the change feed see an
 ordinary edit. A change applies only while the product has one of its schedule's prices; any other
 price is a later decision by staff. Reads apply a change whose timer is late.
+
+See design/shop.md#scheduled-and-regular-prices.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Notice that the store was restored, and name each restore (249).
+"""Notice that the store was restored, and name each restore (design/shop.md#restores).
 
     shop_config    `restore seal` -> StoreIdentity
 

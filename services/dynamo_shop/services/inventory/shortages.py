@@ -1,4 +1,4 @@
-"""The index of the products that are low or sold out, and of the removed ones (decision 134).
+"""The index of the products that are low or sold out, and of the removed ones.
 
     shop_stock_index   short/BUCKET    -> ids whose record may be low or sold out
                        removed/BUCKET  -> ids that were removed from the catalog
@@ -9,6 +9,8 @@ stock fails. An entry only nominates its product; readers check the record.
 
 The buckets are fixed and never deleted. With a row per product, a page would have to skip the
 tombstones of everything that was restocked in the last day.
+
+See design/shop.md#search.
 """
 
 import zlib

@@ -1,10 +1,12 @@
-"""The stock table, with a cache that saves the read before a compare-and-set (decision 054).
+"""The stock table, with a cache that saves the read before a compare-and-set.
 
 A cached version may only decide what to write: the write validates it, and a conflict returns the
 current value. Refusing a hold or skipping a write requires a fresh read.
 
 A process has one write per product in flight and batches the changes that arrive meanwhile, so its
-own purchases never conflict (decision 144).
+own purchases never conflict (design/shop.md#stock).
+
+See design/shop.md#stock.
 """
 
 from collections import OrderedDict

@@ -1,7 +1,9 @@
-"""Keep an order's refunds in line with its account, and divide them among its payments (341).
+"""Keep an order's refunds in line with its account, and divide them among its payments.
 
 Invariant, whenever no refund is in flight: a declined refund asks only for what the customer has
 not got back in another way, and whatever a dispute has left unpaid is a declined refund.
+
+See design/shop.md#the-orders-account.
 """
 
 from collections import Counter

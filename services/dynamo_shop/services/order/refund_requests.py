@@ -1,10 +1,12 @@
-"""The request ids of an order's refunds, and those that a restore has lost (249).
+"""The request ids of an order's refunds, and those that a restore has lost.
 
 An id names a refund's position in its order and its attempt. A restore frees positions, so the
 order records each id that was sent but belongs to none of its refunds, and later attempts skip it.
 
 Invariant: a payment's ids for one position are used in sequence. Release 0.4.0 replays the same
 sequence, so after a rollback it meets a paid id before it could send a new one.
+
+See design/shop.md#restores.
 """
 
 import hashlib

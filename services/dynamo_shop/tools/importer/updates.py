@@ -1,7 +1,7 @@
 """Apply a row to a product that the shop has.
 
 Invariant: what the row does not state stays as it is. A cell states nothing if its meaning depends
-on a column or a row that the file lacks (decision 229).
+on a column or a row that the file lacks (design/shop.md#imports).
 """
 
 import re

@@ -1,1 +1,4 @@
-"""The variants of the commands for transactional and DynamoDB tables (decision 230)."""
+"""The variants of the commands for transactional and DynamoDB tables.
+
+See design/transactions.md#the-cli-and-the-console.
+"""

@@ -1,1 +1,4 @@
-"""The `dynamo.v1.Pipeline` service: batches of operations on one stream (decision 086)."""
+"""The `dynamo.v1.Pipeline` service: batches of operations on one stream.
+
+See design/clients.md#pipelining.
+"""

@@ -1,1 +1,4 @@
-"""The comparison with the payment provider that follows a restore of the store (249)."""
+"""The comparison with the payment provider that follows a restore of the store.
+
+See design/shop.md#restores.
+"""
