@@ -5,7 +5,7 @@
 # make test-all    after a protocol change: that, a case of every `long` test, an upgrade, new seeds and the drills
 # .ci/nightly      every case, every release, the compiled core and the tests that need other programs
 #
-# CONTRIBUTING.md has their times, and describes the other targets.
+# CONTRIBUTING.md has their times, and docs/internals/testing.md the other targets.
 
 # The first Python that is an optimized build, or else the first that works. Distributions optimize theirs, and pyenv by
 # default does not. CI tests the distribution's, which is the oldest.
@@ -142,7 +142,7 @@ new-seeds:
 drills:
 	+@$(IN_TURN) chaos-dynamodb chaos-shop SEED=$(ROTATED_SEED)
 
-# Tests against other programs; CONTRIBUTING.md lists them.
+# Tests against other programs; docs/internals/testing.md lists them.
 test-external: $(INSTALLED)
 	@$(TIMED) $(BIN)/pytest -q -m external
 
