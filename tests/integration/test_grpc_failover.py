@@ -41,11 +41,11 @@ Step = Callable[[], Awaitable[None]]
 
 
 @pytest.mark.parametrize("language", SOURCES)
-def test_the_page_shows_the_code_that_is_tested(language: str) -> None:
+def test_the_page_shows_or_links_the_code_that_is_tested(language: str) -> None:
     page = "".join((ROOT / f"docs/{part}/grpc.md").read_text() for part in ("guide", "reference"))
     blocks = re.findall(rf"(?ms)^```{language}\n(.*?)^```", page)
     source = (EXAMPLES / SOURCES[language]).read_text()
-    assert blocks
+    assert blocks or f"(../examples/{SOURCES[language]})" in page
     assert not [block for block in blocks if block not in source]
 
 

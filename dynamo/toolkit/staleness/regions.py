@@ -4,6 +4,10 @@ A local table is the one-region model in each of its regions. A write reaches an
 shipping: it waits for a batch, crosses the WAN to one owner, and is forwarded to the others. A
 global table is the one-region model with majority quorums, coordinated in the user's region if that
 has an owner. A strong write is coordinated in the home region, and takes one round.
+
+The model gives each region three nodes. It takes two delays from the delay model: that of a read
+request (`r`) serves as the network delay within a region, and that of a write (`w`) as the disk's
+delay.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,4 +1,10 @@
-"""`dynamo-bench sync --embedded --web-workers N`: several processes on one shared store."""
+"""`dynamo-bench sync --embedded --web-workers N`: several processes on one shared store.
+
+With `--web-workers 4`, four processes open one shared store together. They run gets, puts and
+simulated web pages. A page consists of a get, 2 ms of Python and a put. The report has the total
+rate, the slowest worker's rate and the highest p99 of any worker. It also has the CPU time per
+call, including the node's.
+"""
 
 import asyncio
 from collections.abc import Sequence

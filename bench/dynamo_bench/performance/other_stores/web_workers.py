@@ -1,4 +1,9 @@
-"""`dynamo-bench sync --web-workers`: processes with one blocking call each, beside Redis."""
+"""`dynamo-bench sync --web-workers`: processes with one blocking call each, beside Redis.
+
+The benchmark measures gets and puts of 1 KiB, and a shop's other calls on sessions, carts,
+counters, locks and Django's cache. The case `get lww, cached` compares hits in a warm read cache
+with Redis's uncached get.
+"""
 
 import asyncio
 from contextlib import AsyncExitStack

@@ -1,4 +1,12 @@
-"""Measures the latency, staleness and capacity of one sweep point on a fresh cluster."""
+"""Measures the latency, staleness and capacity of one sweep point on a fresh cluster.
+
+To find the peak throughput, the sweep makes runs of 1 s, each with a fixed number of operations in
+flight. From run to run, it raises that number from 64 towards 4,096, until the throughput stops
+doubling.
+
+To probe staleness, the sweep writes 25 items per second, three times each, and reads them through
+every owner 0 to 400 ms later.
+"""
 
 import asyncio
 from functools import partial

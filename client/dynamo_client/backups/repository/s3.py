@@ -1,6 +1,14 @@
 """A prefix in an S3 bucket. boto3 finds the endpoint, region and credentials.
 
 All retries are here, below every caller. An outage that outlasts them raises LocationOutage.
+
+If the process has never reached the endpoint, the address may be mistyped. To report that quickly,
+the process makes only three attempts, with up to 3 seconds of pauses. An upload still gets six
+attempts.
+
+If the bucket can be listed, but reading one file keeps failing with status 500 or a broken
+download, the fault is in that file. After a second round of attempts, the file counts as
+unreadable, and work on the other backups continues.
 """
 
 import os

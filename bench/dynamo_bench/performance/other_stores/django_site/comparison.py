@@ -1,4 +1,17 @@
-"""Measures the site on each store in alternating rounds, and then while a node is killed."""
+"""Measures the site on each store in alternating rounds, and then while a node is killed.
+
+The site runs once on dynamo-kv's session and cache backends, and once on Django's own backends for
+Redis, which do not wait for a replica.
+
+Two simulated visitors per worker request pages without a pause. Every page reads the session and a
+cached value of 1 KiB. Of the pages, 9 % also change the cart and a counter, and 1 % replace the
+session. The first round creates the tables and fills the cache, and is reported separately.
+
+In the last phase of the Django benchmark, one node gets SIGKILL, and the load continues for four
+times `--seconds`. The run on Redis has no such phase, because Redis runs without Sentinel here, and
+so cannot fail over. A page fails if it has an error status, the wrong product or the wrong cart
+size. Visitors never retry, and any failed page makes the exit code 1.
+"""
 
 import asyncio
 import sys
