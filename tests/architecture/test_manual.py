@@ -1,6 +1,10 @@
 """The manual stays short, and users' pages describe today's product."""
 
+import os
 import re
+import shutil
+import subprocess
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -17,12 +21,45 @@ USERS_PAGES = [ROOT / "README.md", *MANUAL, *list_pages("reference", "shop")]
 DECISION_OR_HASH = r"[Dd]ecisions?[ /]\d{3}|\b(?=[a-f]*\d)(?=\d*[a-f])[0-9a-f]{7}\b"
 OLD_RELEASE = r"(?<![\d.])0\.[1-6]\.0(?![\d.]\d)|[Pp]rotocol (?:9|1[0-4])\b"
 
+# A page counts towards the first part whose pattern matches the start of its path.
+PARTS = {
+    "architecture": (2_000, r"ARCHITECTURE"),
+    "contributing": (1_500, r"CONTRIBUTING"),
+    "changelog": (9_000, r"CHANGELOG"),
+    "manual": (26_000, r"README|docs/(guide/|operate/|extensions/|[^/]+$)"),
+    "generated reference": (34_000, r"docs/reference/(python|limits|metrics|configuration)\.md"),
+    "written reference": (58_000, r"docs/reference/"),
+    "shop manual": (20_000, r"docs/shop/"),
+    "design": (40_000, r"docs/internals/design/"),
+    "other contributors' pages": (23_500, r""),
+}
+TOTAL_WORDS_MAX = 215_000
 
-@pytest.mark.parametrize(
-    ("pages", "words_max"), [(MANUAL, 30_000), ([ROOT / "ARCHITECTURE.md"], 2000)]
-)
-def test_the_manual_is_short(pages, words_max):
-    assert 1000 < sum(len(page.read_text().split()) for page in pages) <= words_max
+
+def list_markdown():
+    """Return the paths of the committed pages; without git, those that no tool has created."""
+    if (ROOT / ".git").exists() and shutil.which("git"):
+        listed = subprocess.run(
+            ["git", "ls-files", "*.md"], cwd=ROOT, capture_output=True, text=True, check=False
+        )
+        if listed.stdout:
+            return [path for path in listed.stdout.splitlines() if (ROOT / path).exists()]
+    paths = []
+    for folder, folders, files in os.walk(ROOT):
+        folders[:] = [
+            name for name in folders if not re.fullmatch(r"\..*|venv|build|dist|node_modules", name)
+        ]
+        paths += [Path(folder, name).relative_to(ROOT) for name in files if name.endswith(".md")]
+    return [path.as_posix() for path in paths]
+
+
+def test_every_part_is_within_its_budget():
+    words = Counter()
+    for path in list_markdown():
+        part = next(part for part, (_, pattern) in PARTS.items() if re.match(pattern, path))
+        words[part] += len((ROOT / path).read_text("utf-8").split())
+    assert not {part: words[part] for part in PARTS if not 0 < words[part] <= PARTS[part][0]}
+    assert words.total() <= TOTAL_WORDS_MAX
 
 
 @pytest.mark.parametrize("page", USERS_PAGES, ids=lambda page: f"{page.parent.name}/{page.name}")
