@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from runpy import run_path
 
 import yaml
 
@@ -23,8 +24,11 @@ TABLE_ROW = re.compile(r"(?m)^\|.*")
 NOT_SEARCHED = "---\nsearch: {exclude: true}\n---\n\n"
 
 
-def build(root: Path, output: Path) -> int:
-    """Build the site of the repository `root` under `output`, and return the exit status."""
+def build(root: Path, output: Path, commands: str = "") -> int:
+    """Build the site of the repository `root` under `output`, and return the exit status.
+
+    `commands` is the text of the command reference, a page that only the site has.
+    """
     shutil.rmtree(output, ignore_errors=True)
     pages = [*root.glob("*.md"), *root.glob("docs/**/*.md")]
     pending, copied = list(pages), set(pages)
@@ -43,6 +47,10 @@ def build(root: Path, output: Path) -> int:
             shutil.copy(source, destination)
         else:
             destination.write_text(_render(root, source), "utf-8")
+    if commands:
+        page = root / "docs/reference/commands.md"
+        (output / "pages" / _locate(root, page)).write_text(commands, "utf-8")
+        pages.append(page)
     settings = yaml.safe_load((root / "docs/site.yml").read_text("utf-8"))
     config = output / "mkdocs.yml"
     config.write_text(yaml.safe_dump(settings | {"nav": _build_navigation(root, pages)}), "utf-8")
@@ -121,4 +129,5 @@ def _build_navigation(root: Path, pages: list[Path]) -> list[dict[str, list[str]
 
 
 if __name__ == "__main__":
-    sys.exit(build(ROOT, ROOT / "build/docs"))
+    render_commands = run_path(str(ROOT / "tools/render_commands.py"))["render"]
+    sys.exit(build(ROOT, ROOT / "build/docs", render_commands()))

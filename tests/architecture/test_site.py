@@ -68,6 +68,17 @@ def test_the_navigation_follows_the_contents_and_omits_no_page(tmp_path: Path) -
     ]
 
 
+def test_the_site_has_a_command_reference_that_the_repository_lacks(tmp_path: Path) -> None:
+    root = write_repository(tmp_path / "repository", "docs/contents.md")
+    (root / "docs/reference").mkdir()
+    (root / "docs/reference/cli.md").write_text("# CLI\n")
+    commands = run_path(str(ROOT / "tools/render_commands.py"))["render"]()
+    assert build(root, tmp_path / "out", commands) == 0
+    assert "--can-stop" in (tmp_path / "out/site/reference/commands/index.html").read_text()
+    assert "reference/commands.md" in (tmp_path / "out/mkdocs.yml").read_text()
+    assert not (root / "docs/reference/commands.md").exists()
+
+
 @pytest.mark.parametrize(
     ("link", "message"),
     [
