@@ -48,7 +48,7 @@ def build(root: Path, output: Path, commands: str = "") -> int:
         else:
             destination.write_text(_render(root, source), "utf-8")
     if commands:
-        page = root / "docs/reference/commands.md"
+        page = root / "docs/reference" / "commands.md"
         (output / "pages" / _locate(root, page)).write_text(commands, "utf-8")
         pages.append(page)
     settings = yaml.safe_load((root / "docs/site.yml").read_text("utf-8"))
