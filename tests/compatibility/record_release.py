@@ -4,14 +4,18 @@ See README.md in this directory. Needs GNU tar, xz and util-linux's fallocate.
 """
 
 import json
+import shutil
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import outage_sample
+import rewound_sample
 import shared_sample
 from catalog_sample import read_catalog, write_catalog
 from deployment import Deployment, extract, wait_for_exit, wait_until
@@ -30,14 +34,18 @@ from describe_python import describe_names
 from dynamodb_sample import open_clients, write_dynamodb
 from embedded_sample import DIRECTORY
 from expiry_sample import HOUR_S, create_expiring_tables, write_expiring, write_expiring_dynamodb
+from imported_sample import read_imported, write_imported
 from interface_facts import save_snapshot
 from regional_sample import ARCHIVE, GATEWAY_BACKUPS, write_regional_sample
 from rest_sample import read_rest_sample, write_rest_sample
+from rewound_sample import KEPT, LOST, NEW
 from secured_sample import CHAINS, NOTE, write_backups, write_users
 from shop_client import CHALLENGED_CARD, GOOD_CARD, ShopClient
 from store_sample import CHECKPOINTED, EXPORTED_TABLES, HINTED_KEYS, LOGGED, write_sample
 from transaction_sample import INTENTS, count_intents, interrupt_clients, write_transactions
 
+from dynamo.storage import DirectoryInUse
+from dynamo.storage.offline import read_store
 from dynamo_client import sync, sync_backups
 
 START_S = 1_735_689_600  # 2025-01-01
@@ -115,13 +123,13 @@ def collect_tokens(db: sync.Database) -> dict[str, Any]:
     return tokens | {"scan": scan.cursor.hex(), "scanned key": first.key.decode()}
 
 
-def save_responses(deployment: Deployment, state: dict[str, Any], file: Path) -> None:
+def save_responses(read: Callable[[], dict[str, Any]], file: Path) -> None:
     """Save the REST responses once event consumers and timers have stopped changing them."""
-    readings = [read_rest_sample(deployment, state)]
+    readings = [read()]
     while len(readings) < 3 or readings[-1] != readings[-3]:
         assert len(readings) < 20, "the responses keep changing"
         threading.Event().wait(3)
-        readings.append(read_rest_sample(deployment, state))
+        readings.append(read())
     save_snapshot(file, readings[-1])
 
 
@@ -143,7 +151,7 @@ def write_shop(deployment: Deployment, output: Path) -> dict[str, Any]:
     orders = {"finished": shop.place_order("finished", card).order_id}
     shop.wait_for_stage(orders["finished"], "done")
     save_snapshot(output / "shop-output.json", describe_shop_output(deployment))
-    save_responses(deployment, rest, output / "responses.json")
+    save_responses(lambda: read_rest_sample(deployment, rest), output / "responses.json")
     save_snapshot(output / "catalog.json", read_catalog(shop))
     orders["challenged"] = shop.place_order("challenged", challenged_card).order_id
     deployment.kill("sink")
@@ -228,10 +236,18 @@ def record_embedded(work: Path, output: Path) -> None:
     with Deployment(work, 1, START_S, PORT) as deployment:
         assert wait_for_exit(deployment.start_embedded("write")) == 0
         assert wait_for_exit(deployment.start_embedded("write", "shared_sample")) == 0
+        store = work / shared_sample.DIRECTORY / "n1"
+        wait_until(lambda: is_closed(store), "the site's background node has stopped")
         state = {"stopped_s": deployment.now_s()}
     (output / "embedded-state.json").write_text(json.dumps(state, indent=2) + "\n")
     archive(work, output / "embedded.tar.xz", DIRECTORY)
     archive(work, output / "shared.tar.xz", shared_sample.DIRECTORY)
+
+
+def is_closed(store: Path) -> bool:
+    with suppress(DirectoryInUse), read_store(str(store)):
+        return True
+    return False
 
 
 def record_outage(work: Path, output: Path) -> None:
@@ -264,6 +280,47 @@ def record_outage(work: Path, output: Path) -> None:
     archive(work, output / "outage.tar.xz", "data", "apart-data", backups.name)
 
 
+def record_rewound(work: Path, output: Path) -> None:
+    """Archive three killed nodes that had returned to copies of their directories."""
+    state: dict[str, Any] = {}
+    with Deployment(work, 3, START_S, PORT) as deployment:
+        deployment.start_nodes(bootstrap=True)
+        with deployment.connect() as db:
+            rewound_sample.create_accounts(db)
+            state[KEPT] = rewound_sample.write_stage(db, KEPT)
+        deployment.stop(*deployment.nodes)
+        subprocess.run(["cp", "-a", "--sparse=always", "data", "copy"], cwd=work, check=True)
+        deployment.start_nodes()
+        with deployment.connect() as db:
+            state[LOST] = rewound_sample.write_stage(db, LOST)
+        deployment.kill(*deployment.nodes)
+        shutil.rmtree(work / "data")
+        (work / "copy").rename(work / "data")
+        deployment.start_nodes()
+        with deployment.connect() as db:
+            sync_backups.mark_restored(db)
+            state[NEW] = rewound_sample.write_stage(db, NEW)
+            rewound_sample.restore_ledger(deployment, db)
+            state["versions"] = rewound_sample.read_versions(db)
+        rewound_sample.write_hedged(deployment)
+        state["stopped_s"] = deployment.now_s()
+    (output / "rewound-state.json").write_text(json.dumps(state, indent=2) + "\n")
+    archive(work, output / "rewound.tar.xz", "data")
+
+
+def record_imported(work: Path, output: Path) -> None:
+    """Archive a killed shop whose catalog came from a file."""
+    with Deployment(work, 3, START_S, PORT) as deployment:
+        deployment.start_nodes(bootstrap=True)
+        deployment.start_shop()
+        deployment.start_shop_gateway()
+        orders = write_imported(deployment)
+        save_responses(lambda: read_imported(deployment, orders), output / "imported.json")
+        state = {"orders": orders, "stopped_s": deployment.now_s()}
+    (output / "imported-state.json").write_text(json.dumps(state, indent=2) + "\n")
+    archive(work, output / "imported.tar.xz", "data")
+
+
 def archive(work: Path, file: Path, *members: str) -> None:
     for segment in work.glob("*data/**/log-*"):
         subprocess.run(["fallocate", "--dig-holes", segment], check=True)
@@ -290,6 +347,8 @@ PARTS = {
     "regional": record_regional,
     "embedded": record_embedded,
     "outage": record_outage,
+    "rewound": record_rewound,
+    "imported": record_imported,
     "interface": record_interface,
 }
 

@@ -1,0 +1,50 @@
+"""A catalog that a release imported can be updated, and its promotions and orders are kept."""
+
+import json
+from pathlib import Path
+
+import pytest
+from cluster_process import free_port
+from deployment import PORTS, Deployment, extract
+from imported_sample import CATALOG, buy_basket, import_products, read_imported, read_products
+from rest_sample import RestClient, find_changes
+
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.slow,
+    pytest.mark.recorded("imported.tar.xz"),
+    pytest.mark.usefixtures("generous_timeouts"),
+]
+
+UPDATE = """\
+sku,name,price,short description
+PIPE 1-2,Wide pipe,7.00,Wide
+vase,Vase,15.00,Draft
+"""
+"""Only the import records tell which pipe this is, that it has a longer description, and that the
+vase is a draft."""
+
+
+def test_an_imported_shop_is_updated_and_sells_as_before(release: Path, tmp_path: Path) -> None:
+    state = json.loads((release / "imported-state.json").read_text())
+    released = json.loads((release / "imported.json").read_text())
+    extract(release / "imported", tmp_path)
+    with Deployment(tmp_path, 3, state["stopped_s"] + 120, free_port(PORTS)) as deployment:
+        deployment.start_nodes()
+        deployment.start_shop()
+        deployment.start_shop_gateway()
+        assert list(find_changes("", released, read_imported(deployment, state["orders"]))) == []
+
+        expected = read_products(deployment)
+        (pipe,) = [each for each in expected.values() if each["name"] == "Wide pipe"]
+        for text, price in ((UPDATE, "7"), (CATALOG, "6")):
+            import_products(deployment, text)
+            pipe["price"]["units"] = price
+            found = read_products(deployment)
+            assert found.keys() == released["products"].keys()
+            assert list(find_changes("", expected, found)) == []
+
+        with RestClient(deployment, "staff") as user:
+            user.log_in()
+            order = user(f"GET /api/orders/{buy_basket(user, 'again', ['SHIP'])}")
+        assert order["total"] == released["shipped-free"]["total"] != released["plain"]["total"]
