@@ -81,6 +81,7 @@ def test_every_design_page_is_in_the_index():
     assert not [name for name in pages if f"({name})" not in index]
 
 
+@pytest.mark.slow
 def test_the_code_cites_pages_and_headings_that_exist(texts):
     citations = [
         (source, path, anchor)
@@ -97,6 +98,7 @@ def test_the_code_cites_pages_and_headings_that_exist(texts):
     assert not broken
 
 
+@pytest.mark.slow
 def test_nothing_cites_a_decision_by_number(texts):
     citing = [str(path) for path, text in texts.items() if NUMBERED_DECISION.search(text)]
     assert not citing, "cite a heading instead, such as design/repair.md#tombstone-gc"
