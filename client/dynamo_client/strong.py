@@ -22,7 +22,6 @@ from dynamo.messages.strong import (
     STRONG_INCREMENT,
     STRONG_POP,
     STRONG_PUT,
-    STRONG_TOUCH,
     Expire,
     Increment,
     StrongResponse,
@@ -71,6 +70,7 @@ from dynamo_client._requests.increments import (
 from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.put_retries import write_error
 from dynamo_client._requests.receipted import send_receipted
+from dynamo_client._requests.strong_touch import send_touch
 from dynamo_client._requests.ttl import (
     KEEP,
     Duration,
@@ -391,6 +391,9 @@ class StrongTable(Generic[V, MaybeV]):
             refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         response = await self._touch(place, deadline_ms, ttl, None)
+        if (response.verdict == APPLIED) == (response.payload is None):
+            # The verdict is that of an earlier attempt, and the item has changed since.
+            response = await self._touch(place, deadline_ms, ttl, None)
         if response.verdict == APPLIED and response.payload is None:  # before protocol 15
             return self._item(*await self._operations.get_register(place, deadline_ms))
         return self._parse_item(response)
@@ -398,15 +401,11 @@ class StrongTable(Generic[V, MaybeV]):
     async def _touch(
         self, place: ItemLocation, deadline_ms: float, ttl: Ttl, if_version: int | None
     ) -> StrongResponse:
-        body = (_expected_version(False, if_version), parse_ttl_ms(ttl))
+        expected, ttl_ms = _expected_version(False, if_version), parse_ttl_ms(ttl)
         try:
-            response: StrongResponse | Failure = await self._operations.call_coordinator(
-                STRONG_TOUCH, place, body, deadline_ms
-            )
+            response = await send_touch(self._operations, place, expected, ttl_ms, deadline_ms)
         finally:
             record_write(self.name, place.key, place.sort_key)
-        if isinstance(response, Failure):
-            raise response._replace(unknown=True).error()
         if response.verdict == CONFLICT and if_version is not None:
             raise Conflict(self._parse_item(response))
         return response

@@ -263,7 +263,7 @@ class TableProtection(Component):
         if isinstance(request, AdminRequest):
             epoch, text = self._state.epoch, failure.message
             return [Send(to, AdminResponse(ADMIN_RESPONSE, request.id, verdict, epoch, text))]
-        is_unknown = not isinstance(request, StrongTouch) and request.retried and verdict == "busy"
+        is_unknown = request.retried and verdict == "busy"
         return [Send(to, failed(request.id, failure._replace(unknown=is_unknown)))]
 
 

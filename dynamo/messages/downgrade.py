@@ -1,6 +1,6 @@
 """The form of a message for a link whose protocol lacks some of its fields.
 
-Releases before protocol 12 close the link on a message with a field that they do not know.
+A release closes the link on a message with a field that it does not know.
 """
 
 from dynamo.messages.archive import LOG_PAGE, LOG_POSITION, split_stream
@@ -8,6 +8,8 @@ from dynamo.messages.batch import BATCH_RESPONSE, REPLICA_RECORDS
 from dynamo.messages.kv import REPLICA_RECORD, REPLICA_REFUSED
 from dynamo.messages.registry import SPECS, Message
 from dynamo.messages.snapshot import SNAPSHOT_PAGE
+from dynamo.messages.strong import STRONG_TOUCH
+from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH
 from dynamo.model.causal_history import Dot
 from dynamo.model.keys import is_register_key
 from dynamo.model.types import Actor, ItemKey
@@ -28,6 +30,12 @@ def drop_new_fields(message: Message) -> Message:
     if spec is None or not spec.absent:
         return message
     return message[: len(spec.types) - len(spec.absent)]
+
+
+def downgrade_request(request: Message) -> Message:
+    """Return a request as the protocols before 16 have it."""
+    is_touch = request[0] in (TOUCH, GET_AND_TOUCH, STRONG_TOUCH)
+    return drop_new_fields(request) if is_touch else request
 
 
 def downgrade_for_client(protocol: int, message: Message) -> Message:

@@ -150,9 +150,14 @@ class StrongTouch(NamedTuple):
     sort_key: bytes
     expected: int
     ttl_ms: int
+    operation: OperationId = OperationId(b"")
+    """Unless it is empty, the touch leaves a receipt, once protocol 16 is active."""
+    retried: bool = False
 
 
-STRONG_TOUCH = declare(StrongTouch, 99, from_clients=True, permission=WRITE_ITEM)
+STRONG_TOUCH = declare(
+    StrongTouch, 99, from_clients=True, permission=WRITE_ITEM, absent=(b"", False)
+)
 
 
 INTEGER_LIMIT: Final = 1 << 63
@@ -235,7 +240,14 @@ class Expire(NamedTuple):
     """Unless the replaced bytes sort between these two, the verdict is OUT_OF_BOUNDS."""
 
 
-Edit: TypeAlias = Pop | Expire
+class Extend(NamedTuple):
+    """A touch: an `Expire` that never shortens the expiry, and returns the value."""
+
+    expected: int
+    """Unless the item has this version (-1: any), the verdict is OUT_OF_BOUNDS."""
+
+
+Edit: TypeAlias = Pop | Expire | Extend
 
 
 class StrongPop(NamedTuple):
@@ -299,7 +311,8 @@ STRONG_PREPARE = declare(StrongPrepare, 315, from_clients=True, permission=WRITE
 class StrongResponse(NamedTuple):
     """A `dynamo.strong.register.Verdict`, with the current value for a get or a conflict.
 
-    An applied touch has it too, unless its proposer is older than protocol 15.
+    An applied touch has it too, unless its proposer is older than protocol 15, or the item has
+    changed since an earlier attempt was applied.
     """
 
     kind: int

@@ -31,9 +31,16 @@ class Touch(NamedTuple):
     sort_key: bytes
     ttl_ms: int
     w: int
+    stamp: int = 0
+    """The caller's clock; newer values need a confirmation. 0 extends any value. Protocol 16."""
+    confirmed: bytes = b""
+    """The `operations` of a `ConfirmTouch`. Protocol 16."""
 
 
-TOUCH = declare(Touch, 120, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.REFUSE)
+_UNSCOPED = 0, b""
+TOUCH = declare(
+    Touch, 120, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.REFUSE, absent=_UNSCOPED
+)
 
 
 class GetAndTouch(NamedTuple):
@@ -52,11 +59,18 @@ class GetAndTouch(NamedTuple):
     ttl_ms: int
     w: int
     r: int
+    stamp: int = 0
+    confirmed: bytes = b""
 
 
 # Write access includes read access.
 GET_AND_TOUCH = declare(
-    GetAndTouch, 122, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.REFUSE
+    GetAndTouch,
+    122,
+    from_clients=True,
+    permission=WRITE_ITEM,
+    recovery=Recovery.REFUSE,
+    absent=_UNSCOPED,
 )
 NO_GET_AND_TOUCH = Failure(Code.INVALID_REQUEST, "get_and_touch needs a node with protocol 15")
 """Not sent by nodes. The client reacts to it with a touch and a get."""
@@ -72,6 +86,21 @@ class TouchResponse(NamedTuple):
 
 
 TOUCH_RESPONSE = declare(TouchResponse, 121)
+
+
+class ConfirmTouch(NamedTuple):
+    """The item has a value that is newer than the touch's stamp (`dynamo.records.touch_scope`).
+
+    A caller that still waits repeats the touch with `operations`. Protocol 16.
+    """
+
+    kind: int
+    id: int
+    operations: bytes
+    """The concatenated ids of the item's live values."""
+
+
+CONFIRM_TOUCH = declare(ConfirmTouch, 600)
 
 
 def validate_ttl(ttl_ms: int) -> Failure | None:

@@ -27,7 +27,7 @@ from typing import Any, Final
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BatchPut, BatchResponse
 from dynamo.messages.kv import Failed, Put
-from dynamo.messages.strong import StrongExpire, StrongIncrement, StrongPop, StrongPut
+from dynamo.messages.strong import StrongExpire, StrongIncrement, StrongPop, StrongPut, StrongTouch
 from dynamo.model.types import NodeId
 from dynamo.operations.overload import is_transient_overload
 
@@ -142,7 +142,14 @@ def mark_retry(request: Any, is_open: bool) -> Any:
         return key, sort_key, context, payload, operation, True, ttl_ms
     if type(request) is BatchPut:
         return request._replace(writes=tuple([mark_retry(each, True) for each in request.writes]))
-    has_flag = type(request) in (Put, StrongPut, StrongIncrement, StrongPop, StrongExpire)
+    has_flag = type(request) in (
+        Put,
+        StrongPut,
+        StrongIncrement,
+        StrongPop,
+        StrongExpire,
+        StrongTouch,
+    )
     return request._replace(retried=True) if has_flag else request
 
 

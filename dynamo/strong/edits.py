@@ -1,4 +1,4 @@
-"""The pure function that applies a pop or an expire to a register.
+"""The pure function that applies a pop, an expire or a touch to a register.
 
 Invariant: as for an increment, the receipt gives every attempt the same outcome. That of a pop
 includes the removed value. The register keeps it for a while, unless the caller has read it. Once
@@ -10,14 +10,22 @@ See design/strong-tables.md#increments.
 from typing import Final
 
 from dynamo.errors import Code, Failure
-from dynamo.messages.strong import Edit, Expire, Pop
+from dynamo.messages.strong import Edit, Expire, Extend, Pop
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import OperationId
 from dynamo.reasons import Reason
 from dynamo.records.record import RetryWindow, operation_stamp
 from dynamo.strong.increments import record_receipt, refuse_spent_id
 from dynamo.strong.receipts import RECEIPTS_MAX, STAMP_BYTES, find_receipt
-from dynamo.strong.register import ChangeOutcome, Register, RegisterChange, Verdict
+from dynamo.strong.register import (
+    ANY_VERSION,
+    ChangeOutcome,
+    Register,
+    RegisterChange,
+    Verdict,
+    extend_expiry,
+    report_current,
+)
 
 REMOVED_BYTES_MAX = 1 << 20
 """The values that an item keeps for retries of pops. Raising it enlarges the rounds of a contended
@@ -39,11 +47,13 @@ def decide_edit(
         return register, _repeat(register, edit, operation, Verdict(latest.verdict), latest.number)
     if (refusal := refuse_spent_id(register, operation, latest)) is not None:
         return register, refusal
-    verdict = _judge(register.payload, edit)
+    verdict = _judge(register, edit)
     unread: bytes | None = None
     if verdict is not Verdict.APPLIED:
         if not change.retried:
-            return register, ChangeOutcome(verdict, version, final=False)
+            return register, _report(register, edit, ChangeOutcome(verdict, version, final=False))
+    elif isinstance(edit, Extend):
+        register = extend_expiry(register, change.expires_ms)
     elif isinstance(edit, Expire):
         register = _expire(register, edit.header, change.expires_ms)
     else:
@@ -51,7 +61,7 @@ def decide_edit(
         register = _add_version(_keep_removed(register, operation, unread), None, 0)
     receipts, floor = record_receipt(register, operation, verdict, version, window)
     after = register._replace(receipts=receipts, floor=floor)
-    return after, ChangeOutcome(verdict, version, unread)
+    return after, _report(after, edit, ChangeOutcome(verdict, version, unread))
 
 
 def forget_removed(register: Register, wall_ms: int, window: RetryWindow) -> Register:
@@ -61,11 +71,22 @@ def forget_removed(register: Register, wall_ms: int, window: RetryWindow) -> Reg
     return register._replace(removed=tuple(recent))
 
 
-def _judge(payload: bytes | None, edit: Edit) -> Verdict:
-    if payload is None:
+def _report(register: Register, edit: Edit, outcome: ChangeOutcome) -> ChangeOutcome:
+    """Add the current item to a touch's outcome, unless the touch extended an earlier version."""
+    is_replaced = outcome.verdict is Verdict.APPLIED and outcome.version != register.version
+    if not isinstance(edit, Extend) or is_replaced:
+        return outcome
+    return report_current(register, outcome.verdict, register.version, outcome.final)
+
+
+def _judge(register: Register, edit: Edit) -> Verdict:
+    if (payload := register.payload) is None:
         return Verdict.MISSING
     if isinstance(edit, Pop):
         return Verdict.APPLIED
+    if isinstance(edit, Extend):
+        fits = edit.expected in (ANY_VERSION, register.version)
+        return Verdict.APPLIED if fits else Verdict.OUT_OF_BOUNDS
     old = payload[: len(edit.header)]
     fits = len(old) == len(edit.header) and edit.lowest <= old <= edit.highest
     return Verdict.APPLIED if fits else Verdict.OUT_OF_BOUNDS
@@ -102,8 +123,8 @@ def _repeat(
     register: Register, edit: Edit, operation: OperationId, verdict: Verdict, version: int
 ) -> ChangeOutcome:
     """Return the outcome that a receipt stands for."""
-    if verdict is not Verdict.APPLIED or isinstance(edit, Expire) or version == edit.read_version:
-        return ChangeOutcome(verdict, version)
+    if verdict is not Verdict.APPLIED or not isinstance(edit, Pop) or version == edit.read_version:
+        return _report(register, edit, ChangeOutcome(verdict, version))
     for known, value in register.removed:
         if known.endswith(operation[STAMP_BYTES:]):
             return ChangeOutcome(verdict, version, value)

@@ -652,7 +652,7 @@ def _describe_phase(item: _ItemQueue, last: NodeId | None) -> Wait:
 
 
 def _writes(request: StrongRequest) -> bool:
-    """Return whether a request can change an absent item, unlike a read or a touch."""
+    """Return whether a request can change an absent item, unlike a read."""
     if request.change is None:
         return request.reinstatement is not None
     if request.edit is not None:  # only a retry leaves a receipt of its refusal

@@ -1,4 +1,4 @@
-"""The results of an item's recent increments, pops and expires, for their retries.
+"""The results of an item's recent increments and edits, for their retries.
 
     operation id = stamp (8 bytes) + slot (12)
     receipt = operation id + verdict (1) + number (8)

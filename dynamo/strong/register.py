@@ -69,7 +69,7 @@ class Verdict(IntEnum):
     OUT_OF_BOUNDS = 5
     NOT_AN_INTEGER = 6
     MISSING = 7
-    """The last three refuse an increment, a pop or an expire."""
+    """The last three refuse an increment or an edit."""
 
 
 class RegisterChange(NamedTuple):
@@ -87,7 +87,7 @@ class RegisterChange(NamedTuple):
 
 
 NO_OPERATION = OperationId(b"")
-"""Marks a touch, which extends the expiry to at least `expires_ms` and creates no version."""
+"""Marks a touch that leaves no receipt, as before protocol 16."""
 
 
 Outcomes = tuple[tuple[OperationId, int], ...]
@@ -110,7 +110,7 @@ class Register(NamedTuple):
     expires_ms: int = 0
     """Expiry time; 0 for none. In a deleted item, when it was marked for collection."""
     receipts: bytes = b""
-    """The outcomes of increments, pops and expires (see `receipts`)."""
+    """The outcomes of increments and edits (see `receipts`)."""
     removed: tuple[tuple[OperationId, bytes], ...] = ()
     """The values that retries of recent pops must return (see `edits`). It implies receipts."""
 
@@ -278,12 +278,19 @@ def may_be_collected(value: bytes, absent: bytes) -> bool:
     return is_covered and register.payload is not None
 
 
+def extend_expiry(register: Register, expires_ms: int) -> Register:
+    """Let the value live at least until `expires_ms` (0: for ever). That creates no version."""
+    current_ms = register.expires_ms
+    return register._replace(
+        expires_ms=max(current_ms, expires_ms) if current_ms and expires_ms else 0
+    )
+
+
 def _apply_touch(register: Register, change: RegisterChange) -> tuple[Register, ChangeOutcome]:
-    current, requested, version = register.expires_ms, change.expires_ms, register.version
+    version = register.version
     if version == NO_VALUE or change.expected not in (ANY_VERSION, version):
         return register, report_current(register, Verdict.CONFLICT, version)
-    later = max(current, requested) if current and requested else 0
-    touched = register._replace(expires_ms=later)
+    touched = extend_expiry(register, change.expires_ms)
     return touched, report_current(touched, Verdict.APPLIED, version)
 
 

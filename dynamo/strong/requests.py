@@ -16,6 +16,7 @@ from dynamo.messages.strong import (
     STRONG_RESPONSE,
     Edit,
     Expire,
+    Extend,
     Increment,
     Pop,
     StrongCount,
@@ -37,13 +38,13 @@ from dynamo.model.load import READ, WRITE, Wait
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_14, PROTOCOL_15
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_14, PROTOCOL_15, PROTOCOL_16
 from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identity
 from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.edits import EDITS_NEED_UPGRADE
-from dynamo.strong.increments import NEEDS_UPGRADE, validate_increment
+from dynamo.strong.increments import ID_IS_SPENT, NEEDS_UPGRADE, validate_increment
 from dynamo.strong.register import (
     ANY_VERSION,
     NO_OPERATION,
@@ -61,6 +62,11 @@ INTERNAL_SOURCE = -1
 EXPIRY_UNCHECKED = Failure(
     Code.NOT_SERVING,
     "the item has expired by this node's clock, which no other host has confirmed; retry",
+)
+_TOUCH_KEYS_NEED_UPGRADE = Failure(
+    Code.NOT_SERVING,
+    "a touch with an idempotency key needs protocol 16; upgrade every node and run "
+    "`dynamo upgrade finalize`",
 )
 _INVALID_OPERATION = Failure(
     Code.INVALID_REQUEST, f"an operation id must have {OPERATION_BYTES} bytes"
@@ -233,12 +239,16 @@ class RequestTracker:
             failure = refuse_old_write("the operation is too old to deduplicate", outcome.version)
             return self.fail(request, failure, now_ms)
         verdict, version, payload, final, expires_ms = outcome
+        if type(request.edit) is Extend and verdict is not Verdict.APPLIED:
+            if verdict is Verdict.CONFLICT:
+                return self.fail(request, ID_IS_SPENT, now_ms)
+            verdict = Verdict.CONFLICT  # the only refusal of a touch that callers know
         fields = STRONG_RESPONSE, request.id, verdict, version, payload, final, expires_ms
         return self.answer(request, new_tuple(StrongResponse, fields), now_ms)
 
     def answer(self, request: StrongRequest, response: Message, now_ms: float) -> list[Effect]:
         """Send a successful response."""
-        histogram, _, _ = self._histograms(request.change)
+        histogram, _, _ = self._histograms(request)
         self._time(request, now_ms, has_failed=False)
         if not self._close(request):
             return []
@@ -257,13 +267,13 @@ class RequestTracker:
     def fail(self, request: StrongRequest, failure: Failure, now_ms: float) -> list[Effect]:
         """Send a failure, marked unknown if the change may have been applied."""
         change = request.change
+        _, not_applied, uncertain = self._histograms(request)
         self._time(request, now_ms, has_failed=True)
         if not self._close(request):
             return []
         unknown = change is not None and (
             request.tried or change.retried or self._is_known_here(request.key, change)
         )
-        _, not_applied, uncertain = self._histograms(change)
         (uncertain if unknown else not_applied).observe(now_ms - request.started_ms)
         return [Send(request.source, failed(request.id, failure._replace(unknown=unknown)))]
 
@@ -321,8 +331,16 @@ class RequestTracker:
     ) -> Failure | None:
         if failure := validate_touch_ttl(touch.ttl_ms, self._state.tables[touch.table].ttl_ms):
             return failure
-        expires_ms = self._expiry_ms(touch, wall_ms)
-        request.change = RegisterChange(NO_OPERATION, touch.expected, None, expires_ms=expires_ms)
+        operation, expires_ms = touch.operation, self._expiry_ms(touch, wall_ms)
+        if len(operation) not in (0, OPERATION_BYTES):
+            return _INVALID_OPERATION
+        if self._state.protocol < PROTOCOL_16:  # an older proposer would ignore the receipt
+            if is_keyed(operation):
+                return _TOUCH_KEYS_NEED_UPGRADE
+            operation = NO_OPERATION
+        elif operation != NO_OPERATION:
+            request.edit = Extend(touch.expected)
+        request.change = RegisterChange(operation, touch.expected, None, touch.retried, expires_ms)
         return None
 
     def _parse_edit(
@@ -350,12 +368,12 @@ class RequestTracker:
         ttl_ms = self._state.choose_ttl_ms(self._state.tables[message.table], requested_ms)
         return wall_ms + ttl_ms if ttl_ms > 0 else 0
 
-    def _histograms(self, change: RegisterChange | None) -> tuple[Histogram, Histogram, Histogram]:
+    def _histograms(self, request: StrongRequest) -> tuple[Histogram, Histogram, Histogram]:
         """Return the latency histograms for (ok, failed, unknown)."""
-        metrics = self._state.metrics
+        metrics, change = self._state.metrics, request.change
         if change is None:
             return metrics.get_ok, metrics.get_failed, metrics.get_failed
-        if change.operation == NO_OPERATION:
+        if change.operation == NO_OPERATION or type(request.edit) is Extend:
             return metrics.touch_ok, metrics.touch_failed, metrics.touch_unknown
         return metrics.put_ok, metrics.put_failed, metrics.put_unknown
 

@@ -17,20 +17,16 @@ from collections.abc import Callable
 from functools import partial
 
 from dynamo.errors import Code
+from dynamo.messages.downgrade import downgrade_request
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.kv import Failed, failure_of
-from dynamo.messages.strong import (
-    StrongExpire,
-    StrongIncrement,
-    StrongPop,
-    StrongPut,
-    StrongResponse,
-)
+from dynamo.messages.strong import StrongResponse
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId
+from dynamo.protocol import PROTOCOL_16
 from dynamo.strong.home import list_home_first
 from dynamo.strong.proposers import Proposer, Timers
-from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest
+from dynamo.strong.requests import ChangeMessage, CoordinatorView, RequestTracker, StrongRequest
 
 RECEIPT_MS = 300.0
 """Wait for a receipt, beyond the round trip. Raising it delays failover; lowering it makes a brief
@@ -93,15 +89,15 @@ class HomeRouter:
         round_trip_ms = state.peers.round_trips.to_node_ms(owner)
         id, left_ms = self._next_id(), request.until_ms - now_ms - round_trip_ms - MARGIN_MS
         message = message._replace(id=id, deadline_ms=max(int(left_ms), 1), epoch=state.epoch)
-        if request.tried and isinstance(
-            message, StrongPut | StrongIncrement | StrongPop | StrongExpire
-        ):
+        if request.tried and isinstance(message, ChangeMessage):
             message = message._replace(retried=True)
         self._open[id] = _Forward(request, owner, skipped, now_ms + round_trip_ms + RECEIPT_MS)
         request.tried = True
         self._timers.add(now_ms + CHECK_MS, partial(self._check, id))
         state.metrics.forwards += 1
-        return [Send(owner, message)]
+        return [
+            Send(owner, downgrade_request(message) if state.protocol < PROTOCOL_16 else message)
+        ]
 
     def is_proposer(self, key: ItemKey, now_ms: float) -> bool:
         """Return whether this node would run the item's next write round itself."""

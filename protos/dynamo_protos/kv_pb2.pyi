@@ -1361,6 +1361,8 @@ class TouchRequest(_message.Message):
     W_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
     RETURN_ITEM_FIELD_NUMBER: _builtins.int
+    STARTED_MS_FIELD_NUMBER: _builtins.int
+    CONFIRMATION_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     key: _builtins.bytes
@@ -1375,6 +1377,12 @@ class TouchRequest(_message.Message):
     """As in GetRequest."""
     return_item: _builtins.bool
     """Also return the item, at least as fresh as a Get would. That is faster than a Get and a Touch."""
+    started_ms: _builtins.int
+    """When you sent the first attempt, in ms since 1970. A delayed attempt then extends no value that
+    was written later. If you set it, handle the response's `confirmation`.
+    """
+    confirmation: _builtins.bytes
+    """The `confirmation` from the previous response."""
     def __init__(
         self,
         *,
@@ -1385,10 +1393,12 @@ class TouchRequest(_message.Message):
         w: _builtins.int | None = ...,
         session: _builtins.bytes | None = ...,
         return_item: _builtins.bool = ...,
+        started_ms: _builtins.int = ...,
+        confirmation: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "session", b"session", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "key", b"key", "return_item", b"return_item", "session", b"session", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "confirmation", b"confirmation", "key", b"key", "return_item", b"return_item", "session", b"session", "sort_key", b"sort_key", "started_ms", b"started_ms", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
     _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
@@ -1412,12 +1422,17 @@ class TouchResponse(_message.Message):
     FOUND_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
     ITEM_FIELD_NUMBER: _builtins.int
+    CONFIRMATION_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     """Whether the item had a value. A value that expires within the allowed clock skew counts as
     expired.
     """
     session: _builtins.bytes
     """As in GetResponse."""
+    confirmation: _builtins.bytes
+    """Set in place of `found` and `item` if a value is newer than `started_ms`, for example because
+    your clock is slow. Repeat the request with it to extend the item. You are asked only once.
+    """
     @_builtins.property
     def item(self) -> Global___GetResponse:
         """With `return_item`, the item and its new expiry; its own `session` is empty. A node before
@@ -1430,10 +1445,11 @@ class TouchResponse(_message.Message):
         found: _builtins.bool = ...,
         session: _builtins.bytes = ...,
         item: Global___GetResponse | None = ...,
+        confirmation: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["found", b"found", "item", b"item", "session", b"session"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmation", b"confirmation", "found", b"found", "item", b"item", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -185,7 +185,7 @@ class KVServicer(object):
 
     def Touch(self, request, context):
         """Extends an item's TTL without rewriting it. It never shortens a TTL or restores an expired
-        value. After an error the outcome is unknown, and a retry is safe.
+        value. After an error the outcome is unknown. To retry or hedge it, set `started_ms`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

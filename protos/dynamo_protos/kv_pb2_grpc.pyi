@@ -81,7 +81,7 @@ class KVStub:
     """
     Touch: _grpc.UnaryUnaryMultiCallable[_kv_pb2.TouchRequest, _kv_pb2.TouchResponse]
     """Extends an item's TTL without rewriting it. It never shortens a TTL or restores an expired
-    value. After an error the outcome is unknown, and a retry is safe.
+    value. After an error the outcome is unknown. To retry or hedge it, set `started_ms`.
     """
     GetOutcome: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetOutcomeRequest, _kv_pb2.GetOutcomeResponse]
     """Reports whether a Put, Delete or Change was applied, after its response was lost."""
@@ -133,7 +133,7 @@ class KVAsyncStub(KVStub):
     """
     Touch: _aio.UnaryUnaryMultiCallable[_kv_pb2.TouchRequest, _kv_pb2.TouchResponse]  # type: ignore[assignment]
     """Extends an item's TTL without rewriting it. It never shortens a TTL or restores an expired
-    value. After an error the outcome is unknown, and a retry is safe.
+    value. After an error the outcome is unknown. To retry or hedge it, set `started_ms`.
     """
     GetOutcome: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetOutcomeRequest, _kv_pb2.GetOutcomeResponse]  # type: ignore[assignment]
     """Reports whether a Put, Delete or Change was applied, after its response was lost."""
@@ -248,7 +248,7 @@ class KVServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_kv_pb2.TouchResponse, _abc.Awaitable[_kv_pb2.TouchResponse]]:
         """Extends an item's TTL without rewriting it. It never shortens a TTL or restores an expired
-        value. After an error the outcome is unknown, and a retry is safe.
+        value. After an error the outcome is unknown. To retry or hedge it, set `started_ms`.
         """
 
     @_abc_1.abstractmethod

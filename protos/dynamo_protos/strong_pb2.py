@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos import kv_pb2 as dynamo__protos_dot_kv__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1a\x64ynamo_protos/strong.proto\x12\tdynamo.v1\x1a\x16\x64ynamo_protos/kv.proto\"@\n\x10StrongGetRequest\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08sort_key\x18\x03 \x01(\x0c\"O\n\nStrongItem\x12\x12\n\x05value\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x12\n\nexpires_ms\x18\x03 \x01(\x03\x42\x08\n\x06_value\"\xbc\x01\n\x10StrongPutRequest\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08sort_key\x18\x03 \x01(\x0c\x12\x12\n\x05value\x18\x04 \x01(\x0cH\x00\x88\x01\x01\x12\x17\n\nif_version\x18\x05 \x01(\x04H\x01\x88\x01\x01\x12\x14\n\x0coperation_id\x18\x06 \x01(\t\x12\x13\n\x06ttl_ms\x18\x07 \x01(\x04H\x02\x88\x01\x01\x42\x08\n\x06_valueB\r\n\x0b_if_versionB\t\n\x07_ttl_ms\"q\n\x11StrongPutResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x01(\x08\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12$\n\x05there\x18\x03 \x01(\x0b\x32\x15.dynamo.v1.StrongItem\x12\x14\n\x0coperation_id\x18\x04 \x01(\t\"\x9f\x01\n\x12StrongTouchRequest\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08sort_key\x18\x03 \x01(\x0c\x12\x17\n\nif_version\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x13\n\x06ttl_ms\x18\x05 \x01(\x04H\x01\x88\x01\x01\x12\x13\n\x0breturn_item\x18\x06 \x01(\x08\x42\r\n\x0b_if_versionB\t\n\x07_ttl_ms\"L\n\x13StrongTouchResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x01(\x08\x12$\n\x05there\x18\x02 \x01(\x0b\x32\x15.dynamo.v1.StrongItem\"\x83\x02\n\x16StrongIncrementRequest\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08sort_key\x18\x03 \x01(\x0c\x12\x13\n\x06\x61mount\x18\x04 \x01(\x12H\x00\x88\x01\x01\x12\x14\n\x07minimum\x18\x05 \x01(\x12H\x01\x88\x01\x01\x12\x14\n\x07maximum\x18\x06 \x01(\x12H\x02\x88\x01\x01\x12\x12\n\nmust_exist\x18\x07 \x01(\x08\x12\x14\n\x0coperation_id\x18\x08 \x01(\t\x12\x13\n\x06ttl_ms\x18\t \x01(\x04H\x03\x88\x01\x01\x12\r\n\x05\x63odec\x18\n \x01(\tB\t\n\x07_amountB\n\n\x08_minimumB\n\n\x08_maximumB\t\n\x07_ttl_ms\"^\n\x17StrongIncrementResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x01(\x08\x12\r\n\x05value\x18\x02 \x01(\x12\x12\x0f\n\x07missing\x18\x03 \x01(\x08\x12\x12\n\nexpires_ms\x18\x04 \x01(\x03\"C\n\x15StrongBatchGetRequest\x12*\n\x05items\x18\x01 \x03(\x0b\x32\x1b.dynamo.v1.StrongGetRequest\"J\n\x16StrongBatchGetResponse\x12\x30\n\x07results\x18\x01 \x03(\x0b\x32\x1f.dynamo.v1.StrongBatchGetResult\"r\n\x14StrongBatchGetResult\x12%\n\x04item\x18\x01 \x01(\x0b\x32\x15.dynamo.v1.StrongItemH\x00\x12)\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x16.dynamo.v1.FailureInfoH\x00\x42\x08\n\x06result\"D\n\x15StrongBatchPutRequest\x12+\n\x06writes\x18\x01 \x03(\x0b\x32\x1b.dynamo.v1.StrongPutRequest\"J\n\x16StrongBatchPutResponse\x12\x30\n\x07results\x18\x01 \x03(\x0b\x32\x1f.dynamo.v1.StrongBatchPutResult\"{\n\x14StrongBatchPutResult\x12.\n\x06\x61nswer\x18\x01 \x01(\x0b\x32\x1c.dynamo.v1.StrongPutResponseH\x00\x12)\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x16.dynamo.v1.FailureInfoH\x00\x42\x08\n\x06result2\x90\x04\n\x08StrongKV\x12\x39\n\x03Get\x12\x1b.dynamo.v1.StrongGetRequest\x1a\x15.dynamo.v1.StrongItem\x12@\n\x03Put\x12\x1b.dynamo.v1.StrongPutRequest\x1a\x1c.dynamo.v1.StrongPutResponse\x12O\n\x08\x42\x61tchGet\x12 .dynamo.v1.StrongBatchGetRequest\x1a!.dynamo.v1.StrongBatchGetResponse\x12O\n\x08\x42\x61tchPut\x12 .dynamo.v1.StrongBatchPutRequest\x1a!.dynamo.v1.StrongBatchPutResponse\x12\x46\n\x05Touch\x12\x1d.dynamo.v1.StrongTouchRequest\x1a\x1e.dynamo.v1.StrongTouchResponse\x12R\n\tIncrement\x12!.dynamo.v1.StrongIncrementRequest\x1a\".dynamo.v1.StrongIncrementResponse\x12I\n\nGetOutcome\x12\x1c.dynamo.v1.GetOutcomeRequest\x1a\x1d.dynamo.v1.GetOutcomeResponseB\'\n\tdynamo.v1B\x06StrongZ\x12\x64ynamo-kv/dynamov1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1a\x64ynamo_protos/strong.proto\x12\tdynamo.v1\x1a\x16\x64ynamo_protos/kv.proto\"@\n\x10StrongGetRequest\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08sort_key\x18\x03 \x01(\x0c\"O\n\nStrongItem\x12\x12\n\x05value\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x12\n\nexpires_ms\x18\x03 \x01(\x03\x42\x08\n\x06_value\"\xbc\x01\n\x10StrongPutRequest\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08sort_key\x18\x03 \x01(\x0c\x12\x12\n\x05value\x18\x04 \x01(\x0cH\x00\x88\x01\x01\x12\x17\n\nif_version\x18\x05 \x01(\x04H\x01\x88\x01\x01\x12\x14\n\x0coperation_id\x18\x06 \x01(\t\x12\x13\n\x06ttl_ms\x18\x07 \x01(\x04H\x02\x88\x01\x01\x42\x08\n\x06_valueB\r\n\x0b_if_versionB\t\n\x07_ttl_ms\"q\n\x11StrongPutResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x01(\x08\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12$\n\x05there\x18\x03 \x01(\x0b\x32\x15.dynamo.v1.StrongItem\x12\x14\n\x0coperation_id\x18\x04 \x01(\t\"\xb5\x01\n\x12StrongTouchRequest\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08sort_key\x18\x03 \x01(\x0c\x12\x17\n\nif_version\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x13\n\x06ttl_ms\x18\x05 \x01(\x04H\x01\x88\x01\x01\x12\x13\n\x0breturn_item\x18\x06 \x01(\x08\x12\x14\n\x0coperation_id\x18\x07 \x01(\tB\r\n\x0b_if_versionB\t\n\x07_ttl_ms\"L\n\x13StrongTouchResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x01(\x08\x12$\n\x05there\x18\x02 \x01(\x0b\x32\x15.dynamo.v1.StrongItem\"\x83\x02\n\x16StrongIncrementRequest\x12\r\n\x05table\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08sort_key\x18\x03 \x01(\x0c\x12\x13\n\x06\x61mount\x18\x04 \x01(\x12H\x00\x88\x01\x01\x12\x14\n\x07minimum\x18\x05 \x01(\x12H\x01\x88\x01\x01\x12\x14\n\x07maximum\x18\x06 \x01(\x12H\x02\x88\x01\x01\x12\x12\n\nmust_exist\x18\x07 \x01(\x08\x12\x14\n\x0coperation_id\x18\x08 \x01(\t\x12\x13\n\x06ttl_ms\x18\t \x01(\x04H\x03\x88\x01\x01\x12\r\n\x05\x63odec\x18\n \x01(\tB\t\n\x07_amountB\n\n\x08_minimumB\n\n\x08_maximumB\t\n\x07_ttl_ms\"^\n\x17StrongIncrementResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x01(\x08\x12\r\n\x05value\x18\x02 \x01(\x12\x12\x0f\n\x07missing\x18\x03 \x01(\x08\x12\x12\n\nexpires_ms\x18\x04 \x01(\x03\"C\n\x15StrongBatchGetRequest\x12*\n\x05items\x18\x01 \x03(\x0b\x32\x1b.dynamo.v1.StrongGetRequest\"J\n\x16StrongBatchGetResponse\x12\x30\n\x07results\x18\x01 \x03(\x0b\x32\x1f.dynamo.v1.StrongBatchGetResult\"r\n\x14StrongBatchGetResult\x12%\n\x04item\x18\x01 \x01(\x0b\x32\x15.dynamo.v1.StrongItemH\x00\x12)\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x16.dynamo.v1.FailureInfoH\x00\x42\x08\n\x06result\"D\n\x15StrongBatchPutRequest\x12+\n\x06writes\x18\x01 \x03(\x0b\x32\x1b.dynamo.v1.StrongPutRequest\"J\n\x16StrongBatchPutResponse\x12\x30\n\x07results\x18\x01 \x03(\x0b\x32\x1f.dynamo.v1.StrongBatchPutResult\"{\n\x14StrongBatchPutResult\x12.\n\x06\x61nswer\x18\x01 \x01(\x0b\x32\x1c.dynamo.v1.StrongPutResponseH\x00\x12)\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x16.dynamo.v1.FailureInfoH\x00\x42\x08\n\x06result2\x90\x04\n\x08StrongKV\x12\x39\n\x03Get\x12\x1b.dynamo.v1.StrongGetRequest\x1a\x15.dynamo.v1.StrongItem\x12@\n\x03Put\x12\x1b.dynamo.v1.StrongPutRequest\x1a\x1c.dynamo.v1.StrongPutResponse\x12O\n\x08\x42\x61tchGet\x12 .dynamo.v1.StrongBatchGetRequest\x1a!.dynamo.v1.StrongBatchGetResponse\x12O\n\x08\x42\x61tchPut\x12 .dynamo.v1.StrongBatchPutRequest\x1a!.dynamo.v1.StrongBatchPutResponse\x12\x46\n\x05Touch\x12\x1d.dynamo.v1.StrongTouchRequest\x1a\x1e.dynamo.v1.StrongTouchResponse\x12R\n\tIncrement\x12!.dynamo.v1.StrongIncrementRequest\x1a\".dynamo.v1.StrongIncrementResponse\x12I\n\nGetOutcome\x12\x1c.dynamo.v1.GetOutcomeRequest\x1a\x1d.dynamo.v1.GetOutcomeResponseB\'\n\tdynamo.v1B\x06StrongZ\x12\x64ynamo-kv/dynamov1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -42,25 +42,25 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_STRONGPUTRESPONSE']._serialized_start=403
   _globals['_STRONGPUTRESPONSE']._serialized_end=516
   _globals['_STRONGTOUCHREQUEST']._serialized_start=519
-  _globals['_STRONGTOUCHREQUEST']._serialized_end=678
-  _globals['_STRONGTOUCHRESPONSE']._serialized_start=680
-  _globals['_STRONGTOUCHRESPONSE']._serialized_end=756
-  _globals['_STRONGINCREMENTREQUEST']._serialized_start=759
-  _globals['_STRONGINCREMENTREQUEST']._serialized_end=1018
-  _globals['_STRONGINCREMENTRESPONSE']._serialized_start=1020
-  _globals['_STRONGINCREMENTRESPONSE']._serialized_end=1114
-  _globals['_STRONGBATCHGETREQUEST']._serialized_start=1116
-  _globals['_STRONGBATCHGETREQUEST']._serialized_end=1183
-  _globals['_STRONGBATCHGETRESPONSE']._serialized_start=1185
-  _globals['_STRONGBATCHGETRESPONSE']._serialized_end=1259
-  _globals['_STRONGBATCHGETRESULT']._serialized_start=1261
-  _globals['_STRONGBATCHGETRESULT']._serialized_end=1375
-  _globals['_STRONGBATCHPUTREQUEST']._serialized_start=1377
-  _globals['_STRONGBATCHPUTREQUEST']._serialized_end=1445
-  _globals['_STRONGBATCHPUTRESPONSE']._serialized_start=1447
-  _globals['_STRONGBATCHPUTRESPONSE']._serialized_end=1521
-  _globals['_STRONGBATCHPUTRESULT']._serialized_start=1523
-  _globals['_STRONGBATCHPUTRESULT']._serialized_end=1646
-  _globals['_STRONGKV']._serialized_start=1649
-  _globals['_STRONGKV']._serialized_end=2177
+  _globals['_STRONGTOUCHREQUEST']._serialized_end=700
+  _globals['_STRONGTOUCHRESPONSE']._serialized_start=702
+  _globals['_STRONGTOUCHRESPONSE']._serialized_end=778
+  _globals['_STRONGINCREMENTREQUEST']._serialized_start=781
+  _globals['_STRONGINCREMENTREQUEST']._serialized_end=1040
+  _globals['_STRONGINCREMENTRESPONSE']._serialized_start=1042
+  _globals['_STRONGINCREMENTRESPONSE']._serialized_end=1136
+  _globals['_STRONGBATCHGETREQUEST']._serialized_start=1138
+  _globals['_STRONGBATCHGETREQUEST']._serialized_end=1205
+  _globals['_STRONGBATCHGETRESPONSE']._serialized_start=1207
+  _globals['_STRONGBATCHGETRESPONSE']._serialized_end=1281
+  _globals['_STRONGBATCHGETRESULT']._serialized_start=1283
+  _globals['_STRONGBATCHGETRESULT']._serialized_end=1397
+  _globals['_STRONGBATCHPUTREQUEST']._serialized_start=1399
+  _globals['_STRONGBATCHPUTREQUEST']._serialized_end=1467
+  _globals['_STRONGBATCHPUTRESPONSE']._serialized_start=1469
+  _globals['_STRONGBATCHPUTRESPONSE']._serialized_end=1543
+  _globals['_STRONGBATCHPUTRESULT']._serialized_start=1545
+  _globals['_STRONGBATCHPUTRESULT']._serialized_end=1668
+  _globals['_STRONGKV']._serialized_start=1671
+  _globals['_STRONGKV']._serialized_end=2199
 # @@protoc_insertion_point(module_scope)

@@ -178,6 +178,7 @@ class StrongTouchRequest(_message.Message):
     IF_VERSION_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
     RETURN_ITEM_FIELD_NUMBER: _builtins.int
+    OPERATION_ID_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     key: _builtins.bytes
@@ -190,6 +191,10 @@ class StrongTouchRequest(_message.Message):
     """The minimum remaining TTL; values as in PutRequest."""
     return_item: _builtins.bool
     """Also return the item if its TTL was extended."""
+    operation_id: _builtins.str
+    """An idempotency key, new for each touch and the same in its retries. A delayed attempt then
+    changes nothing. It needs protocol 16.
+    """
     def __init__(
         self,
         *,
@@ -199,10 +204,11 @@ class StrongTouchRequest(_message.Message):
         if_version: _builtins.int | None = ...,
         ttl_ms: _builtins.int | None = ...,
         return_item: _builtins.bool = ...,
+        operation_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_ttl_ms", b"_ttl_ms", "if_version", b"if_version", "ttl_ms", b"ttl_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_ttl_ms", b"_ttl_ms", "if_version", b"if_version", "key", b"key", "return_item", b"return_item", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_ttl_ms", b"_ttl_ms", "if_version", b"if_version", "key", b"key", "operation_id", b"operation_id", "return_item", b"return_item", "sort_key", b"sort_key", "table", b"table", "ttl_ms", b"ttl_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_version: _TypeAlias = _typing.Literal["if_version"]  # noqa: Y015
     _WhichOneofArgType__if_version: _TypeAlias = _typing.Literal["_if_version", b"_if_version"]  # noqa: Y015

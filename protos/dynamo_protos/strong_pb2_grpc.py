@@ -104,7 +104,7 @@ class StrongKVServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Touch(self, request, context):
-        """Extends an item's TTL without changing its version. Safe to retry after any error.
+        """Extends an item's TTL without changing its version. To retry or hedge it, set `operation_id`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -43,7 +43,7 @@ class StrongKVStub:
     BatchPut: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongBatchPutRequest, _strong_pb2.StrongBatchPutResponse]
     """Runs Puts concurrently; each succeeds or fails independently. Limits as for KV.BatchPut."""
     Touch: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongTouchRequest, _strong_pb2.StrongTouchResponse]
-    """Extends an item's TTL without changing its version. Safe to retry after any error."""
+    """Extends an item's TTL without changing its version. To retry or hedge it, set `operation_id`."""
     Increment: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongIncrementRequest, _strong_pb2.StrongIncrementResponse]
     """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
     the call until protocol 14 is active.
@@ -63,7 +63,7 @@ class StrongKVAsyncStub(StrongKVStub):
     BatchPut: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongBatchPutRequest, _strong_pb2.StrongBatchPutResponse]  # type: ignore[assignment]
     """Runs Puts concurrently; each succeeds or fails independently. Limits as for KV.BatchPut."""
     Touch: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongTouchRequest, _strong_pb2.StrongTouchResponse]  # type: ignore[assignment]
-    """Extends an item's TTL without changing its version. Safe to retry after any error."""
+    """Extends an item's TTL without changing its version. To retry or hedge it, set `operation_id`."""
     Increment: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongIncrementRequest, _strong_pb2.StrongIncrementResponse]  # type: ignore[assignment]
     """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
     the call until protocol 14 is active.
@@ -110,7 +110,7 @@ class StrongKVServicer(metaclass=_abc_1.ABCMeta):
         request: _strong_pb2.StrongTouchRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_strong_pb2.StrongTouchResponse, _abc.Awaitable[_strong_pb2.StrongTouchResponse]]:
-        """Extends an item's TTL without changing its version. Safe to retry after any error."""
+        """Extends an item's TTL without changing its version. To retry or hedge it, set `operation_id`."""
 
     @_abc_1.abstractmethod
     def Increment(

@@ -68,6 +68,7 @@ NOT_OPTIONS = {
     *("self", "unsupported", "table", "key", "value", "fn", "path", "changes"),
     *(each.name for each in kv_pb2.ChangeRequest.DESCRIPTOR.oneofs_by_name["change"].fields),
     *("r", "session"),  # these affect only reads, and no write carries them
+    *("started_ms", "confirmation"),  # the scope of a touch, which test_late_touches.py covers
     "return_item",  # selects another message, which test_touches_that_return_the_item crosses
 }
 
@@ -128,7 +129,13 @@ def test_touches_that_return_the_item(monkeypatch: pytest.MonkeyPatch) -> None:
             then(response)
 
         if isinstance(message, Touch):
-            call(calls, node, GetAndTouch(GET_AND_TOUCH, *message[1:], 0), convert, *rest)
+            call(
+                calls,
+                node,
+                GetAndTouch(GET_AND_TOUCH, *message[1:-2], 0, *message[-2:]),
+                convert,
+                *rest,
+            )
         else:
             call(calls, node, message, then, *rest)
 

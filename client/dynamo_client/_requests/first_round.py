@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from dynamo.coordination.reads.quorum_read import compute_digest
 from dynamo.errors import ProtocolViolation
+from dynamo.messages.downgrade import downgrade_request
 from dynamo.messages.fitness import FITNESS_PROBE
 from dynamo.messages.kv import DIGEST_ONLY, FAILED, REPLICA_DIGEST, REPLICA_GET, REPLICA_RECORD
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTES, VALUES
@@ -23,7 +24,7 @@ from dynamo.model.placements import count_owners
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.operations.retries import MARGIN_MS
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import PROTOCOL_12, PROTOCOL_16
 from dynamo.wire import Link, Message
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
 from dynamo_client._cluster.hedging import compute_write_delay_ms
@@ -200,7 +201,8 @@ class FirstRound:
         self._id, self._sent_ms, self._peers = calls.reserve_id(), now_ms, [peer]
         head = kind, self._id, int(left_ms - MARGIN_MS), self._router.view.ring.epoch
         until_ms = now_ms + wait_ms if wait_ms < left_ms else deadline_ms
-        response = _parse(self._exchange([link], head + fields, (), until_ms))
+        request = downgrade_request(head + fields) if link.version < PROTOCOL_16 else head + fields
+        response = _parse(self._exchange([link], request, (), until_ms))
         if response is None or response[0] == FAILED:
             return None
         peer.waiting_since_ms = 0.0

@@ -22,6 +22,7 @@ from dynamo.messages.strong import (
     STRONG_POP,
     STRONG_PUT,
     STRONG_PUTS,
+    STRONG_TOUCH,
 )
 from dynamo.testing.cluster.world import World
 
@@ -33,7 +34,15 @@ WAN_MS = 40.0
 _pack = Packer().pack
 """Shared, because creating a packer costs more than packing a message."""
 
-_NEVER_DUPLICATED = (PUT, STRONG_PUT, STRONG_PUTS, STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE)
+_NEVER_DUPLICATED = (
+    PUT,
+    STRONG_PUT,
+    STRONG_PUTS,
+    STRONG_INCREMENT,
+    STRONG_POP,
+    STRONG_EXPIRE,
+    STRONG_TOUCH,
+)
 
 
 class Endpoint(Protocol):

@@ -253,7 +253,7 @@ class CrossedClient(TtlClient):
                 then(is_acknowledged)
 
             head = self._head_of(history, options.deadline_ms)
-            touch = Touch._make((TOUCH, *head, ttl_ms, options.w))
+            touch = Touch._make((TOUCH, *head, ttl_ms, options.w, 0, b""))
             self._calls.call(node, touch, on_response, wait_ms)
 
         self._log(history, f"touch by {lives_ms} ms, w={options.w}, retry {options.retry}")

@@ -29,7 +29,7 @@ class TouchingReadClient(TtlClient):
             super()._act()
 
     def _build_touch(self) -> GetAndTouch:
-        return GetAndTouch._make((GET_AND_TOUCH, *self._head(), self._ttl_ms, 0, 0))
+        return GetAndTouch._make((GET_AND_TOUCH, *self._head(), self._ttl_ms, 0, 0, 0, b""))
 
     def _is_found(self, response: Any) -> bool:
         if any(payload != self._payload for payload in response.payloads):

@@ -196,7 +196,7 @@ class TtlClient(Client):
         self._send(touch, on_response)
 
     def _build_touch(self) -> Touch | GetAndTouch:
-        return Touch._make((TOUCH, *self._head(), self._ttl_ms, 0))
+        return Touch._make((TOUCH, *self._head(), self._ttl_ms, 0, 0, b""))
 
     def _is_found(self, response: Any) -> bool:
         return bool(response.found)

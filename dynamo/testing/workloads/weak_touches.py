@@ -65,4 +65,4 @@ class WeakTouchClient(TtlClient):
             self.next()
 
         ttl_ms = self.rng.choice(EXTENSIONS_MS)
-        self._send(Touch._make((TOUCH, *self._head(), ttl_ms, 1)), on_response)
+        self._send(Touch._make((TOUCH, *self._head(), ttl_ms, 1, 0, b"")), on_response)

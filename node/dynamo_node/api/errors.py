@@ -28,3 +28,11 @@ def to_failure(error: DynamoError) -> Failure:
         if error_type in _CODES:
             return Failure(_CODES[error_type], str(error))
     raise error
+
+
+class ConfirmationNeeded(Exception):
+    """A touch found a value that is newer than the request, and extended nothing."""
+
+    def __init__(self, operations: bytes) -> None:
+        super().__init__("repeat the touch with this confirmation")
+        self.operations = operations

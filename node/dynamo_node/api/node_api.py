@@ -26,7 +26,7 @@ from dynamo.messages.strong import (
     StrongResponse,
     StrongTouch,
 )
-from dynamo.messages.ttl import GetAndTouch, Touch, TouchResponse
+from dynamo.messages.ttl import ConfirmTouch, GetAndTouch, Touch, TouchResponse
 from dynamo.messages.versions import StrongVersions, VersionsResponse
 from dynamo.security.guard import Guard
 from dynamo.transactions.service.server import TransactionService
@@ -59,6 +59,7 @@ Success: TypeAlias = (
     | OutcomeResponse
     | QueryResponse
     | TouchResponse
+    | ConfirmTouch
     | WatchResponse
     | StrongResponse
     | BatchResponse

@@ -30,8 +30,16 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
 from dynamo.messages.query import QueryResponse
-from dynamo.messages.strong import StrongGet, StrongIncrement, StrongPut
-from dynamo.messages.ttl import FOREVER_MS, GET_AND_TOUCH, TOUCH, GetAndTouch, Touch, TouchResponse
+from dynamo.messages.strong import StrongGet, StrongIncrement, StrongPut, StrongTouch
+from dynamo.messages.ttl import (
+    FOREVER_MS,
+    GET_AND_TOUCH,
+    TOUCH,
+    ConfirmTouch,
+    GetAndTouch,
+    Touch,
+    TouchResponse,
+)
 from dynamo.model.keys import item_key
 from dynamo.model.system_tables import CATALOG, describe_direct_write, holds_rows
 from dynamo.model.table_effects import KnownTables
@@ -42,14 +50,15 @@ from dynamo.operations.session_reads import catch_up
 from dynamo.operations.table_changes import decide_table_change
 from dynamo.records.codec import encode_context
 from dynamo.records.operation_token import OperationToken, decode_operation
-from dynamo.records.record import EMPTY_CONTEXT
+from dynamo.records.record import EMPTY_CONTEXT, operation_stamp
 from dynamo.records.restamping import compute_value_stamp, raise_stamp
 from dynamo.records.sessions import SessionReadCheck, SessionState
+from dynamo.records.touch_scope import TouchScope
 from dynamo.ring import partition_of, token_of
 from dynamo.security.guard import Guard
 from dynamo_node.api.callers import CURRENT_CALLER
 from dynamo_node.api.charges import charged_once
-from dynamo_node.api.errors import RequestFailed, to_error, to_failure
+from dynamo_node.api.errors import ConfirmationNeeded, RequestFailed, to_error, to_failure
 from dynamo_node.api.node_api import NodeApi, Request, SharedNode
 from dynamo_node.api.operation_ids import OperationIds, WriteId
 from dynamo_node.api.status import StatusSource
@@ -239,7 +248,7 @@ class ApiService:
         except TimeoutError:
             reason = f"the node did not respond in {timeout_ms} ms; retry with a longer deadline"
             is_write = isinstance(
-                message, Put | StrongPut | StrongIncrement | BatchPut | AdminRequest
+                message, Put | StrongPut | StrongIncrement | StrongTouch | BatchPut | AdminRequest
             )
             raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason, unknown=is_write)) from None
         return self.unwrap(response, response_type)
@@ -247,7 +256,7 @@ class ApiService:
     @charged_once
     async def send_write(
         self,
-        message: Put | StrongPut | StrongIncrement,
+        message: Put | StrongPut | StrongIncrement | StrongTouch,
         write_id: WriteId,
         response_type: type[T],
         timeout_ms: int,
@@ -280,6 +289,8 @@ class ApiService:
         """Return a response of the node after observing its timestamp, or raise its failure."""
         if isinstance(response, Failed):
             raise to_error(failure_of(response))
+        if type(response) is ConfirmTouch:
+            raise ConfirmationNeeded(response.operations)
         if isinstance(response, _STAMPED):
             self.ids.observe(response.stamp)
         assert isinstance(response, response_type), f"unexpected {type(response).__name__}"
@@ -377,6 +388,7 @@ class ApiService:
         partition = partition_of(token_of(table, key), self.node.config.partitions)
         return item_key(partition, table, key, sort_key)
 
+    @charged_once
     async def touch(
         self,
         table_name: str,
@@ -385,13 +397,14 @@ class ApiService:
         ttl_ms: int | None,
         options: WriteOptions,
         timeout_ms: int,
+        scope: TouchScope | None = None,
     ) -> bool:
         """Extend an item's TTL; return whether it has a value."""
         table = self.find_writable_table(table_name)
         item = (table.id, key, sort_key)
         w = encode_quorum("w", options.w, table)
         message = Touch(TOUCH, 0, timeout_ms, 0, *item, encode_ttl(ttl_ms), w)
-        response = await self.send(message, TouchResponse, timeout_ms)
+        response = await self._send_touch(message, TouchResponse, scope)
         if response.found and options.session is not None:
             options.session.used(table, is_write=True)
             options.session.touched(item)
@@ -406,6 +419,7 @@ class ApiService:
         ttl_ms: int | None,
         options: WriteOptions,
         timeout_ms: int,
+        scope: TouchScope | None = None,
     ) -> StoredItem:
         """Extend an item's TTL and return the item, no older than what the session has seen."""
         item, session = (table.id, key, sort_key), options.session
@@ -414,7 +428,7 @@ class ApiService:
         async def touch(r: int | None, timeout_ms: int) -> StoredItem:
             fields = *item, encode_ttl(ttl_ms), w, r or 0
             message = GetAndTouch(GET_AND_TOUCH, 0, timeout_ms, 0, *fields)
-            response = await self.send(message, GetResponse, timeout_ms)
+            response = await self._send_touch(message, GetResponse, scope)
             if response.payloads and session is not None:
                 session.used(table, is_write=True)
             return StoredItem(response.payloads, response.context, response.expires_ms)
@@ -424,6 +438,26 @@ class ApiService:
         check = SessionReadCheck(session, item, table, None)
         found = await touch(check.r, timeout_ms)
         return await catch_up(ASYNCIO, found, check, lambda r: touch(r, left_ms()), left_ms)
+
+    async def _send_touch(
+        self, touch: Touch | GetAndTouch, response_type: type[T], scope: TouchScope | None
+    ) -> T:
+        """Send a touch within the caller's scope. Raises ConfirmationNeeded.
+
+        Without a scope, this node confirms newer values itself, unless the call was cancelled.
+        """
+        left_ms, confirmed = start_countdown(touch.deadline_ms), scope.confirmed if scope else b""
+        while True:
+            now = operation_stamp(self.ids.generate())
+            touch = touch._replace(
+                stamp=min(scope.stamp, now) if scope else now, confirmed=confirmed
+            )
+            try:
+                return await self.send(touch, response_type, touch.deadline_ms)
+            except ConfirmationNeeded as newer:
+                if scope is not None:
+                    raise
+                touch, confirmed = touch._replace(deadline_ms=left_ms()), newer.operations
 
     def locate_write(
         self, text: str, table_name: str, key: bytes, sort_key: bytes

@@ -23,7 +23,7 @@ from dynamo.operations.scheduler import ASYNCIO
 from dynamo.records.operation_token import OperationToken, encode_operation
 from dynamo.strong.increments import ID_IS_SPENT, TTL_WITHOUT_CREATION, validate_increment
 from dynamo.strong.integers import ENCODINGS, describe_non_integer
-from dynamo.strong.register import ANY_VERSION, NEVER, Verdict
+from dynamo.strong.register import ANY_VERSION, NEVER, NO_OPERATION, Verdict
 from dynamo.strong.slots import Slots
 from dynamo_node.api.batches import ResponseBudget, check_item_count, check_writes
 from dynamo_node.api.operation_ids import WriteId
@@ -58,7 +58,7 @@ class StrongService:
     """Serves strong tables. A version conflict is a response, not an error."""
 
     def __init__(self, api: ApiService) -> None:
-        self._api, self._increment_slots = api, Slots()
+        self._api, self._receipt_slots = api, Slots()
         self._slots = asyncio.Semaphore(BATCH_CONCURRENCY)
         # Each item is a request of its own here, so a read costs about as much as a write.
         self._read_size, self._write_size = SliceSize(WRITE_SLICE_MIN), SliceSize(WRITE_SLICE_MIN)
@@ -94,13 +94,19 @@ class StrongService:
         return response, write_id.text
 
     async def touch(
-        self, name: ItemName, if_version: int | None, ttl_ms: int | None, timeout_ms: int
+        self,
+        name: ItemName,
+        if_version: int | None,
+        ttl_ms: int | None,
+        timeout_ms: int,
+        operation_id: str = "",
     ) -> StrongResponse:
         """Extend an item's TTL without changing its version."""
-        item = (self._api.find_table(name.table).id, name.key, name.sort_key)
+        table = self._api.find_table(name.table, is_repeatable=bool(operation_id))
+        item = (table.id, name.key, name.sort_key)
         expected = ANY_VERSION if if_version is None else if_version
         message = StrongTouch(STRONG_TOUCH, 0, timeout_ms, 0, *item, expected, encode_ttl(ttl_ms))
-        return await self._api.send(message, StrongResponse, timeout_ms)
+        return await self._send_receipted(message, operation_id)
 
     async def increment(
         self,
@@ -120,11 +126,6 @@ class StrongService:
         if failure := validate_increment(increment):
             raise failure.error()
         item = (table.id, name.key, name.sort_key)
-        if operation_id:
-            write_id = self._api.ids.identify(operation_id, item)
-        else:
-            operation = self._increment_slots.take(self._api.ids.generate())
-            write_id = WriteId(encode_operation(*item, operation), operation, is_repeatable=False)
         message = StrongIncrement(
             STRONG_INCREMENT,
             0,
@@ -133,18 +134,31 @@ class StrongService:
             *item,
             **increment._replace(encoding=ENCODINGS[codec])._asdict(),
             ttl_ms=encode_ttl(ttl_ms),
-            operation=write_id.operation,
-            retried=write_id.is_repeatable,
+            operation=NO_OPERATION,
         )
-        response, write_id = await self._api.send_write(
-            message, write_id, StrongResponse, timeout_ms
-        )
-        if not operation_id:
-            self._increment_slots.release(write_id.operation)
+        response = await self._send_receipted(message, operation_id)
         if response.verdict == Verdict.NOT_AN_INTEGER:
             raise InvalidRequest(describe_non_integer(codec))
         if response.verdict == Verdict.CONFLICT:
             raise ID_IS_SPENT.error()
+        return response
+
+    async def _send_receipted(
+        self, message: StrongIncrement | StrongTouch, operation_id: str
+    ) -> StrongResponse:
+        """Send a request under the caller's id, or else in one of this server's slots."""
+        item = (message.table, message.key, message.sort_key)
+        if operation_id:
+            write_id = self._api.ids.identify(operation_id, item)
+        else:
+            operation = self._receipt_slots.take(self._api.ids.generate())
+            write_id = WriteId(encode_operation(*item, operation), operation, is_repeatable=False)
+        message = message._replace(operation=write_id.operation, retried=write_id.is_repeatable)
+        response, write_id = await self._api.send_write(
+            message, write_id, StrongResponse, message.deadline_ms
+        )
+        if not operation_id:
+            self._receipt_slots.release(write_id.operation)
         return response
 
     async def get_outcome(self, write: OperationToken, timeout_ms: int) -> str:

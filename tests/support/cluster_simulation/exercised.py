@@ -40,7 +40,7 @@ WHILE_CHANGING = IN_RING_CHANGE, IN_TABLE_CHANGE = tuple(
 CLIENT_MESSAGES = (
     *("Get", "Put", "BatchGet", "BatchPut", "ReplicaGet", "ReplicaGets", "OutcomeRequest"),
     *("StrongGet", "StrongPut", "StrongPuts", "RegisterGets", "TransactionRequest"),
-    "StrongIncrement",
+    *("StrongIncrement", "StrongTouch", "Touch", "GetAndTouch"),
 )
 _ALWAYS = (
     *(f"faults: {kind}" for kind in KINDS),

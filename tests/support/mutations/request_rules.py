@@ -14,11 +14,13 @@ import pytest
 from dynamo.coordination.reads.quorum_read import find_unconfirmed
 from dynamo.operations.retries import keep_open, mark_retry
 from dynamo.records.restamping import may_restamp
+from dynamo.records.touch_scope import _has_newer
 from dynamo.repair.recovery.stale_records import StaleRecords
 from dynamo.ring.joint import Rings
 from dynamo.ring.quorums import count_needed
 from dynamo.strong.edits import decide_edit
 from dynamo.strong.increments import decide_increment, refuse_spent_id
+from dynamo.strong.requests import RequestTracker
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.first_round import FirstRound
 from dynamo_client._requests.grouped_read import ReadCoalescer
@@ -68,6 +70,8 @@ EDITS: dict[str, tuple[Any, str, str]] = {
         "True:\n        return register, _report(register, increment, verdict, number, True)\n",
     ),
     "edits ignore receipts": (decide_edit, "latest.answers(operation)", "False"),
+    "touches ignore their stamp": (_has_newer, "scope.stamp > 0", "False"),
+    "touches leave no receipt": (RequestTracker._parse_touch, "< PROTOCOL_16", "> 0"),
     "failed rows are ignored": (NodeStore._write_rows, "raise result", "pass"),
 }
 """(function, text in its source, replacement)"""

@@ -17,7 +17,7 @@ from simulated_loop import AS_OVER_TCP, ClientProcess, Simulation, fail_on_logge
 from dynamo.config import Limits, NodeLimits, TableConfig
 from dynamo.model.types import TableId
 from dynamo.operations.scheduler import ASYNCIO, AsyncioScheduler
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_15, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_15, PROTOCOL_16, PROTOCOL_MAX
 from dynamo.testing.checkers.convergence import replicas_agree
 from dynamo.testing.cluster.world import Trace
 from dynamo.testing.faults.schema import SchemaChanges
@@ -28,6 +28,7 @@ from request_simulation.edits import Edits
 from request_simulation.history import Kind
 from request_simulation.increments import Increments
 from request_simulation.node_api import NodeServices
+from request_simulation.retirements import Retirements
 from request_simulation.workload import PATHS, Client, Path, Workload
 
 TABLES = (
@@ -60,6 +61,8 @@ class Plan(NamedTuple):
     """Further tasks, which all increment one strong item."""
     editors: int = 0
     """Further tasks, which all set, pop and expire one key of a mapping."""
+    touchers: int = 0
+    """Further tasks, which each touch and then retire items of every kind."""
 
 
 def draw_plan(seed: int, protocol: int = PROTOCOL_MAX) -> Plan:
@@ -88,7 +91,10 @@ def draw_plan(seed: int, protocol: int = PROTOCOL_MAX) -> Plan:
     incrementers = rng.choice((0, 6)) * (Kind.STRONG in kinds)
     # On older nodes an expire may be a touch, whose late attempt can extend a later value.
     editors = rng.choice((0, 4)) * (Kind.STRONG in kinds and protocol >= PROTOCOL_15)
-    return Plan(cluster, tuple(paths), incrementers=incrementers, editors=editors)
+    touchers = rng.choice((0, 6)) * (protocol >= PROTOCOL_16)
+    return Plan(
+        cluster, tuple(paths), incrementers=incrementers, editors=editors, touchers=touchers
+    )
 
 
 class RequestScenario:
@@ -122,6 +128,7 @@ class RequestScenario:
             workload = Workload(simulation, plan.paths, clients, nodes, self.counts)
             increments = Increments(simulation, clients[CLIENT], nodes, self.counts)
             edits = Edits(simulation, clients[CLIENT], self.counts)
+            retirements = Retirements(simulation, clients[CLIENT], self.counts)
             plain = tuple(table for table in TABLES[1:] if table.name in workload.items)
             schema = SchemaChanges(
                 cluster, plan.cluster.schema_changes, plain or TABLES[1:], QUORUMS
@@ -130,7 +137,7 @@ class RequestScenario:
             simulation.faults.begin([*CLIENTS])
             until_ms = simulation.world.now + plan.load_ms
             workers = [workload] * plan.cluster.clients + [increments] * plan.incrementers
-            workers += [edits] * plan.editors
+            workers += [edits] * plan.editors + [retirements] * plan.touchers
             await asyncio.wait([tasks.create_task(each.work(until_ms)) for each in workers])
             schema.stop()
             await simulation.healed()
@@ -141,6 +148,7 @@ class RequestScenario:
             await workload.read_all()
             await increments.read_all()
             await edits.read_all()
+            await retirements.read_all()
             serving.cancel()
 
     async def _connect(self, stack: AsyncExitStack) -> dict[str, list[Client]]:

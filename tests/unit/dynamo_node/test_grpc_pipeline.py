@@ -134,6 +134,49 @@ async def test_touches_return_their_items(node: Node) -> None:
     assert after.strong_get.expires_ms > before.strong_get.expires_ms
 
 
+@pytest.mark.parametrize("return_item", [False, True])
+async def test_a_touch_extends_a_newer_value_once_confirmed(node: Node, return_item: bool) -> None:
+    def touch(**fields: Any) -> dict[str, Any]:
+        return op("touch", b"a", ttl_ms=0, return_item=return_item, **fields)
+
+    put, get = op("put", b"a", value=b"1", ttl_ms=60_000), op("get", b"a")
+    _, asked, before = await node.run(put, touch(started_ms=1), get)
+    assert before.get.expires_ms
+    confirmed = touch(started_ms=1, confirmation=asked.touch.confirmation)
+    touched, after, _, _, retired = await node.run(confirmed, get, put, confirmed, get)
+    assert (touched.touch.found, touched.touch.confirmation, after.get.expires_ms) == (True, b"", 0)
+    assert retired.get.expires_ms
+    found = await node.run(
+        touch(confirmation=bytes(20)),
+        touch(started_ms=1, confirmation=b"?"),
+        touch(started_ms=2**64 - 1),
+    )
+    assert kinds(found) == ["error", "error", "touch"]
+
+
+async def test_the_node_confirms_a_touch_without_a_start(node: Node) -> None:
+    call = node.call
+
+    async def set_back(message: Any, deadline_ms: int) -> Response:
+        return await call(message._replace(stamp=1), deadline_ms)
+
+    await node.run(op("put", b"a", value=b"1", ttl_ms=60_000))
+    node.call = set_back
+    (result,) = await node.run(op("touch", b"a", ttl_ms=0, return_item=True))
+    assert (result.touch.found, result.touch.item.expires_ms, len(node.messages)) == (True, 0, 3)
+
+
+async def test_a_repeated_strong_touch_extends_no_later_value(node: Node) -> None:
+    put = op("strong_put", b"s", "ledger", value=b"x", ttl_ms=60_000)
+    touch = op("strong_touch", b"s", "ledger", ttl_ms=0, return_item=True, operation_id="visit 1")
+    _, first, _, late = await node.run(put, touch, put, touch)
+    assert (first.strong_touch.applied, first.strong_touch.there.expires_ms) == (True, 0)
+    assert late.strong_touch.applied
+    assert late.strong_touch.there.expires_ms
+    put["strong_put"]["operation_id"] = touch["strong_touch"]["operation_id"] = "shared"
+    assert kinds(await node.run(put, touch)) == ["strong_put", "error"]
+
+
 async def test_strong_increments(node: Node) -> None:
     def add(key: bytes = b"n", codec: str = "json", **fields: Any) -> dict[str, Any]:
         return op("strong_increment", key, "ledger", codec=codec, **fields)
@@ -282,6 +325,7 @@ async def test_touched_items_count_towards_the_response_limit(
     found = await node.run(op(put, b"a", table, value=bytes(1000)), *touches)
     assert kinds(found) == [put, touch, "error", touch]
     assert found[2].error.failure.code == kv_pb2.FAILURE_CODE_VALUE_TOO_LARGE
+    assert found[2].error.failure.outcome != kv_pb2.OUTCOME_NOT_APPLIED
 
 
 async def test_an_oversized_request_ends_the_stream_after_earlier_responses(node: Node) -> None:

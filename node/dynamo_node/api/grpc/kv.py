@@ -5,10 +5,14 @@ from collections.abc import AsyncIterator
 from google.protobuf.message import Message
 
 from dynamo.config import TableConfig
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.keys import parse_item_key
+from dynamo.records.record import OPERATION_BYTES
 from dynamo.records.sessions import SessionState
+from dynamo.records.touch_scope import TouchScope
 from dynamo_node.api.batches import BatchService, check_item_count
+from dynamo_node.api.errors import ConfirmationNeeded
 from dynamo_node.api.grpc.calls import get_optional, streaming, unary
 from dynamo_node.api.grpc.documents import pack_changes, render_fields
 from dynamo_node.api.grpc.errors import render_failure
@@ -68,19 +72,21 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         options = WriteOptions(
             get_optional(request, "w"), session=_parse_session(self.api, request)
         )
-        ttl_ms = get_optional(request, "ttl_ms")
-        if request.return_item:
-            table = self.api.find_writable_table(request.table)
-            item = await self.api.get_and_touch(
-                table, request.key, request.sort_key, ttl_ms, options, timeout_ms
-            )
-            return kv_pb2.TouchResponse(
-                found=item.found, session=_render_session(options), item=render_item(table, item)
-            )
-        found = await self.api.touch(
-            request.table, request.key, request.sort_key, ttl_ms, options, timeout_ms
-        )
-        return kv_pb2.TouchResponse(found=found, session=_render_session(options))
+        ttl_ms, scope = get_optional(request, "ttl_ms"), _parse_scope(request)
+        arguments = request.key, request.sort_key, ttl_ms, options, timeout_ms, scope
+        try:
+            if request.return_item:
+                table = self.api.find_writable_table(request.table)
+                item = await self.api.get_and_touch(table, *arguments)
+                response = kv_pb2.TouchResponse(found=item.found, item=render_item(table, item))
+            else:
+                response = kv_pb2.TouchResponse(
+                    found=await self.api.touch(request.table, *arguments)
+                )
+        except ConfirmationNeeded as newer:
+            response = kv_pb2.TouchResponse(confirmation=newer.operations)
+        response.session = _render_session(options)
+        return response
 
     @unary()
     async def GetOutcome(
@@ -198,6 +204,16 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         return kv_pb2.PutResponse(
             context=context, operation_id=operation_id, session=_render_session(options)
         )
+
+
+def _parse_scope(request: kv_pb2.TouchRequest) -> TouchScope | None:
+    started_ms, confirmation = request.started_ms, request.confirmation
+    if len(confirmation) % OPERATION_BYTES:
+        raise InvalidRequest("confirmation is malformed; pass the one from a TouchResponse")
+    if confirmation and not started_ms:
+        raise InvalidRequest("a confirmation needs started_ms; repeat that of the first request")
+    # A write in the same millisecond may be the later one.
+    return TouchScope((started_ms << LOGICAL_BITS) - 1, confirmation) if started_ms else None
 
 
 def _parse_session(api: ApiService, request: Message) -> SessionState | None:

@@ -73,12 +73,16 @@ class StrongServicer(strong_pb2_grpc.StrongKVServicer):
         name = ItemName(request.table, request.key, request.sort_key)
         left_ms = start_countdown(timeout_ms)
         response = await self._strong.touch(
-            name, get_optional(request, "if_version"), get_optional(request, "ttl_ms"), timeout_ms
+            name,
+            get_optional(request, "if_version"),
+            get_optional(request, "ttl_ms"),
+            timeout_ms,
+            request.operation_id,
         )
         applied = response.verdict == Verdict.APPLIED
         if applied and not request.return_item:
             return strong_pb2.StrongTouchResponse(applied=True)
-        if applied and response.payload is None:  # relayed from a proposer before protocol 15
+        if applied and response.payload is None:  # see `StrongResponse`
             response = await self._strong.get(name, left_ms())
         return strong_pb2.StrongTouchResponse(applied=applied, there=_render_item(response))
 

@@ -200,6 +200,7 @@ SAMPLES: list[Any] = [
     c.TopologyResponse(c.TOPOLOGY_RESPONSE, 25, b"topology"),
     e.Touch(e.TOUCH, 26, 0, 0, 1, b"k", b"", 60_000, 2),  # type: ignore[arg-type]
     e.GetAndTouch(e.GET_AND_TOUCH, 26, 0, 0, 1, b"k", b"", 60_000, 2, 0),  # type: ignore[arg-type]
+    e.ConfirmTouch(e.CONFIRM_TOUCH, 26, bytes(20)),
     e.TouchResponse(e.TOUCH_RESPONSE, 26, True),
     x.StableVectorRequest(x.STABLE_VECTOR_REQUEST, 24, ((1, 3, 5, {"n1/a": 9}, {}),)),  # type: ignore[arg-type]
     x.StableVectorResponse(x.STABLE_VECTOR_RESPONSE, 24, ((1, 3, 0, {"n1/a": 9}, {"n1/a": 7}),)),  # type: ignore[arg-type]

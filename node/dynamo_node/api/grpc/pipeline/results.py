@@ -8,6 +8,7 @@ from dynamo_node.api.grpc.errors import render_operation_error
 from dynamo_node.api.grpc.pipeline.ordering import READS
 from dynamo_node.api.service import StoredItem, WriteReceipt
 from dynamo_protos.pipeline_pb2 import PipelineRequest, PipelineResponse
+from dynamo_protos.strong_pb2 import StrongTouchRequest
 
 _ITEM_FIELDS = {"touch": "item", "strong_touch": "there"}
 """The field of a touch's response that `return_item` sets."""
@@ -43,15 +44,17 @@ class Results:
     def set_response(self, index: int, kind: str, response: Any) -> None:
         """Record the response of a unary handler. Raises ValueTooLarge."""
         has_item = kind in _ITEM_FIELDS and response.HasField(_ITEM_FIELDS[kind])
-        if has_item or kind in READS or not getattr(response, "applied", True):
+        has_ids = kind == "touch" and response.confirmation
+        if has_item or has_ids or kind in READS or not getattr(response, "applied", True):
             self._charge(response.ByteSize())
         result = getattr(self._results[index], kind)
         result.SetInParent()
         result.MergeFrom(response)
 
     def set_error(self, index: int, request: Any, error: DynamoError) -> None:
-        """Record a failure."""
-        operation_id = getattr(request, "operation_id", None)
+        """Record a failure. A touch may have been applied before it, so it reports no outcome."""
+        is_touch = isinstance(request, StrongTouchRequest)
+        operation_id = None if is_touch else getattr(request, "operation_id", None)
         self._results[index].error.CopyFrom(render_operation_error(error, operation_id))
 
     def _charge(self, size: int) -> None:
