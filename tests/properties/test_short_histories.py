@@ -6,7 +6,8 @@ from short_histories.records import Bounds, RecordHistories
 from short_histories.search import search
 
 from dynamo.coordination.writes import record_builder, touch
-from dynamo.records import expiry, reaping, record
+from dynamo.records import expiry, reaping, record, touch_scope
+from dynamo.records.idempotency import is_keyed
 from dynamo.strong import receipts, register
 
 pytestmark = pytest.mark.slow
@@ -27,6 +28,8 @@ SMALL = {
     ),
     "collection": (Bounds(7, times_ms=(), keys=PACKED, collection=True), "collect"),
     "pruning": (Bounds(5, times_ms=(), skew=True, operations_max=0), "merge"),
+    "late touch": (Bounds(5, retries=0, touches=0, keys=PACKED, late_touch=True), "deliver"),
+    "hedges": (Bounds(5, times_ms=(), skew=True, operations_max=0, hedged=True), "send"),
 }
 """The bounds, and a step that they must reach."""
 LARGE = {
@@ -38,6 +41,8 @@ LARGE = {
     "fences": Bounds(5, times_ms=(), fences=True, collection=True),
     "collection": Bounds(8, writes=1, retries=2, fallback=True, collection=True),
     "pruning": Bounds(5, skew=True, operations_max=0),
+    "late touch": Bounds(6, owners=1, writes=3, touches=0, keys=PACKED, skew=True, late_touch=True),
+    "hedges": Bounds(6, keys=PACKED, touches=0, operations_max=0, hedged=True),
 }
 
 
@@ -50,7 +55,8 @@ def run(kind, bounds, monkeypatch):
             monkeypatch.setattr(receipts, name, bounds.remembered)
     elif not bounds.operations_max:
         monkeypatch.setattr(record, "OPERATIONS_MIN", 0)
-        monkeypatch.setattr(record, "RETRIED_MS", 0)
+        if not bounds.hedged:
+            monkeypatch.setattr(record, "RETRIED_MS", 0)
     is_strong = kind == "strong"
     found = search(
         registers.RegisterHistories(bounds) if is_strong else RecordHistories(kind, bounds)
@@ -76,10 +82,10 @@ def test_short_register_histories(remembered, monkeypatch):
 
 
 @pytest.mark.parametrize("remembered", [1, 8])
-def test_short_histories_of_pops_and_expires(remembered, monkeypatch):
+def test_short_histories_of_edits(remembered, monkeypatch):
     found = run("strong", registers.Bounds(4, 3, remembered, edits=True), monkeypatch)
     assert not found.problem, found.problem
-    assert found.steps >= {"pop", "retime", "send", "fence", "touch", "expire", "collect"}
+    assert found.steps >= {"pop", "retime", "extend", "send", "fence", "touch", "expire", "collect"}
 
 
 @pytest.mark.long
@@ -110,6 +116,14 @@ BUGS = {
     "a fence loses the watermark": (record_builder, "_may_be_collected", lambda *_: False),
     "a beaten attempt stays": (record, "_is_later_write", lambda *_: False),
     "any acknowledgement confirms a copy": (touch, "confirms_copy", lambda *_: True),
+    "a touch ignores its stamp": (touch_scope, "_has_newer", lambda *_: False),
+    "a touch skips newer values": (touch_scope, "find_unconfirmed", lambda *_: b""),
+    "a confirmation covers any value": (
+        touch_scope,
+        "limit_extension",
+        lambda _, whole, *rest: whole,
+    ),
+    "only keys are marked": (record_builder, "_needs_mark", lambda _, put: is_keyed(put.operation)),
 }
 
 
@@ -123,6 +137,11 @@ BUGS = {
         ("a fence loses the watermark", "siblings", "fences"),
         ("a beaten attempt stays", "lww", "two keys"),
         ("any acknowledgement confirms a copy", "lww", "two writes"),
+        ("a touch ignores its stamp", "set", "late touch"),
+        ("a touch skips newer values", "lww", "one write"),
+        ("a confirmation covers any value", "lww", "late touch"),
+        ("only keys are marked", "siblings", "hedges"),
+        ("only keys are marked", "set", "hedges"),
     ],
 )
 def test_the_small_bounds_find_a_planted_bug(bug, kind, name, monkeypatch):

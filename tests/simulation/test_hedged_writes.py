@@ -119,6 +119,27 @@ def test_it_would_without_the_mark(monkeypatch: pytest.MonkeyPatch) -> None:
     assert Simulation(0, SHORT_MEMORY).run(overwrite_before_the_hedge_returns) == {0, 29}
 
 
+def test_hedges_leave_no_ids_in_an_lww_item() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        table, machines = db.table("visit"), simulation.cluster.machines
+        owners = [machines[name] for name in list_owners(db, "visit")]
+        await simulation.passing(50)
+        owners[0].pause()
+        await asyncio.gather(*[table.put("k", number) for number in range(6)])
+        assert count_hedges(db) == 6
+        for number in range(6, 20):
+            await table.put("k", number)
+        owners[0].resume()
+        await simulation.passing(200)
+        key = simulation.cluster.item(db.view().by_name["visit"].id, b"k")
+        for owner in owners:
+            record = decode_record(owner.process.kernel.state.store.get(key))
+            assert {MSGPACK.decode(each.payload) for each in record.values} == {19}
+            assert len(record.operations) + len(record.retried) <= 8
+
+    Simulation(0, SHORT_MEMORY).run(scenario)
+
+
 def test_an_overload_hedges_only_the_budgets_share() -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         """In each round, requests queue before every node for longer than the hedge delay."""

@@ -332,11 +332,20 @@ def build_record(
     if prior == FENCED:
         problem = "the operation was reported as not applied; use a new operation id"
         return Failure(Code.WRITE_TOO_OLD, problem)
-    if request.retried and operation not in record.retried:
+    if _needs_mark(table, request) and operation not in record.retried:
         for each in derive_operation_ids(operation, changes):
             record = mark_retried(record, each, state.window)
         data = encode_record(record)
     return _finish_record(state, table, request, key, record, seen, data, base, changes)
+
+
+def _needs_mark(table: TableConfig, request: Put) -> bool:
+    """Return whether the record must remember this id for longer, because it is a retry's.
+
+    Under `lww`, all attempts with one id have one stamp, so they lose to the same writes whether
+    the id is known or not. Only an idempotency key gives each attempt a new stamp.
+    """
+    return request.retried and (table.conflict_rule != "lww" or is_keyed(request.operation))
 
 
 def _may_be_collected(
@@ -551,7 +560,7 @@ def _apply_put(
                 expiry,
                 window,
                 forgotten_up_to,
-                retried=retried,
+                retried=_needs_mark(table, request),
                 confirmed=confirmed,
                 shipped=shipped,
             )
@@ -569,7 +578,7 @@ def _apply_put(
             rule,
             window,
             forgotten_up_to,
-            retried=retried,
+            retried=_needs_mark(table, request),
             expires_ms=expires_ms,
         )
     failure = _check_value_count(state, table, after, record)

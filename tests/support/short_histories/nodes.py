@@ -15,7 +15,7 @@ from dynamo.messages.kv import PUT, Put
 from dynamo.metrics import Metrics
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import LOGICAL_BITS
-from dynamo.records import codec, expiry, reaping
+from dynamo.records import codec, expiry, reaping, touch_scope
 from dynamo.records import record as records
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.replica.replica import Replica
@@ -133,9 +133,19 @@ class Nodes:
         values = [v if v[:2] in whole else v._replace(payload=None) for v in record.values]
         return _encode(record._replace(values=tuple(values)))
 
-    def touch(self, data, now_ms, ttl_ms):
-        touched = expiry.apply_touch(self.decode(data), self.rule, now_ms, SKEW_MS, ttl_ms, 0)
-        return touched and _encode(touched[0])
+    def touch(self, data, now_ms, ttl_ms, scope=None):
+        """Return the extended record, or None. By default, the caller's clock is far behind."""
+        record, scope = self.decode(data), scope or self.confirm(data, 1, now_ms)
+        touched = expiry.apply_touch(record, self.rule, now_ms, SKEW_MS, ttl_ms, 0)
+        if not touched or touch_scope.find_unconfirmed(record, self.rule, scope, now_ms):
+            return None
+        return _encode(touch_scope.limit_extension(record, touched[0], self.rule, scope, now_ms))
+
+    def confirm(self, data, stamp, now_ms):
+        """Return the scope of a touch's last request, if its first one reads this record."""
+        scope = touch_scope.TouchScope(stamp)
+        ids = touch_scope.find_unconfirmed(self.decode(data), self.rule, scope, now_ms)
+        return scope._replace(confirmed=ids)
 
     def strip(self, data, over_ms):
         return _encode(expiry.strip_expired(self.decode(data), over_ms))

@@ -40,6 +40,10 @@ class Bounds(NamedTuple):
     old_merges: bool = False
     """Whether a merge may restore only the payloads of shared dots, as in release 0.6.0."""
     operations_max: int = 64
+    late_touch: bool = False
+    """Whether an attempt of a touch is delayed, while its caller goes on to write."""
+    hedged: bool = False
+    """Whether every attempt is sent as a retry. None may then take effect twice, however late."""
 
 
 class State(NamedTuple):
@@ -53,6 +57,8 @@ class State(NamedTuple):
     """The last writer's context, with the writes that it covers."""
     delayed: tuple = ()
     """A record in transit, with the writes that it has."""
+    late_touch: tuple = ()
+    """The scope of a touch in transit, and the number of writes before it."""
 
 
 class RecordHistories:
@@ -68,9 +74,10 @@ class RecordHistories:
         """Return what is wrong with the state, or with merges of its records and the previous."""
         merged = self._merge_all(state)
         watermark = max(self.code.decode(merged).floor, *[node.floor for node in state.nodes])
+        forgotten = 0 if self.bounds.hedged else watermark
         for now_ms in {state.now_ms, self._read_clock(state, 0)}:
             read = self.code.read(merged, now_ms)
-            if problem := check_read(self.kind, state.writes, read, now_ms, watermark):
+            if problem := check_read(self.kind, state.writes, read, now_ms, forgotten):
                 return f"{problem}: {read} at {now_ms - START_MS} ms"
         if any(write.is_retry_forgotten(watermark) for write in state.writes):
             return None
@@ -127,6 +134,7 @@ class RecordHistories:
                 steps.append(self._list_expiry_steps(state, at))
             if at < self.bounds.owners:
                 steps += self._list_fences(state, at), self._list_collections(state, at)
+                steps.append(self._list_late_touches(state, at))
             for text, after in (step for each in steps for step in each):
                 yield f"{node.name}: {text}", after
 
@@ -173,6 +181,7 @@ class RecordHistories:
             self.code.encode_payload(write.action, number),
             self._build_id(write, number, stamp),
             write.has_key
+            or self.bounds.hedged
             or write.sent > 0
             or stamp <= node.floor,  # a first attempt has a deadline
             TTL_MS * write.has_ttl,
@@ -236,6 +245,23 @@ class RecordHistories:
                 writes = self._extend(state, node, now_ms, now_ms + ttl_ms if ttl_ms else NEVER)
                 changes = {"writes": writes, "touches": state.touches + 1}
                 yield f"touch by {ttl_ms}", _store(state, at, node._replace(data=data), **changes)
+
+    def _list_late_touches(self, state, at):
+        """A late attempt promises nothing, and may extend only the writes that came before it."""
+        node, now_ms = state.nodes[at], self._read_clock(state, at)
+        if not state.late_touch:
+            for stamp in (1, self._issue_stamp(state, -1) - 1) if self.bounds.late_touch else ():
+                touch = self.code.confirm(node.data, stamp, now_ms), len(state.writes)
+                yield f"delay a touch stamped {stamp}", state._replace(late_touch=touch)
+            return
+        scope, count = state.late_touch
+        if data := self.code.touch(node.data, now_ms, 0, scope):
+            writes, known = list(state.writes), state.known[at]
+            deleted = [writes[each].replaces for each in known if writes[each].action == "delete"]
+            for number in known.intersection(range(count)).difference(*deleted):
+                if writes[number].action != "delete":
+                    writes[number] = writes[number]._replace(gone_from_ms=NEVER)
+            yield "deliver it", _store(state, at, node._replace(data=data), writes=tuple(writes))
 
     def _extend(self, state, node, now_ms, end_ms):
         """Return the writes with the promise of a touch, which is for the values that it found."""

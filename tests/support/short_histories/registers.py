@@ -6,7 +6,7 @@ answer to a call, or to a lookup of its outcome, is the same.
 
 from typing import NamedTuple
 
-from dynamo.messages.strong import AS_DECIMAL, Expire, Increment, Pop
+from dynamo.messages.strong import AS_DECIMAL, Expire, Extend, Increment, Pop
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.records.idempotency import keyed_operation, write_identity
 from dynamo.records.record import RetryWindow, operation_id
@@ -25,7 +25,7 @@ class Bounds(NamedTuple):
     remembered: int = 8
     """Ids, and receipts. Below 8, the test must lower the store's minimums too."""
     edits: bool = False
-    """Whether pops and expires ("retime") take the place of increments and conditional writes."""
+    """Whether edits (pop, "retime", "extend") replace increments and conditional writes."""
 
 
 class Call(NamedTuple):
@@ -89,7 +89,9 @@ class RegisterHistories:
         forms = [("put", ANY_VERSION, count), ("put", version, count), ("delete", version, count)]
         forms += [("increment", ANY_VERSION, slot) for slot in (count, *idle)]
         if self.bounds.edits:
-            edits = dict.fromkeys([("pop", version), ("pop", 0), ("retime", ANY_VERSION)])
+            edits = dict.fromkeys(
+                [("pop", version), ("pop", 0), ("retime", ANY_VERSION), ("extend", ANY_VERSION)]
+            )
             forms[1:] = [(*edit, slot) for edit in edits for slot in (count, *idle)]
         for action, expected, slot in forms:
             for has_key, behind_ms in (False, 0), (False, SKEW_MS), (True, 0):
@@ -108,6 +110,12 @@ class RegisterHistories:
             value = (state.value or 0) + 1
             expires_ms = expires_ms if state.value is None else state.expires_ms
             applies, result = value <= LIMIT, value
+        elif call.action == "extend":
+            change = RegisterChange(operation, ANY_VERSION, None, is_retry, expires_ms + TTL_MS)
+            after, outcome = decide_edit(state.register, change, Extend(ANY_VERSION), self.window)
+            expires_ms = state.expires_ms and max(state.expires_ms, change.expires_ms)
+            value, versions = state.value, state.versions
+            applies, result = value is not None, versions
         elif call.action in ("pop", "retime"):
             is_pop = call.action == "pop"
             value, expires_ms = (None, 0) if is_pop else (state.value, expires_ms + number - 1)
