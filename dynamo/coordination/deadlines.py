@@ -7,6 +7,10 @@ from a node that is behind.
 
 A client's direct read of a replica ends with its timeout. That of an earlier release does not, so
 the default applies; with time left after the refusal, it asks another replica or a coordinator.
+
+A node cannot recognize a late copy of some changes, such as a grant that has since been repeated
+and revoked. Such a request *expires*: it names the time within which it must arrive, and its client
+reports no failure before that time has passed. So the request never starts after its retry.
 """
 
 from math import inf
@@ -15,8 +19,14 @@ from typing import Any
 from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.coordination.state import CoordinatorState
 from dynamo.messages.events import Effect, Received, Send, Source
-from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused, failed
-from dynamo.messages.registry import SPECS, find_timeout_ms
+from dynamo.messages.kv import (
+    REPLICA_REFUSED,
+    REQUEST_EXPIRED,
+    ReplicaRefused,
+    RequestExpired,
+    failed,
+)
+from dynamo.messages.registry import SPECS, MessageSpec, find_timeout_ms
 
 AGE_CHECK_MIN_MS = 50.0
 """Younger frames skip the check, since short delays are normal on a busy node."""
@@ -27,12 +37,11 @@ def find_age_limit_ms(source: Source, raw: tuple[Any, ...], state: CoordinatorSt
 
     Malformed messages have no limit, so that they reach `parse`.
     """
-    if len(raw) < 3 or type(raw[0]) is not int or type(raw[1]) is not int:
+    if (spec := _find_spec(raw)) is None:
         return inf
-    spec = SPECS.get(raw[0])
-    if spec is not None and spec.takes_timeout and type(source) is int:
+    if spec.takes_timeout and not spec.expires and type(source) is int:
         return max(state.timeout_ms(find_timeout_ms(spec, raw)), AGE_CHECK_MIN_MS)
-    if spec is None or not spec.has_deadline or type(raw[2]) is not int:
+    if not spec.has_deadline or type(raw[2]) is not int:
         return inf
     return max(state.timeout_ms(raw[2]), AGE_CHECK_MIN_MS)
 
@@ -46,14 +55,28 @@ def reject_late(event: Received, state: CoordinatorState) -> tuple[Received, lis
         if event.age_ms >= limit_ms:
             state.metrics.deadline_exceeded += 1
             rejections.append(Send(event.source, _build_rejection(raw[0], raw[1])))
-        elif limit_ms == inf or SPECS[raw[0]].takes_timeout:
+        elif _has_expired(raw, event.age_ms):
+            state.metrics.deadline_exceeded += 1
+            rejections.append(Send(event.source, RequestExpired(REQUEST_EXPIRED, raw[1])))
+        elif limit_ms == inf or not SPECS[raw[0]].has_deadline:
             accepted.append(raw)
         else:
             accepted.append((raw[0], raw[1], int(limit_ms) - int(event.age_ms), *raw[3:]))
     return Received(event.source, accepted), rejections
 
 
+def _has_expired(raw: tuple[Any, ...], age_ms: float) -> bool:
+    spec = _find_spec(raw)
+    return spec is not None and spec.expires and 0 < find_timeout_ms(spec, raw) <= age_ms
+
+
+def _find_spec(raw: tuple[Any, ...]) -> MessageSpec | None:
+    """Return the spec of an unparsed message that has a kind, an id and a further field."""
+    is_request = len(raw) >= 3 and type(raw[0]) is int and type(raw[1]) is int
+    return SPECS.get(raw[0]) if is_request else None
+
+
 def _build_rejection(kind: int, id: int) -> tuple[Any, ...]:
-    if SPECS[kind].takes_timeout:
+    if not SPECS[kind].has_deadline:
         return ReplicaRefused(REPLICA_REFUSED, id, "the read arrived after its timeout")
     return failed(id, ARRIVED_LATE)

@@ -49,7 +49,12 @@ class FollowLog(NamedTuple):
 
 
 FOLLOW_LOG = declare(
-    FollowLog, 300, check=_has_short_names, from_clients=True, permission=CLUSTER_ADMIN
+    FollowLog,
+    300,
+    check=_has_short_names,
+    from_clients=True,
+    permission=CLUSTER_ADMIN,
+    expires=True,
 )
 
 
@@ -87,7 +92,7 @@ class StopArchive(NamedTuple):
     archive: str
 
 
-STOP_ARCHIVE = declare(StopArchive, 302, from_clients=True, permission=CLUSTER_ADMIN)
+STOP_ARCHIVE = declare(StopArchive, 302, from_clients=True, permission=CLUSTER_ADMIN, expires=True)
 
 
 class LogPosition(NamedTuple):
@@ -183,6 +188,7 @@ REPORT_TABLES = declare(
     check=lambda raw: _has_short_texts(raw) and all(map(_are_table_names, raw[4:6])),
     from_clients=True,
     permission=unaudited(CLUSTER_ADMIN),
+    expires=True,
 )
 
 
@@ -205,4 +211,5 @@ REPORT_TRIAL = declare(
     check=lambda raw: _has_short_texts(raw) and raw[4] >= NO_TRIALS,
     from_clients=True,
     permission=unaudited(CLUSTER_ADMIN),
+    expires=True,
 )

@@ -96,4 +96,5 @@ CONFIGURE_LOG = declare(
     check=lambda raw: raw[2] in ("", *LOG_LEVELS) and raw[3] >= 0,
     from_clients=True,
     permission=CLUSTER_ADMIN,
+    expires=True,
 )

@@ -132,6 +132,16 @@ class ClusterRequest(NamedTuple):
 CLUSTER_REQUEST = declare(ClusterRequest, 14, from_clients=True, permission=ANY_USER)
 
 
+class RequestExpired(NamedTuple):
+    """The request took longer to arrive than its sender allowed, and was not run. Protocol 16."""
+
+    kind: int
+    id: int
+
+
+REQUEST_EXPIRED = declare(RequestExpired, 610)
+
+
 class CompactRequest(NamedTuple):
     """Start compaction; returns `StatusResponse`. Send only to nodes whose status has `disk`."""
 

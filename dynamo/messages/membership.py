@@ -20,6 +20,17 @@ RESTORE_COMMANDS = (
     "abort restore",
     *TABLE_RESTORE_COMMANDS,
 )
+MEMBER_COMMANDS = ("join", "leave", "replace", "weight", "workers", "hosts", "cancel", "force")
+ADMIN_ACTIONS = (
+    *MEMBER_COMMANDS,
+    *REGION_COMMANDS,
+    *TABLE_COMMANDS,
+    *RESTORE_COMMANDS,
+    FINALIZE_UPGRADE,
+)
+"""A node refuses any other action."""
+FORCING_COMMANDS = ("force", EVICT_REGION)
+"""A node may apply these without consensus."""
 
 EPOCH_LIMIT = 1 << 62
 
@@ -78,7 +89,9 @@ CLIENT_EPOCH = declare(ClientEpoch, 55, check=_is_epoch, from_clients=True, perm
 
 
 class AdminRequest(NamedTuple):
-    """An admin command. Ring commands apply to `epoch`, table commands to the current epoch.
+    """An admin command. It applies only as the successor of `epoch`, so a late copy has no effect.
+
+    Earlier releases send table and restore commands with epoch 0, which stands for any epoch.
     The fields depend on the action:
 
     join     node, host, zone, weight, address, port, and optionally its region
@@ -95,7 +108,7 @@ class AdminRequest(NamedTuple):
     evict region   name, whether to force it, whether to accept lost writes
 
     create table   name, fields by name (dynamo.model.schema)
-    alter table    the same; it applies only to `epoch`, unless that is 0
+    alter table    the same
     drop table     name, table id if known
 
     begin restore        token, snapshot, time (protocol 11; dynamo.model.restores)
@@ -115,7 +128,7 @@ class AdminRequest(NamedTuple):
     fields: tuple[Any, ...]
 
 
-ADMIN_REQUEST = declare(AdminRequest, 56, from_clients=True, permission=ADMIN_COMMAND)
+ADMIN_REQUEST = declare(AdminRequest, 56, from_clients=True, permission=ADMIN_COMMAND, expires=True)
 
 
 class AdminResponse(NamedTuple):

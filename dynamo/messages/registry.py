@@ -48,6 +48,7 @@ class MessageSpec:
         recovery: Recovery,
         absent: tuple[Any, ...] = (),
         takes_timeout: bool = False,
+        expires: bool = False,
     ) -> None:
         fields = [_resolve_types(hint) for hint in message_type.__annotations__.values()]
         self.message_type: type[Message] = message_type
@@ -63,7 +64,8 @@ class MessageSpec:
         self.epoch_check = epoch_check
         self.recovery = recovery
         self.absent = absent
-        self.takes_timeout = takes_timeout
+        self.takes_timeout = takes_timeout or expires
+        self.expires = expires
         self.timed_length = len(fields) + 1
         """The length of a message with an appended timeout."""
 
@@ -83,6 +85,7 @@ def declare(
     recovery: Recovery = Recovery.SERVE,
     absent: tuple[Any, ...] = (),
     takes_timeout: bool = False,
+    expires: bool = False,
 ) -> int:
     """Register a NamedTuple as the message of `kind`, and return `kind`.
 
@@ -98,18 +101,28 @@ def declare(
             (`dynamo.messages.downgrade`).
         takes_timeout: Whether a client may append the ms that it will wait, from protocol 12 on.
             Only the check on arrival sees them (`dynamo.coordination.deadlines`).
+        expires: Whether a client appends the ms within which the request must arrive, from protocol
+            16 on. Set it if the handler cannot tell a late copy of a change from a new one.
     """
     name = message_type.__name__
     if kind in SPECS:
         owner = SPECS[kind].message_type.__name__
         raise ValueError(f"kind {kind} belongs to {owner}; choose an unused number for {name}")
     spec = MessageSpec(
-        message_type, check, from_clients, permission, epoch_check, recovery, absent, takes_timeout
+        message_type,
+        check,
+        from_clients,
+        permission,
+        epoch_check,
+        recovery,
+        absent,
+        takes_timeout,
+        expires,
     )
     header = ["kind"]
     if spec.has_deadline:
         header += ["id", "deadline_ms"]
-    elif epoch_check or recovery is not Recovery.SERVE:
+    elif epoch_check or expires or recovery is not Recovery.SERVE:
         header += ["id"]
     if list(message_type._fields[: len(header)]) != header:
         raise TypeError(f"the fields of {name} must start with {', '.join(header)}")

@@ -31,7 +31,9 @@ class PolicyCommand(NamedTuple):
         return f"PolicyCommand({self.action!r})"  # The fields may hold a secret.
 
 
-POLICY_COMMAND = declare(PolicyCommand, 210, from_clients=True, permission=SECURITY_ADMIN)
+POLICY_COMMAND = declare(
+    PolicyCommand, 210, from_clients=True, permission=SECURITY_ADMIN, expires=True
+)
 
 
 class PolicyQuery(NamedTuple):
@@ -66,7 +68,9 @@ class PolicyImport(NamedTuple):
         return f"PolicyImport({len(self.policy)} bytes)"  # The policy holds secrets.
 
 
-POLICY_IMPORT = declare(PolicyImport, 223, from_clients=True, permission=SECURITY_ADMIN)
+POLICY_IMPORT = declare(
+    PolicyImport, 223, from_clients=True, permission=SECURITY_ADMIN, expires=True
+)
 
 
 class WhoAmI(NamedTuple):
@@ -109,6 +113,7 @@ DENIAL_REPORT = declare(
     check=lambda raw: are_rows(raw[2], (str, str, str, str)) and raw[3] >= 0,
     from_clients=True,
     permission=unaudited(SECURITY_ADMIN),
+    expires=True,
 )
 
 

@@ -263,7 +263,12 @@ class BeginRestore(NamedTuple):
 
 
 BEGIN_RESTORE = declare(
-    BeginRestore, 134, check=_check_begin_restore, from_clients=True, permission=CLUSTER_ADMIN
+    BeginRestore,
+    134,
+    check=_check_begin_restore,
+    from_clients=True,
+    permission=CLUSTER_ADMIN,
+    expires=True,
 )
 
 
@@ -292,7 +297,7 @@ class EndRestore(NamedTuple):
     id: int
 
 
-END_RESTORE = declare(EndRestore, 136, from_clients=True, permission=CLUSTER_ADMIN)
+END_RESTORE = declare(EndRestore, 136, from_clients=True, permission=CLUSTER_ADMIN, expires=True)
 
 
 class Restored(NamedTuple):

@@ -15,7 +15,9 @@ class TransactionRequest(NamedTuple):
     body: bytes
 
 
-TRANSACTION_REQUEST = declare(TransactionRequest, 180, from_clients=True, permission=ANY_USER)
+TRANSACTION_REQUEST = declare(
+    TransactionRequest, 180, from_clients=True, permission=ANY_USER, expires=True
+)
 
 
 class TransactionResponse(NamedTuple):

@@ -2,9 +2,10 @@
 
 A node gives each proposal a few seconds and makes one at a time, so a busy cluster needs repeats.
 
-Invariant: a repeat undoes no other caller's change. A drop names the table's id, and a creation is
-refused if the name is taken. Once an alteration may have been applied, each repeat names an epoch
-up to which that can have been the table's only change, and the node refuses it in any other epoch.
+Invariant: neither a repeat nor a late attempt undoes another change. Every attempt names an epoch,
+and the node refuses it in any other. A drop names the table's id, and a creation is refused if the
+name is taken. Once an alteration may have been applied, each repeat names an epoch up to which that
+can have been the table's only change.
 """
 
 import asyncio
@@ -52,14 +53,12 @@ async def decide_table_change(
         fields = (name, options["id"]) if options["id"] else (name,)
     maybe_applied = was_undecided = False
     while True:
-        epoch, is_overtaken = 0, False
+        latest = get_tables()
         if not maybe_applied:
-            before = get_tables()
-        elif action == "alter":
-            latest = get_tables()
-            is_overtaken = may_have_been_overridden(name, before, latest)
-            # An attempt for a past epoch is never applied, but its refusal can confirm the effect.
-            epoch = before.epoch if is_overtaken else latest.epoch
+            before = latest
+        is_overtaken = action == "alter" and may_have_been_overridden(name, before, latest)
+        # An attempt for a past epoch is never applied, but its refusal can confirm the effect.
+        epoch = before.epoch if is_overtaken else latest.epoch
         response = await send(f"{action} table", fields, epoch, left_ms())
         failure = response if isinstance(response, Failure) else _find_failure(response)
         if failure is None:

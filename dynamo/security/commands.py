@@ -33,6 +33,21 @@ from dynamo.security.transactional import QUALIFIER
 PREFIX_BYTES_MAX: Final = 1024
 RATE_MAX: Final = 1_000_000_000
 LIMIT_TABLE: Final = "limit table"
+POLICY_ACTIONS: Final = (
+    "create user",
+    "drop user",
+    "create role",
+    "drop role",
+    "add role",
+    "remove role",
+    "grant",
+    "revoke",
+    "create key",
+    "revoke key",
+    "limit user",
+    LIMIT_TABLE,
+)
+"""A node refuses any other action."""
 _TRANSACTIONAL_TABLE: Final = re.compile(rf"(?:{QUALIFIER})?[a-zA-Z0-9_.-]{{1,255}}")
 
 
@@ -50,7 +65,7 @@ class Planner:
 
     def plan(self, action: str, fields: tuple[Any, ...]) -> Change:
         """Return the command's change. Raises InvalidRequest."""
-        match action, fields:
+        match action if action in POLICY_ACTIONS else None, fields:
             case "create user", [str(user), tuple(roles)] if all(type(r) is str for r in roles):
                 return self._create_user(user, roles)
             case "drop user", [str(user)]:

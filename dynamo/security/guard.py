@@ -13,7 +13,13 @@ from typing import Any, Final
 from dynamo.config import ClusterConfig
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages import topics  # noqa: F401 (declares every message)
-from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused, StatusResponse, failed
+from dynamo.messages.kv import (
+    REPLICA_REFUSED,
+    ReplicaRefused,
+    RequestExpired,
+    StatusResponse,
+    failed,
+)
 from dynamo.messages.membership import AdminRequest, AdminResponse
 from dynamo.messages.permissions import Access, Need, Scope
 from dynamo.messages.registry import SPECS, Message, parse
@@ -32,7 +38,9 @@ from dynamo.security.rate_limits import Bucket, charge, update_buckets
 from dynamo.security.replication import PolicyService
 from dynamo.security.shortcuts import Shortcut, all_take_shortcuts, find_shortcuts
 
-REVIEWED: Final = frozenset({AdminResponse, PolicyResponse, StatusResponse, WatchResponse})
+REVIEWED: Final = frozenset(
+    {AdminResponse, PolicyResponse, RequestExpired, StatusResponse, WatchResponse}
+)
 """The responses that must pass through `Guard.review`."""
 OPEN_COMMANDS_MAX: Final = 64
 """Commands per session whose verdict is awaited for the audit log."""
@@ -210,7 +218,10 @@ class Guard:
         if isinstance(response, WatchResponse):
             return self._filter_changes(session, response)
         if (action := session.commands.pop(response.id, None)) is not None:
-            self._record(session, action, response.verdict, response.text)
+            if isinstance(response, RequestExpired):
+                self._record(session, action, "refused", "the request arrived too late")
+            else:
+                self._record(session, action, response.verdict, response.text)
         elif isinstance(response, PolicyResponse) and "user" in response.result:
             principal = self._identify(session)
             if isinstance(principal, Principal):

@@ -16,6 +16,7 @@ from dynamo.messages.membership import (
     ADD_REGION,
     ADMIN_REQUEST,
     ADMIN_RESPONSE,
+    FORCING_COMMANDS,
     INIT_REGION,
     REGION_COMMANDS,
     AdminResponse,
@@ -49,8 +50,12 @@ async def send_command(
     peer, now_ms = await router.pick_fit(), router.calls.now_ms()
     if peer is None:
         raise NO_NODE.error()
-    body = (action, epoch, fields)
-    call = DirectCall(router.calls, peer, ADMIN_REQUEST, ADMIN_RESPONSE, now_ms + timeout_ms, body)
+    kinds, body = (ADMIN_REQUEST, ADMIN_RESPONSE), (action, epoch, fields)
+    # Paxos refuses a late copy by its epoch, even at a node that has missed the later epochs.
+    is_repeatable = action not in FORCING_COMMANDS
+    call = DirectCall(
+        router.calls, peer, *kinds, now_ms + timeout_ms, body, is_repeatable=is_repeatable
+    )
     response: AdminResponse = await call.fetch()
     await router.learn(response.epoch)
     return response

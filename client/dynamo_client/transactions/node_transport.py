@@ -119,10 +119,12 @@ class NodeTransport:
         until_ms, fields = now_ms + timeout_ms + MARGIN_MS, (timeout_ms, body)
         waits = isinstance(request, requests.TableChange | requests.Sweep | requests.Flush)
         kinds = TRANSACTION_REQUEST, TRANSACTION_RESPONSE
+        is_repeatable = _is_repeatable(request)
         if waits:
-            call = DirectCall(calls, peer, *kinds, until_ms, fields, waits)
+            call = DirectCall(
+                calls, peer, *kinds, until_ms, fields, waits, is_repeatable=is_repeatable
+            )
         else:
-            is_repeatable = _is_repeatable(request)
             call = WatchedCall(calls, peer, kinds, until_ms, fields, is_repeatable=is_repeatable)
         response = await calls.run(call, now_ms, ahead=True)
         if isinstance(response, Failure):

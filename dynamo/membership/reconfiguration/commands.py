@@ -33,6 +33,7 @@ from dynamo.membership.topology import (
     without_resizes,
 )
 from dynamo.messages.membership import (
+    ADMIN_ACTIONS,
     EVICT_REGION,
     INIT_REGION,
     REGION_COMMANDS,
@@ -79,6 +80,10 @@ class Postponed(NamedTuple):
 
 def plan_command(command: AdminRequest, context: CommandContext) -> Topology | Postponed:
     """Raises InvalidRequest, or Unavailable if the command may succeed later."""
+    if command.action not in ADMIN_ACTIONS:
+        raise InvalidRequest(
+            f"unknown command {command.action!r} with {len(command.fields)} fields"
+        )
     if command.action in REGION_COMMANDS:
         return _clear_region(command, context) or _plan_regions(command, context)
     if command.action not in (*TABLE_COMMANDS, *RESTORE_COMMANDS):
@@ -92,7 +97,7 @@ def plan_command(command: AdminRequest, context: CommandContext) -> Topology | P
     if command.action in TABLE_COMMANDS:
         planned = plan_table_command(command, topology, limits, protocol, context.me.node)
         # This comes after planning, so that a late repeat learns that its settings are in force.
-        if command.action == "alter table" and command.epoch not in (0, topology.epoch):
+        if command.epoch not in (0, topology.epoch):
             reason = f"the ring has epoch {topology.epoch}, not {command.epoch}; retry"
             raise Failure(Code.WRONG_RING, reason).error()
         if postponed := _check_majority(context):

@@ -2,8 +2,8 @@
 
     create table NAME {options}  ·  alter table NAME {options}  ·  drop table NAME [id]
 
-These commands need no epoch. One that loses to a concurrent command has no effect and can be sent
-again. They also work during a resize, which they can retarget or end. During a ring change a table
+A command that loses to a concurrent one has no effect, and can be sent again for the new epoch.
+Commands also work during a resize, which they can retarget or end. During a ring change a table
 must fit both rings, and cannot change its owners or quorums.
 """
 

@@ -58,11 +58,13 @@ async def _advance(
         return f"waiting for a membership change: {topology.change}"
     n = min(DEFAULT_N, topology.ring.holders)
     capped = _list_capped_tables(topology, old_size, n)
+    epoch = topology.epoch
     for table in capped:
         fields = (table.name, build_majority_options(n))
-        request = AdminRequest(ADMIN_REQUEST, 0, "alter table", 0, fields)
+        request = AdminRequest(ADMIN_REQUEST, 0, "alter table", epoch, fields)
         try:
             response = await ask(seed, config, request, AdminResponse, admin)
+            epoch = response.epoch
             problem = response.text if response.verdict == "refused" else ""
         except CannotStart as error:  # such as a cluster whose own roles deny it
             problem = str(error)

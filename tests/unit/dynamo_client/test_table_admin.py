@@ -50,7 +50,7 @@ async def test_command_is_retried_until_applied(
     await db.create_table("orders", n=3)
     asked = cluster.requests(ADMIN_REQUEST)
     assert len(asked) > 1
-    assert all(message[2:4] == ("create table", 0) for message in asked)
+    assert all(message[2:4] == ("create table", 1) for message in asked)
 
 
 async def test_command_with_a_lost_response_may_have_applied(
@@ -74,7 +74,7 @@ async def test_drop_retries_send_the_same_table_id(db: Database, cluster: FakeCl
     await db.drop_table("cart")
     asked = cluster.requests(ADMIN_REQUEST)
     assert len(asked) > 1
-    assert all(message[2:] == ("drop table", 0, ("cart", id)) for message in asked)
+    assert all(message[2:] == ("drop table", 1, ("cart", id)) for message in asked)
 
 
 @pytest.mark.slow

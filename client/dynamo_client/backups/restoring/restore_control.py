@@ -90,21 +90,25 @@ async def decide(
     is_done: Callable[[Restores], bool],
     epoch: int = 0,
 ) -> None:
-    """Have the cluster decide a restore command, as the successor of `epoch` if that is given.
+    """Have the cluster decide a restore command, as the successor of `epoch` or else the latest.
 
     `is_done` recognizes the effect of an attempt whose verdict was lost. Raises InvalidRequest if
     the command is refused, and Unavailable, with the code WRONG_RING if `epoch` has passed.
     """
     router, deadline_s = db._require_router(), _start_deadline_s()
+    latest = router.view.ring.epoch
     while True:
         try:
-            response = await send_command(router, action, fields, epoch, REQUEST_TIMEOUT_MS)
+            response = await send_command(
+                router, action, fields, epoch or latest, REQUEST_TIMEOUT_MS
+            )
             verdict, text = response.verdict, response.text
         except Unavailable as error:
             verdict, text = "open", str(error)
         if verdict == "won":
             return
         topology = await _wait_for_topology(db, deadline_s)
+        latest = topology.epoch
         if is_done(topology.schema.restores):
             return
         if verdict == "refused" and response.epoch >= topology.epoch:

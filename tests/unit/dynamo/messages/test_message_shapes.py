@@ -71,6 +71,7 @@ SAMPLES: list[Any] = [
     transactions.TransactionRequest(transactions.TRANSACTION_REQUEST, 5, 1000, b"body"),
     transactions.TransactionResponse(transactions.TRANSACTION_RESPONSE, 5, "", b"body"),
     m.CompactRequest(m.COMPACT_REQUEST, 5),
+    m.RequestExpired(m.REQUEST_EXPIRED, 5),
     m.ReplicaPut(m.REPLICA_PUT, 6, KEY, b"record", b""),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, None),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, b"digest"),  # type: ignore[arg-type]

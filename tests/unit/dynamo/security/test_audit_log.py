@@ -3,13 +3,20 @@
 from collections.abc import Callable
 
 import pytest
-from guarded_cluster import N1, GuardedCluster, login, make_key
+from guarded_cluster import CLIENT, N1, GuardedCluster, login, make_key
 from msgspec.structs import replace
 
 from dynamo.errors import Code
-from dynamo.messages.kv import failure_of
+from dynamo.messages.events import Received
+from dynamo.messages.kv import RequestExpired, failure_of
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
-from dynamo.messages.security import AUDIT_REQUEST, DENIAL_REPORT, AuditRequest, DenialReport
+from dynamo.messages.security import (
+    AUDIT_REQUEST,
+    DENIAL_REPORT,
+    POLICY_COMMAND,
+    AuditRequest,
+    DenialReport,
+)
 from dynamo.security.audit import log, service
 from dynamo.security.audit.chain import (
     ACTIONS,
@@ -113,6 +120,15 @@ def test_actions_are_recorded_with_their_verdicts_and_without_secrets() -> None:
     (denial,) = read(cluster, DENIALS)
     assert (denial.user, denial.action, denial.result) == ("alice", "drop table", "denied")
     assert "session" in denial.detail
+
+
+def test_an_expired_command_is_recorded_as_refused() -> None:
+    cluster, root = GuardedCluster(), login("root")
+    accepted, _ = cluster.guards[N1].admit(root, [(POLICY_COMMAND, 9, "create role", ("a",), 1000)])
+    cluster.feed(N1, Received(CLIENT, accepted, 1000))
+    cluster.settle()
+    assert isinstance(cluster.response(root, 9), RequestExpired)
+    assert [entry.result for entry in read(cluster, ACTIONS)] == ["requested", "refused"]
 
 
 def test_an_untouched_log_verifies_across_restarts() -> None:
