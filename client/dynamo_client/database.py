@@ -482,7 +482,7 @@ class Database:
         if not isinstance(operation_id, str):
             raise InvalidRequest(f"operation_id must be str, not {type(operation_id).__name__}")
         table, key, sort_key, operation = decode_operation(operation_id)
-        if table not in view.tables and (view.restored or view.rewinds.time_ms):
+        if table not in view.tables and (view.restored or view.rewinds.latest_ms):
             return "unknown"
         if table not in view.tables:
             raise InvalidRequest(

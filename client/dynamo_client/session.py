@@ -60,7 +60,7 @@ class Session:
             partial(_read_clock_s, router),
             token,
             router.regions.has_arrived,
-            lambda: router.view.rewinds.time_ms,
+            lambda table: router.view.rewinds.find_time_ms(table),
         )
         self._make_table = make_table
         self.operations = SessionOperations(operations, self._state, lambda: router.regions.moves)

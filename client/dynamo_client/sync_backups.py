@@ -215,16 +215,18 @@ def restore_users(
     )
 
 
-def mark_restored(db: Database) -> None:
+def mark_restored(db: Database, *, one_instant: bool = False) -> None:
     """Tell the cluster that its volumes or data directories were restored from copies.
 
     The items stay as they are. The version numbers of strong items jump forward, existing cursors
     and caches become invalid, and change logs start again. The call returns once the indexes are
-    rebuilt.
+    rebuilt. A single store that was always closed cleanly keeps its indexes.
 
     `db`: an open connection to the cluster, or an embedded store.
+    `one_instant`: True if all copies were made while all nodes were stopped, or by one atomic
+      snapshot. The indexes are then kept. If that is not so, index queries may miss items.
     """
-    db.wait(lambda: backups.mark_restored(db._database))
+    db.wait(lambda: backups.mark_restored(db._database, one_instant=one_instant))
 
 
 def restore_table(

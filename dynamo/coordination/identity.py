@@ -41,6 +41,8 @@ class Identity:
         self.boot_count = boot_count
         self.started_ms = started_ms
         """Wall-clock time at which this process started."""
+        self.was_closed = boot_count > 1 and not unclean_boot
+        """Whether the node has been restarted, and every one of its stops was clean."""
         self._unclean = unclean_boot << SEQUENCE_BITS
         self._forgotten: dict[PartitionId, int] = {}
         self._hinted: dict[PartitionId, int] = {}

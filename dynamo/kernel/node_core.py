@@ -204,6 +204,7 @@ class NodeCore:
             has_recovered=self._has_recovered,
             is_owner=lambda: identity.node in self.topology.ring.names,
         )
+        self.reconfiguration.was_closed = identity.was_closed
         self.reconfiguration.reverted = self._reverted.mergeable
         self.epoch = self.topology.epoch
         self._applied = self.topology

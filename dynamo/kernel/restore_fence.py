@@ -30,7 +30,7 @@ from dynamo.messages.permissions import Scope
 from dynamo.messages.registry import SPECS, parse
 from dynamo.messages.snapshot import BeginSnapshot, RestoreAccess
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG, Restore, Restores
-from dynamo.model.rewinds import REWOUND_KEY, TORN_KEY, Rewinds
+from dynamo.model.rewinds import REWINDS_KEY, REWOUND_KEY, TORN_KEY, Rewinds
 from dynamo.model.types import Instant, TableId
 from dynamo.security.authorization import find_targets
 
@@ -79,22 +79,28 @@ class RestoreFence(Component):
 
     def status(self, now_ms: float) -> dict[str, Any]:
         open = self._restores.open or ((_CLUSTER,) if self._is_loading() else ())
-        torn = {"torn_ms": self._rewinds.time_ms} if self._rewinds.is_torn else {}
-        return {"restores": [restore.describe() for restore in open], **torn}
+        status: dict[str, Any] = {"restores": [restore.describe() for restore in open]}
+        if self._rewinds.is_torn and not self._rewinds.is_one_instant:
+            status["torn_ms"] = self._rewinds.time_ms
+        if self._rewinds.losses:
+            status["table_losses_ms"] = self._rewinds.losses
+        return status
 
     def flag_tables(self, response: ClusterResponse) -> ClusterResponse:
         """Tell a client of the latest rewind, and which tables a restore has created or closed."""
         restores, rewinds = self._restores, self._rewinds
-        if not (restores.open or restores.end_id or rewinds.time_ms):
+        if not (restores.open or restores.end_id or rewinds.latest_ms):
             return response
         tables = tuple(dict(table) for table in response.tables)  # responses share the originals
         for table in tables:
-            if rewinds.time_ms:
-                table[REWOUND_KEY], table[TORN_KEY] = rewinds.time_ms, rewinds.is_torn
+            if rewinds.latest_ms:
+                table[REWOUND_KEY], table[TORN_KEY] = rewinds.latest_ms, rewinds.needs_resets
             if restores.has_created(table["id"]):
                 table[RESTORED_FLAG] = True
             if restores.find(table["name"]) is not None:
                 table[RESTORING_FLAG] = True
+        if tables and rewinds.latest_ms:
+            tables[0][REWINDS_KEY] = rewinds.as_value()
         return response._replace(tables=tables)
 
     def filter(

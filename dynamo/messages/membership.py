@@ -100,7 +100,8 @@ class AdminRequest(NamedTuple):
     weight   node, weight
     hosts    for each member to change: node, host, zone or None
     cancel
-    force    nodes that are permanently lost
+    force    nodes that are permanently lost, and optionally a list of the other members that lack
+             data (protocol 16)
 
     init region    name (protocol 11)
     add region     name, then for each node: as for join
@@ -117,6 +118,7 @@ class AdminRequest(NamedTuple):
     abort restore        token
     begin table restore  names, token, snapshot, time, whether the table is new
     end table restore    names, token
+    mark restored        optionally, whether the copies are from one instant (protocol 16)
 
     finalize upgrade
     """

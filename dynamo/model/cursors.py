@@ -86,6 +86,8 @@ class TableOwnership(NamedTuple):
     """Owners per partition that must be able to resume: one with anti-entropy, a quorum without
     (strong tables)."""
     resized: OldMajorities = ()
+    evicted: AbstractSet[NodeId] = frozenset()
+    """For a strong table that is not being resized, the members of evicted regions."""
 
     def covered(self, nodes: AbstractSet[NodeId]) -> bool:
         """Whether enough owners of every partition are among these nodes."""
@@ -128,6 +130,9 @@ def advance_cursor(
     kept = {actor: position for actor, position in numbers.items() if node_of(actor) in silent}
     positions |= kept
     lost = numbers.keys() - positions.keys()
+    if all(until <= cursor.whole for until, _ in ownership.resized):
+        # An eviction resizes the tables that had replicas in the region, so this one had none.
+        lost = {actor for actor in lost if node_of(actor) not in ownership.evicted}
     whole, gone, gone_nodes = cursor.whole, cursor.gone + len(lost), cursor.gone_nodes
     if lost and workers.has_workers([*numbers, *responses]):
         new = {workers.node_of(node_of(actor)) for actor in lost}.difference(gone_nodes)

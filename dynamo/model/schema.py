@@ -316,7 +316,7 @@ class Schema(NamedTuple):
         value = self.next_id, self.dropped
         more = self.resized, self.restores, self.slots, self.vacated, self.shadowed
         if self.rewinds != NO_REWINDS:  # released clients cannot parse None as the start
-            return *value, *more, self.copy_start or _NO_COPY_START, self.rewinds
+            return *value, *more, self.copy_start or _NO_COPY_START, self.rewinds.as_value()
         if self.shadowed or self.copy_start:
             return (*value, *more, self.copy_start) if self.copy_start else (*value, *more)
         if self.slots:

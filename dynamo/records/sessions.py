@@ -79,11 +79,11 @@ class SessionState:
         clock: Callable[[], float],
         token: bytes = b"",
         has_arrived: HasArrived = lambda *_: False,
-        rewound_ms: Callable[[], int] = int,
+        rewound_ms: Callable[[int], int] = lambda table: 0,
     ) -> None:
         """`clock` returns Unix seconds; `token` resumes a session. Raises InvalidRequest.
 
-        `rewound_ms` returns the time of the latest rewind. What was seen before it may be lost.
+        `rewound_ms` returns the time of a table's latest rewind. What was seen before may be lost.
         """
         self._clock, self._has_arrived, self._rewound_ms = clock, has_arrived, rewound_ms
         self.visits = RegionVisits()
@@ -125,6 +125,9 @@ class SessionState:
     def seen(self, key: Key) -> ObservedItem | None:
         """Return what a read must cover, or None if the item may have been evicted."""
         self._evict_old()
+        seen = self._seen.get(key)
+        if seen is not None and seen.at_s <= self._rewound_ms(key[0]) / 1000:
+            self._evict(key, seen.at_s)
         return self._seen.get(key, None if self._has_evicted else NEVER)
 
     def used(self, table: TableConfig, *, is_write: bool) -> None:
@@ -190,7 +193,7 @@ class SessionState:
             self._evict(oldest, self._seen[oldest].at_s)
 
     def _evict_old(self) -> None:
-        oldest_s = max(self._clock() - SESSION_AGE_S, self._rewound_ms() / 1000)
+        oldest_s = self._clock() - SESSION_AGE_S
         while self._seen:
             key = next(iter(self._seen))
             if self._seen[key].at_s > oldest_s:

@@ -45,13 +45,13 @@ class ChangeReader(Component):
     def __init__(
         self,
         store: RecordStore,
-        actor: Actor,
+        name_actor: Callable[[TableId], Actor],
         metrics: Metrics,
         strong: Collection[TableId],
         accepted: Callable[[ItemKey], BallotFields],
     ) -> None:
         """`accepted` returns the last accepted ballot of an item in one of the `strong` tables."""
-        self._store, self._actor, self._metrics = store, actor, metrics
+        self._store, self._name_actor, self._metrics = store, name_actor, metrics
         self._strong, self._accepted = strong, accepted
         self._waiting: dict[tuple[Source, int], _LongPoll] = {}
         self._polled_ms, self.interval_ms = 0.0, POLL_MS
@@ -62,7 +62,8 @@ class ChangeReader(Component):
     def _on_request(self, source: Source, request: ChangesRequest, now: Instant) -> list[Effect]:
         """Respond at once if there are changes; otherwise start a long poll."""
         previous = self._waiting.pop((source, request.id), None)
-        position = request.position if request.actor == self._actor else FOREIGN_POSITION
+        is_own = request.actor == self._name_actor(request.table)
+        position = request.position if is_own else FOREIGN_POSITION
         response = self._read_changes(request, previous.upto if previous else position)
         if request.table != LOG_END:
             self._metrics.change_stream_lag_writes.observe(response.left)
@@ -127,7 +128,7 @@ class ChangeReader(Component):
             CHANGES_RESPONSE,
             request.id,
             tuple(found),
-            self._actor,
+            self._name_actor(table),
             position,
             changed.left,
             changed.reaches,

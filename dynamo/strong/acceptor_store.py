@@ -428,7 +428,8 @@ class AcceptorStore(Component):
 
         A truncated response ends with a base above `known`, so the consumer makes progress.
         """
-        same_actor = not message.actor or message.actor == self._actor
+        actor = self._state.rewinds.name_actor(self._actor, table_of_key(message.key))
+        same_actor = not message.actor or message.actor == actor
         store_key, known = register_key(message.key), Ballot(*message.known)
         records, reaches = self._store.written(store_key, message.position if same_actor else 0)
         if known > NO_BALLOT:  # a known ballot takes precedence over the cursor

@@ -105,8 +105,8 @@ class DirectReads(Component):
         if not wants_values:
             changes = payloads = expiries = ()
         elif (rewinds := self._state.rewinds) is not NO_REWINDS:
-            floor = rewinds.find_floor(table_of_key(message.keys[0]))
-            changes = tuple([count and max(count, floor) for count in changes])
+            floors = zip(changes, map(rewinds.find_floor, message.keys), strict=False)
+            changes = tuple([count and max(count, floor) for count, floor in floors])
         fields = REGISTER_VOTES, message.id, ballots, changes, payloads, expiries
         return new_tuple(RegisterVotes, fields)
 

@@ -495,7 +495,7 @@ class Proposer:
             value = current.value or reduce(merge_absent, current.floors.values(), b"")
             register = decode_register(value, current.decided)
             if (rewinds := self._state.rewinds) is not NO_REWINDS:
-                register = raise_version(register, rewinds.find_floor(table_of_key(item.key)))
+                register = raise_version(register, rewinds.find_floor(item.key))
             if register.removed:
                 register = forget_removed(register, self._expiry_clock_ms(), self._window)
         except CorruptData as error:

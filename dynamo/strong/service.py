@@ -43,6 +43,7 @@ from dynamo.messages.strong import (
 from dynamo.messages.versions import ReplicaVersionsResponse, StrongVersions
 from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.load import Wait
+from dynamo.model.rewinds import NO_REWINDS
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
@@ -418,8 +419,9 @@ class StrongCoordinator(Component):
             if not self._proposer.must_keep(register):
                 return self._propose(pending.request, now_ms)  # decide the expiry first
             register = hide_value(register)
-        floor = self._state.rewinds.find_floor(table_of_key(pending.request.key))
-        outcome = read(pending.request, raise_version(register, floor))
+        if (rewinds := self._state.rewinds) is not NO_REWINDS:
+            register = raise_version(register, rewinds.find_floor(pending.request.key))
+        outcome = read(pending.request, register)
         return self._requests.complete(pending.request, outcome, now_ms)
 
     def _on_promise_batch(self, node: NodeId, message: PromiseBatch, now: Instant) -> list[Effect]:

@@ -4,12 +4,12 @@ The nodes' service and clients with direct access use `EngineTables`. Other clie
 through a class with the same methods.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from functools import partial
-from typing import Any
+from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from dynamo.errors import AccessDenied, Unavailable, UnknownTable
+from dynamo.errors import AccessDenied, OutcomeUnknown, Unavailable, UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
 from dynamo.model.transactional_regions import Regions
 from dynamo.toolkit.process import offload
@@ -53,6 +53,7 @@ from dynamo.transactions.storage.envelope import (
     is_small,
     load_image,
 )
+from dynamo.transactions.storage.port import SUPERSEDED
 from dynamo.transactions.upkeep.backfill import read_progress, wait_for_backfill
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.residency import describe_regions
@@ -68,12 +69,42 @@ def needs_backfill(info: TableInfo) -> bool:
     return bool(info.building) or any(log.state not in ("enabled", "disabled") for log in info.logs)
 
 
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+def _repeat_after_rewind(
+    call: Callable[Concatenate["EngineTables", P], Coroutine[Any, Any, R]],
+) -> Callable[Concatenate["EngineTables", P], Coroutine[Any, Any, R]]:
+    """A client may learn of a rewind only from the responses to a call. Its engine then refuses to
+    go on, and the next engine repeats the call, unless that may have been applied."""
+
+    @wraps(call)
+    async def run(tables: "EngineTables", /, *args: P.args, **options: P.kwargs) -> R:
+        try:
+            return await call(tables, *args, **options)
+        except Unavailable as error:
+            if (
+                isinstance(error, OutcomeUnknown)
+                or error.failure != SUPERSEDED
+                or tables.renew is None
+            ):
+                raise
+        return await call(tables.renew(), *args, **options)
+
+    return run
+
+
 class EngineTables:
     """Keys must be valid. `dynamo_client.Transactions` documents the methods."""
 
-    def __init__(self, engine: Engine) -> None:
-        self.engine = engine
+    def __init__(
+        self, engine: Engine, *, renew: Callable[[], "EngineTables"] | None = None
+    ) -> None:
+        """`renew` returns the tables of the engine that has superseded this one."""
+        self.engine, self.renew = engine, renew
 
+    @_repeat_after_rewind
     async def get(self, target: Target, deadline_ms: float) -> Any:
         """Does what `Catalog.run` and `Items.get` do, in fewer coroutines for a settled item."""
         engine, (ref, key, sort_key) = self.engine, target
@@ -99,6 +130,7 @@ class EngineTables:
             return None
         return value
 
+    @_repeat_after_rewind
     async def get_direct(
         self,
         ref: TableRef,
@@ -131,6 +163,7 @@ class EngineTables:
             values = [None if is_hidden(ref, table, each, now_ms) else each for each in values]
         return dict(zip(images, values, strict=True))
 
+    @_repeat_after_rewind
     async def update(self, target: Target, fn: Update, deadline_ms: float) -> Written:
         """Does what `Catalog.run` does, in fewer coroutines."""
         items, catalog, (ref, key, sort_key) = self.engine.items, self.engine.catalog, target
@@ -150,6 +183,7 @@ class EngineTables:
             cause = rejected.cause
         raise cause
 
+    @_repeat_after_rewind
     async def update_direct(
         self, ref: TableRef, writes: Sequence[tuple[bytes, bytes, Update]], deadline_ms: float
     ) -> tuple[dict[int, Written], dict[int, Resume[Written]]]:
@@ -165,12 +199,15 @@ class EngineTables:
         fns = [hide_expired(ref, table, fn) for _, _, fn in writes]
         return await self.engine.items.write_direct(items, fns, deadline_ms) if items else ({}, {})
 
+    @_repeat_after_rewind
     async def write(self, request: CommitRequest, deadline_ms: float) -> list[Written] | None:
         return await run_transaction(self.engine, request, deadline_ms)
 
+    @_repeat_after_rewind
     async def read(self, targets: Sequence[Target], deadline_ms: float) -> list[Any]:
         return await read_together(self.engine, targets, deadline_ms)
 
+    @_repeat_after_rewind
     async def read_page(
         self,
         ref: TableRef,
@@ -201,12 +238,15 @@ class EngineTables:
             return page
         return page._replace(following=partial(self._read_live, ref, page.following))
 
+    @_repeat_after_rewind
     async def create(self, name: str, spec: TableSpec, regions: Regions = ()) -> TableInfo:
         return await TableLifecycle(self.engine).create(name, spec, regions)
 
+    @_repeat_after_rewind
     async def move(self, name: str, regions: Regions) -> TableInfo:
         return await TableLifecycle(self.engine).move(name, regions)
 
+    @_repeat_after_rewind
     async def describe_regions(self, name: str, deadline_ms: float) -> TableRegions:
         await self.describe(name, True, deadline_ms)
         store = self.engine.store
@@ -214,6 +254,7 @@ class EngineTables:
             await store.find_table(layout.name_items(name), refresh=True)
         return describe_regions(store.list_tables(), name)
 
+    @_repeat_after_rewind
     async def describe(self, name: str, cached: bool, deadline_ms: float) -> TableInfo:
         catalog = self.engine.catalog
         if cached and isinstance(name, str) and name:
@@ -225,6 +266,7 @@ class EngineTables:
             raise unknown_table(name)
         return definition.describe(name)
 
+    @_repeat_after_rewind
     async def list_names(self, deadline_ms: float) -> list[str]:
         store = self.engine.store
         if await store.find_table(layout.CATALOG) is None:
@@ -237,6 +279,7 @@ class EngineTables:
         tables = await self.engine.catalog.read_all(deadline_ms)
         return [name for name, definition in tables.items() if definition.state != "deleted"]
 
+    @_repeat_after_rewind
     async def alter(self, name: str, change: Callable[[TableSpec], TableSpec]) -> TableInfo:
         def check(sample: list[Any] | None, old: TableSpec) -> TableSpec:
             new = normalize_spec(change(old))
@@ -259,6 +302,7 @@ class EngineTables:
                 read = page.following
         return values
 
+    @_repeat_after_rewind
     async def fill(self, info: TableInfo, *, wait: bool) -> None:
         """Run the backfill that an alteration needs, unless the nodes do."""
         engine, ref = self.engine, TableRef(info.name, info.id)
@@ -270,12 +314,14 @@ class EngineTables:
         else:
             engine.background.start(backfill(engine, ref))
 
+    @_repeat_after_rewind
     async def measure_backfill(self, name: str, deadline_ms: float) -> BackfillProgress | None:
         info = await self.describe(name, False, deadline_ms)
         if not needs_backfill(info):
             return None
         return await read_progress(self.engine, info, deadline_ms)
 
+    @_repeat_after_rewind
     async def drop(
         self, name: str, check: Callable[[TableInfo], None] | None, readers: bytes
     ) -> TableInfo:
@@ -294,6 +340,7 @@ class EngineTables:
 
         return await TableLifecycle(self.engine).drop(name, check_rules, readers, check_jobs)
 
+    @_repeat_after_rewind
     async def list_logs(self, table: str | None, deadline_ms: float) -> list[LogInfo]:
         catalog, wall_ms = self.engine.catalog, self.engine.store.wall_ms()
         if table is None:
@@ -307,14 +354,17 @@ class EngineTables:
             for log in definition.list_retained_logs(wall_ms)
         ]
 
+    @_repeat_after_rewind
     async def read_log(
         self, log: LogInfo, shard: int, after: int | None, limit: int, deadline_ms: float
     ) -> LogPage:
         return await self.engine.logs.read(log, shard, after, limit, deadline_ms)
 
+    @_repeat_after_rewind
     async def find_log_end(self, log: LogInfo, shard: int, deadline_ms: float) -> int:
         return (await self.engine.logs.read_head(log, shard, deadline_ms)).end - 1
 
+    @_repeat_after_rewind
     async def sweep(self, name: str) -> None:
         engine, ref = self.engine, TableRef(name)
         await backfill(engine, ref)

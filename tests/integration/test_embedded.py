@@ -115,7 +115,7 @@ def test_a_copied_directory_issues_no_version_twice_once_it_is_marked(tmp_path: 
         lost = db.strong("stock").put("tea", 6)
     with sync.connect(Embedded(tmp_path / "copy"), timeout_ms=20_000) as db:
         sync_backups.mark_restored(db)
-        assert db.transactions.describe_table("users").generation > 1
+        assert db.transactions.describe_table("users").generation == 1, "the index was rebuilt"
         check_every_kind(db)
         assert db.strong("stock").put("tea", 5) > lost
 

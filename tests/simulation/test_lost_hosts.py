@@ -7,10 +7,12 @@ import pytest
 from simulated_loop import Simulation
 
 from dynamo.config import TableConfig
+from dynamo.membership.reconfiguration.losses import describe_losses, find_losses
+from dynamo.membership.topology import initial_topology
+from dynamo.model.schema import founding_schema
 from dynamo.model.types import TableId
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.testing.runner.scenario import ScenarioConfig
-from dynamo.toolkit.health.given_up import describe_table_losses
 from dynamo_client import Database
 
 pytestmark = pytest.mark.slow
@@ -118,6 +120,11 @@ def test_new_owners_do_not_wait_for_each_other_after_a_forced_end() -> None:
         await check(world, db, surviving)
 
     Simulation(1, SHAPE).run(scenario)
+
+
+def describe_table_losses(ring, tables, lost):
+    topology = initial_topology(ring)._replace(schema=founding_schema(tables))
+    return describe_losses(topology, find_losses(topology, topology, lost, ()))
 
 
 def test_the_losses_are_listed_by_table() -> None:

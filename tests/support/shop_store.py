@@ -104,6 +104,9 @@ class MemoryStore:
     def get_restore_id(self) -> str:
         return f"R{self.restores}" if self.restores else ""
 
+    def get_loss_ms(self) -> int:
+        return 0
+
     def get_table_ids(self) -> dict[str, int]:
         return dict(self.table_ids)
 

@@ -431,11 +431,11 @@ class Router:
 
     def _install_view(self, view: View, *, is_new_cluster: bool = False) -> None:
         before = self.view
-        is_rewound = view.rewinds.time_ms not in (0, before.rewinds.time_ms)
+        is_rewound = view.rewinds.latest_ms not in (0, before.rewinds.latest_ms)
         if is_rewound or not view.restored <= before.restored:
             self.restored.set()
             self.restored = asyncio.Event()
-        is_new_cluster |= is_rewound and view.rewinds.is_torn
+        is_new_cluster |= is_rewound and view.rewinds.needs_resets
         self.view = self.regions.follow(self._history.link(view, is_new_cluster=is_new_cluster))
         self.calls.unaffected_reads.clear()
         if is_rewound or (before.ring.epoch, before.region) != (view.ring.epoch, self.view.region):

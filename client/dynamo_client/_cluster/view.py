@@ -9,7 +9,7 @@ from dynamo.limits import ConfigError, Limits
 from dynamo.messages.kv import ClusterResponse
 from dynamo.model.effective_tables import NO_SLOT, RegionalTable, see_from, table_from
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG
-from dynamo.model.rewinds import NO_REWINDS, REWOUND_KEY, TORN_KEY, Rewinds
+from dynamo.model.rewinds import NO_REWINDS, REWINDS_KEY, REWOUND_KEY, TORN_KEY, Rewinds
 from dynamo.model.system_tables import SOLE_NAME_FLAG, map_visible_names
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, TableId
@@ -131,7 +131,7 @@ def _prepend_tables(base: View, view: View) -> View:
         restored=base.restored | view.restored,
         restoring=base.restoring | view.restoring,
         solely_named=base.solely_named | view.solely_named,
-        rewinds=max(base.rewinds, view.rewinds),
+        rewinds=base.rewinds if base.tables else view.rewinds,
     )
 
 
@@ -142,7 +142,8 @@ def _build_view(message: ClusterResponse) -> View:
         tables = [table_from(value) for value in message.tables]
         limits = Limits(*message.limits[:_LIMIT_FIELDS])
         flags = message.tables[0] if tables else {}
-        rewinds = Rewinds(int(flags.get(REWOUND_KEY, 0)), bool(flags.get(TORN_KEY)))
+        latest = flags.get(REWOUND_KEY, 0), flags.get(TORN_KEY), ()
+        rewinds = Rewinds.from_value(flags.get(REWINDS_KEY, latest))
         addresses = {
             NodeId(node): (str(host), int(port)) for node, (host, port) in message.addresses.items()
         }

@@ -14,6 +14,7 @@ from pathlib import Path
 from dynamo.errors import InvalidRequest, UnknownTable
 from dynamo.messages.membership import MARK_RESTORED
 from dynamo.transactions.upkeep.backfill import POLL_S
+from dynamo_client._requests.arguments import as_flag
 from dynamo_client.backups import users
 from dynamo_client.backups.continuous import stopping
 from dynamo_client.backups.continuous.periods import Period
@@ -215,17 +216,26 @@ async def restore_users(
     return await users.restore_users(db, source.users, str(directory))
 
 
-async def mark_restored(db: Database) -> None:
+async def mark_restored(db: Database, *, one_instant: bool = False) -> None:
     """Tell the cluster that its volumes or data directories were restored from copies.
 
     The items stay as they are. The version numbers of strong items jump forward, existing cursors
     and caches become invalid, and change logs start again. The call returns once the indexes are
-    rebuilt.
+    rebuilt. A single store that was always closed cleanly keeps its indexes.
 
     `db`: an open connection to the cluster, or an embedded store.
+    `one_instant`: True if all copies were made while all nodes were stopped, or by one atomic
+      snapshot. The indexes are then kept. If that is not so, index queries may miss items.
     """
-    await restore_control.decide(db, MARK_RESTORED, (), is_done=lambda _: False)
+    if as_flag("one_instant", one_instant):
+        await _wait_for_indexes(db)  # the copies may hold the unfinished work of an earlier rewind
+    fields = (True,) if one_instant else ()
+    await restore_control.decide(db, MARK_RESTORED, fields, is_done=lambda _: False)
     await restore_control.fetch_topology(db)
+    await _wait_for_indexes(db)
+
+
+async def _wait_for_indexes(db: Database) -> None:
     for name in await retry_transient(db.transactions.list_tables):
         with suppress(UnknownTable):
             while (await retry_transient(partial(db.transactions.describe_table, name))).building:

@@ -11,8 +11,6 @@ from dynamo.errors import Code, DynamoError, Failure
 from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node, node_of, one_per_node
-from dynamo.protocol import PROTOCOL_15
-from dynamo.toolkit.health.given_up import describe_table_losses
 from dynamo.toolkit.health.reports import fetch_report
 from dynamo_client.cli.output import DONE, NOT_APPLIED, print_text
 from dynamo_client.cli.result import CommandResult
@@ -121,29 +119,39 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     if change is None and not lost:
         nothing = "no change is under way; name the members that are permanently lost"
         return CommandResult(NOT_APPLIED, {"change": None}, [], (nothing,))
-    if yes:
-        stores = await _fetch_quarantined(db, nodes, lost)
-        print_text((), _format_quarantined(stores))
-        result = await commit(db, "force", lost, None, False)
-        return result._replace(json={**result.json, "quarantined": stores})
     if unknown := [node for node in lost if node not in nodes]:
         refused = (
             f"unknown member {', '.join(map(repr, unknown))}; the members are {', '.join(nodes)}"
         )
-        return CommandResult(NOT_APPLIED, {"change": change, "unknown": unknown}, [], (refused,))
+        verdict = {
+            "verdict": "refused",
+            "epoch": db.ring().epoch,
+            "text": refused,
+            "quarantined": {},
+        }
+        return CommandResult(
+            NOT_APPLIED, {"change": change, "unknown": unknown, **verdict}, [], (refused,)
+        )
+    from dynamo_client.cli.force_preview import (
+        preview_force,  # Imported late: it loads the planner.
+    )
+
+    preview = await preview_force(db, lost, nodes)
+    stores = await _fetch_quarantined(db, nodes, lost)
+    report = {"quarantined": stores, "effects": preview.effects}
+    notes = [*preview.notes, *_format_quarantined(stores)]
+    if yes:
+        print_text((), notes)
+        result = await commit(db, "force", preview.fields, None, False)
+        return result._replace(json={**result.json, **report})
     waiting = {} if change is None else change["waiting"]
     losses = [f"{count} partitions: {reason}" for reason, count in waiting.items()]
     losses += [] if change is None else change.get("blockers", [])
     losses += [f"{node} loses its vote; data that only it stored is lost" for node in lost]
-    table_losses = describe_table_losses(db.view().ring, db.view().tables.values(), lost)
-    losses += table_losses
-    lines = ["members may use different rings until all have the forced epoch", *losses]
-    if table_losses and await db.active_protocol() >= PROTOCOL_15:
-        lines.append("locks and change streams end, strong versions jump, and indexes are rebuilt")
-    stores = await _fetch_quarantined(db, nodes, lost)
-    report = {"change": change, "losses": losses, "quarantined": stores}
-    lines += _format_quarantined(stores)
-    return CommandResult(NOT_APPLIED, report, lines, ("add --yes to confirm",))
+    losses += preview.losses
+    lines = ["members may use different rings until all have the forced epoch", *losses, *notes]
+    details = {"change": change, "losses": losses, **report}
+    return CommandResult(NOT_APPLIED, details, lines, ("add --yes to confirm",))
 
 
 async def _fetch_quarantined(

@@ -87,7 +87,7 @@ class Transactions:
         self._transport, self._open_cache = transport, open_cache
         self._remote = None if transport is None else RemoteTables(transport, store)
         self._uses_nodes, self._contention = False, contention
-        self._local = EngineTables(self._latest_engine)
+        self._local = EngineTables(self._latest_engine, renew=self._renew_local)
 
     async def _choose_tables(self) -> EngineTables | RemoteTables:
         """Return the nodes' service for a restricted user, and otherwise this client's engine."""
@@ -112,7 +112,7 @@ class Transactions:
         return table.info if table else None
 
     def _renew_local(self) -> EngineTables:
-        self._local = EngineTables(self._engine)
+        self._local = EngineTables(self._engine, renew=self._renew_local)
         return self._local
 
     @property
@@ -515,7 +515,7 @@ class Transactions:
         """
         check_name(table)
         assert self._security is not None, "a connection has a security interface"
-        store = self._engine.store
+        store = self._renew_store()
         name = qualify(table, [table] if await store.find_table(table, refresh=True) else [])
         grants = [Grant(access, name)]
         if await store.refresh_protocol() < PROTOCOL_11:
@@ -540,7 +540,7 @@ class Transactions:
         `dry_run`: True to return the planned conversions without applying them.
         """
         assert self._security is not None, "a connection has a security interface"
-        security, store = self._security, self._engine.store
+        security, store = self._security, self._renew_store()
         roles = (await security.describe())["roles"]
         granted = {grant["table"] for grants in roles.values() for grant in grants}
         if not any(map(is_internal, granted)):
@@ -602,10 +602,14 @@ class Transactions:
         if not (self._security and self._transport and self._transport.is_authenticated):
             return b""
         check_name(table)
-        names = list_names(table, [table] if await self._engine.store.find_table(table) else [])
+        names = list_names(table, [table] if await self._renew_store().find_table(table) else [])
         with suppress(AccessDenied):
             return list_readers(await self._security.describe(), names)
         return b""
+
+    def _renew_store(self) -> Store:
+        """Return a store for lookups. No rewind before its first lookup supersedes it."""
+        return self._latest_engine.store.renew()
 
     def _replace_engine(self) -> None:
         """Give later requests new queues and locks. The old engine finishes its background work."""

@@ -161,7 +161,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         else:
             found = [await tables.get(Target(self._ref, *pairs[0]), deadline_ms)]
         spec = (await tables.describe(self.name, True, deadline_ms)).spec
-        now_ms = self._transactions._engine.store.wall_ms()
+        now_ms = self._transactions._latest_engine.store.wall_ms()
 
         def encode(stored: Any) -> EncodedItem:
             payloads = () if stored is None else (encode_value(MSGPACK, stored),)
@@ -338,7 +338,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         tables = await self._transactions._choose_tables()
         stored = await tables.get(target, deadline_ms)
         spec = (await tables.describe(self.name, True, deadline_ms)).spec
-        now_ms = self._transactions._engine.store.wall_ms()
+        now_ms = self._transactions._latest_engine.store.wall_ms()
         return report_expiry(stored is not None, find_expiry_ms(spec, stored, now_ms))
 
     async def delete(
@@ -560,7 +560,7 @@ class TransactionalTable(Generic[V, MaybeV]):
             cursor=cursor,
             existing=stored.scan(timeout_ms=timeout_ms) if existing else None,
             start=partial(self._start, timeout_ms),
-            wall_ms=self._transactions._engine.store.wall_ms,
+            wall_ms=self._transactions._latest_engine.store.wall_ms,
             patience_ms=patience_ms,
         )
 

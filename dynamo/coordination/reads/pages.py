@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from dynamo.config import ConflictRule
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.messages.query import NO_VOTE, Expiries, PageItem, VoteCodec, strong_item
+from dynamo.model.rewinds import NO_REWINDS, Rewinds
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import decode_record, encode_context, live_payloads, pack_context
 from dynamo.records.expiry import find_last_expiry_ms
@@ -118,12 +119,9 @@ def has_unresolved(votes: Sequence[tuple[ItemKey, bytes]]) -> bool:
 
 
 def strong_items(
-    votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec, floor: int
+    votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec, rewinds: Rewinds
 ) -> tuple[tuple[PageItem, ...], Expiries]:
-    """Return the live items of a tally with their values, and the unresolved ones without.
-
-    `floor` is the lowest version (dynamo.model.rewinds).
-    """
+    """Return the live items of a tally with their values, and the unresolved ones without."""
     items: list[PageItem] = []
     expiries: Expiries = {}
     for key, vote in votes:
@@ -133,7 +131,9 @@ def strong_items(
             continue
         version, payload, expires_ms = decided
         if payload is not None:
-            items.append(strong_item(key, max(version, floor), payload))
+            if rewinds is not NO_REWINDS:
+                version = max(version, rewinds.find_floor(key))
+            items.append(strong_item(key, version, payload))
             if expires_ms:
                 expiries[key] = expires_ms
     return tuple(items), expiries

@@ -377,8 +377,7 @@ class QueryCoordinator(Component):
                     requests.append(self._ask(id, query, now_ms))
             if requests or (query.read.pending and now_ms < query.tiebreak_until_ms):
                 return requests
-        floor = self._state.rewinds.find_floor(table_of_key(votes[0][0])) if votes else 0
-        items, expiries = strong_items(votes, self._votes, floor)
+        items, expiries = strong_items(votes, self._votes, self._state.rewinds)
         if upto and _is_cut_short(query, len(votes)) and not any(item[1] for item in items):
             return self._read_full_page(id, now_ms)
         self._close(id, self._state.metrics.query_ok, now_ms)

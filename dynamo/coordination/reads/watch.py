@@ -104,10 +104,14 @@ class WatchCoordinator(Component):
     tag = STREAMS
 
     def __init__(
-        self, state: CoordinatorState, restores: Restores, joined: Callable[[NodeId], int]
+        self,
+        state: CoordinatorState,
+        restores: Restores,
+        joined: Callable[[NodeId], int],
+        evicted: Iterable[NodeId] = (),
     ) -> None:
         """`joined` returns the epoch in which a member joined, or 0 for a founder."""
-        self._joined = joined
+        self._joined, self._evicted = joined, frozenset(evicted)
         self._state, self._restores = state, restores
         self._ids = RequestIds(STREAMS, state.identity.first_request())
         self._open: dict[int, _PendingWatch] = {}
@@ -146,7 +150,10 @@ class WatchCoordinator(Component):
             settled_ms = NUMBER_MAX  # a new cursor need not deliver earlier writes
             if cursor.numbers:
                 watch.settled, settled_ms = find_settled(state, watch.pending)
-            watch.standbys = self._sampler.find_arrived(table, settled_ms)
+            watch.standbys = {
+                name: {state.rewinds.name_actor(actor, table.id): at for actor, at in ends.items()}
+                for name, ends in self._sampler.find_arrived(table, settled_ms).items()
+            }
         waits = cursor.numbers and cursor.epoch <= state.ring.epoch
         answer_ms = self._compute_answer_ms(watch)
         wait_ms = max(0, state.timeout_ms(request.deadline_ms) - 2 * answer_ms) if waits else 0
@@ -224,7 +231,8 @@ class WatchCoordinator(Component):
         state, restores = self._state, self._restores
         if cursor.numbers and restores.has_created(table) and cursor.epoch < restores.epoch:
             return _BEFORE_RESTORE
-        if cursor.epoch > state.ring.epoch and state.stream_actor in cursor.numbers:
+        actor = state.rewinds.name_actor(state.stream_actor, table)
+        if cursor.epoch > state.ring.epoch and actor in cursor.numbers:
             return _build_behind(cursor)
         return None
 
@@ -283,7 +291,7 @@ class WatchCoordinator(Component):
             return [Send(watch.source, WatchResponse(WATCH_RESPONSE, request.id, (), grown, 1))]
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
         if (owning := self._ownership.get(request.table)) is None:
-            owning = _build_ownership(state.ring, state.tables[request.table])
+            owning = _build_ownership(state.ring, state.tables[request.table], self._evicted)
             owning = owning._replace(resized=state.resized.get(request.table, ()))
             self._ownership[request.table] = owning
         cursor = advance_cursor(watch.cursor, changes, self._list_members(watch), owning)
@@ -349,7 +357,9 @@ def _merge_changes(answers: Iterable[ChangesResponse]) -> dict[ItemKey, BallotFi
     return dict(sorted(marks.items()))
 
 
-def _build_ownership(ring: Ring, table: TableConfig) -> TableOwnership:
+def _build_ownership(
+    ring: Ring, table: TableConfig, evicted: AbstractSet[NodeId]
+) -> TableOwnership:
     """Summarize a table's replica sets; many partitions share the same one."""
     lists = [
         ring.preference_list(PartitionId(each), table.serving) for each in range(ring.partitions)
@@ -361,4 +371,7 @@ def _build_ownership(ring: Ring, table: TableConfig) -> TableOwnership:
 
     n = len(lists[0])
     quorum = count_needed(table, table.r_overlapping)
-    return TableOwnership(ring.epoch, n, quorum, fewest, quorum if table.is_strong else 1)
+    if not table.is_strong:
+        return TableOwnership(ring.epoch, n, quorum, fewest)
+    evicted = frozenset() if table.is_settling else evicted
+    return TableOwnership(ring.epoch, n, quorum, fewest, quorum, evicted=evicted)

@@ -8,6 +8,7 @@ from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.membership.reconfiguration.eviction import plan_eviction
+from dynamo.membership.reconfiguration.forcing import plan_force
 from dynamo.membership.reconfiguration.member_commands import (
     Addresses,
     plan_member_command,
@@ -17,7 +18,7 @@ from dynamo.membership.reconfiguration.member_commands import (
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.region_commands import plan_region_command
 from dynamo.membership.reconfiguration.restore_commands import plan_restore_command
-from dynamo.membership.reconfiguration.rewinding import Rewinder, may_lose_writes, skip_ids
+from dynamo.membership.reconfiguration.rewinding import Rewinder, skip_ids
 from dynamo.membership.reconfiguration.system_regions import advance_moves, list_spare_regions
 from dynamo.membership.reconfiguration.system_replication import (
     find_holders_after,
@@ -46,7 +47,7 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.system_tables import SHARED
 from dynamo.model.transactional_regions import is_for_jobs
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_14
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_14
 
 
 class CommandContext(NamedTuple):
@@ -64,6 +65,8 @@ class CommandContext(NamedTuple):
     in_step: AbstractSet[NodeId] = frozenset()
     """The members that have announced exactly this epoch."""
     wall_ms: int = 0
+    was_closed: bool = False
+    """Whether this node has been restarted, and every one of its stops was clean."""
 
     @property
     def rewinder(self) -> Rewinder:
@@ -103,7 +106,9 @@ def plan_command(command: AdminRequest, context: CommandContext) -> Topology | P
         if postponed := _check_majority(context):
             return postponed
     else:
-        planned = plan_restore_command(command, topology, limits, context.rewinder)
+        planned = plan_restore_command(
+            command, topology, limits, context.rewinder, was_closed=context.was_closed
+        )
     return as_continuation(context.topology, planned) if protocol >= PROTOCOL_14 else planned
 
 
@@ -135,18 +140,21 @@ def _plan_membership(command: AdminRequest, context: CommandContext) -> Topology
         require_current_epoch(command, topology)
         if (undone := plan_undoing_moves(topology, context.limits)) is not None:
             return undone
-    if topology.is_resizing and command.action not in ("cancel", "force"):
+    if command.action == "force":
+        require_current_epoch(command, topology)
+        up = {context.me.node, *context.up}
+        return plan_force(
+            command.fields, topology, change, context.me, up, context.rewinder
+        ).topology
+    if topology.is_resizing and command.action != "cancel":
         topology, change = _interrupt_resize(topology), None
-    up = {context.me.node, *context.up} if context.protocol >= PROTOCOL_13 else None
-    planned = plan_member_command(command, topology, change, context.addresses, context.me, up)
+    planned = plan_member_command(command, topology, change, context.addresses)
     # The rest of a frame is for tables that are created later.
     if planned.has_workers and len(planned.encoded()) > 0.9 * context.limits.frame_bytes_max:
         raise InvalidRequest(
             f"a ring of {planned.ring.partitions} partitions and {len(planned.members)} workers "
             "is too large for `frame_bytes_max`; use fewer workers"
         )
-    if command.action == "force" and may_lose_writes(topology, planned):
-        return context.rewinder.rewind_cluster(planned)
     return planned
 
 

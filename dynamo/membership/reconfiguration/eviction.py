@@ -20,7 +20,12 @@ from dynamo.config import TableConfig, format_regions
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.region_commands import find_region
-from dynamo.membership.reconfiguration.rewinding import Rewinder, skip_ids
+from dynamo.membership.reconfiguration.rewinding import (
+    Rewinder,
+    describe_effects,
+    list_effects,
+    skip_ids,
+)
 from dynamo.membership.reconfiguration.system_regions import abandon_impossible_moves, reset_targets
 from dynamo.membership.topology import FORCED_STEP, Topology, evict_members, with_schema
 from dynamo.messages.membership import AdminRequest
@@ -70,27 +75,30 @@ def plan_eviction(
         return cancelled._replace(change=change)
 
     schema, lost, at_risk = _strip_tables(topology.schema, name, is_forced=is_forced)
-    if at_risk and not accepts_loss:
-        raise InvalidRequest(
-            f"only {name} may have acknowledged writes of {', '.join(at_risk)}, because it holds a "
-            "majority of the replicas or the only complete ones; bring it back, or add "
-            "--accept-loss to keep what the other regions have"
-        )
-    if not force:
-        _check_without_force(name, lost, is_forced=is_forced)
-    if is_forced:
-        _require_survivors(name, topology, {me, *in_step})
     changed = [table.name for table in schema.tables if table not in topology.schema.tables]
     ring = without_region(topology.ring, name)
     schema = abandon_impossible_moves(reset_targets(schema, changed), ring.count_holders())
     change += f"; lost: {', '.join(lost)}" if lost else ""
-    change += f"; may have lost writes: {', '.join(at_risk)}" if at_risk else ""
+    change += f"; may have lost writes: {', '.join(at_risk.values())}" if at_risk else ""
     base = topology.epoch
     if is_forced:  # the region may have decided further epochs, and created tables in them
         base, schema = base + FORCED_STEP, skip_ids(schema, FORCED_STEP)
     remaining = evict_members(topology, ring, evicted, base)
     planned = with_schema(remaining, schema, f"forced: {change}" if is_forced else change)
-    return rewinder.rewind_cluster(planned) if at_risk else planned
+    planned = rewinder.rewind_losses(planned, at_risk)
+    if at_risk and not accepts_loss:
+        effects = describe_effects(list_effects(topology, planned))
+        raise InvalidRequest(
+            f"only {name} may have acknowledged writes of {', '.join(at_risk.values())}, because "
+            "it holds a majority of the replicas or the only complete ones; bring it back, or add "
+            "--accept-loss to keep what the other regions have"
+            + (f" ({'; '.join(effects)})" if effects else "")
+        )
+    if not force:
+        _check_without_force(name, lost, is_forced=is_forced)
+    if is_forced:
+        _require_survivors(name, topology, {me, *in_step})
+    return planned
 
 
 def _parse(command: AdminRequest) -> tuple[str, bool, bool]:
@@ -141,8 +149,9 @@ def _require_survivors(name: str, topology: Topology, in_step: AbstractSet[NodeI
 
 def _strip_tables(
     schema: Schema, region: str, *, is_forced: bool
-) -> tuple[Schema, list[str], list[str]]:
-    """Return the schema without a region, the tables that it lost, and those that lose writes."""
+) -> tuple[Schema, list[str], dict[str, str]]:
+    """Return the schema without a region, the tables that it lost, and a description of each
+    that may lose writes."""
     previous = {table.id: table for table in schema.before}
     remainders = {
         table: _strip_table(table, previous.get(table.id), region, is_forced=is_forced)
@@ -155,11 +164,11 @@ def _strip_tables(
         tables=tuple(left.table for left in remainders.values() if left.table),
         before=tuple(left.before for left in remainders.values() if left.before),
     )
-    at_risk = [
-        f"{table.name} ({format_regions(previous.get(table.id, table).regions)})"
+    at_risk = {
+        table.name: f"{table.name} ({format_regions(previous.get(table.id, table).regions)})"
         for table, left in remainders.items()
         if left.may_lose_writes
-    ]
+    }
     return schema, lost, at_risk
 
 

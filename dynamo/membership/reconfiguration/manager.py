@@ -142,6 +142,8 @@ class ReconfigurationManager(Component):
         """Peers that may yet report this disk as rolled back. NodeCore updates it in place."""
         self.reverted: Collection[NodeId] = ()
         """The members that are rebuilding on images. NodeCore updates it in place."""
+        self.was_closed = False
+        """See `CommandContext`. NodeCore sets it."""
         self._epochs.list_substitutes = self._list_substitutes
         self._epochs.rewind = lambda planned: self._build_context().rewinder.rewind_cluster(planned)
         self._wall_ms = 0
@@ -547,6 +549,7 @@ class ReconfigurationManager(Component):
             self.draw_id_gap,
             {node for node in self._up if self._announced_epochs.get(node) == self.topology.epoch},
             self._wall_ms,
+            self.was_closed,
         )
 
     def _reply(self, result: ProposalResult) -> list[Effect]:

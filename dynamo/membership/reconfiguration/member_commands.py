@@ -4,17 +4,14 @@ join, leave, replace, weight   a joint epoch
 hosts, workers                 the same
 replace, during a change       a new joint epoch from the same old ring
 cancel                         the old ring
-force                          the same rings with fewer voters, or the final ring at once
 """
 
-from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, check_name
 from dynamo.membership.reconfiguration.change import RingChange
-from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.plan import (
     Hosts,
     Join,
@@ -31,15 +28,13 @@ from dynamo.membership.topology import (
     Topology,
     begin_change,
     cancel_change,
-    force_epoch,
     retarget_change,
 )
 from dynamo.messages.membership import AdminRequest
-from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.model.workers import index_of, node_of
 from dynamo.ring.hosts import Location
-from dynamo.ring.ring import Member, Move, Ring
+from dynamo.ring.ring import Member, Ring
 
 Addresses = dict[NodeId, tuple[str, int]]
 
@@ -49,16 +44,9 @@ def plan_member_command(
     topology: Topology,
     change: RingChange | None,
     addresses: Addresses,
-    proposer: Voter,
-    up: Collection[NodeId] | None = None,
 ) -> Topology:
-    """Return the next topology. Raises InvalidRequest if the command is invalid or stale.
-
-    `up` are the reachable members; None if some may run a release that waits for lost members.
-    """
+    """Return the next topology. Raises InvalidRequest if the command is invalid or stale."""
     require_current_epoch(command, topology)
-    if command.action == "force":
-        return _plan_forced(frozenset(_parse_names(command.fields)), topology, change, proposer, up)
     if command.action == "cancel":
         return _plan_cancel(topology, change)
     command, workers = split_workers(command)
@@ -129,54 +117,6 @@ def _plan_cancel(topology: Topology, change: RingChange | None) -> Topology:
     return cancel_change(topology, change.incarnations())
 
 
-def _plan_forced(
-    lost: frozenset[NodeId],
-    topology: Topology,
-    change: RingChange | None,
-    proposer: Voter,
-    up: Collection[NodeId] | None,
-) -> Topology:
-    """Give up the lost members, and end the current change unless it should continue."""
-    voters = [voter.node for voter in topology.voters]
-    for node in sorted(lost - {*voters, *topology.members}):
-        raise InvalidRequest(f"unknown member {node}; the voters are {', '.join(voters)}")
-    if lost and up is not None and _should_continue(topology, lost, up):
-        return force_epoch(topology, lost, proposer)
-    if change is not None:
-        forced = change.forced(lost, proposer).topology
-        return forced._replace(given_up=tuple(sorted({*forced.given_up, *_find_waiting(topology)})))
-    if not lost:
-        raise InvalidRequest("no change is under way; name the members whose votes are lost")
-    description = f"disks of {', '.join(sorted(lost))} given up"
-    return force_epoch(topology._replace(change=description), lost, proposer)
-
-
-def _should_continue(topology: Topology, lost: frozenset[NodeId], up: Collection[NodeId]) -> bool:
-    """Ending a ring change at once can discard a survivor's copy, which may be the last one.
-
-    It continues if it can now finish, or if the operator had no majority to cancel it.
-    """
-    if not topology.is_changing_ring:
-        return False
-    if all(move.node in up and move.node not in lost for move in _list_gains(topology)):
-        return True
-    remaining = [voter for voter in topology.voters if voter.node not in lost]
-    return not is_majority(topology.group_voters(), remaining)
-
-
-def _find_waiting(topology: Topology) -> set[NodeId]:
-    """Return the new owners whose rebuilds would wait for each other after a forced change."""
-    gains = _list_gains(topology)
-    counts = Counter(move.partition for move in gains)
-    return {move.node for move in gains if counts[move.partition] > 1}
-
-
-def _list_gains(topology: Topology) -> set[Move]:
-    ring, target = topology.ring, topology.target or topology.ring
-    placements = {table.placement for table in topology.schema.effective_tables()}
-    return {move for n in placements for move in target.gains(ring, n)}
-
-
 def _split_region(command: AdminRequest) -> tuple[AdminRequest, str]:
     """Separate the optional last field of a command that adds a node."""
     match command.action, command.fields:
@@ -226,9 +166,3 @@ def parse_address(fields: tuple[Any, ...]) -> tuple[str, int]:
         case [str(host), int(port)] if host and 0 < port < 1 << 16:
             return host, port
     raise InvalidRequest("a joining node needs an address and a port from 1 to 65535")
-
-
-def _parse_names(fields: tuple[Any, ...]) -> list[NodeId]:
-    if all(type(name) is str for name in fields):
-        return [NodeId(name) for name in fields]
-    raise InvalidRequest("the names of lost nodes must be strings")

@@ -23,7 +23,7 @@ from dynamo.membership.topology import Topology, with_schema
 from dynamo.messages.membership import MARK_RESTORED, AdminRequest
 from dynamo.model.restores import Restore, Restores
 from dynamo.model.schema import Schema
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_14, PROTOCOL_15
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_14, PROTOCOL_15, PROTOCOL_16
 from dynamo.ring.ring import Ring
 
 TABLE_RESTORES_MAX = 16
@@ -35,11 +35,19 @@ NewTables = list[tuple[str, dict[str, Any]]]
 
 
 def plan_restore_command(
-    command: AdminRequest, topology: Topology, limits: Limits, rewinder: Rewinder
+    command: AdminRequest,
+    topology: Topology,
+    limits: Limits,
+    rewinder: Rewinder,
+    *,
+    was_closed: bool = False,
 ) -> Topology:
     """Return the next topology. Raises InvalidRequest, or Unavailable if it may succeed later."""
     protocol = rewinder.protocol
-    if protocol < (needed := PROTOCOL_15 if command.action == MARK_RESTORED else PROTOCOL_11):
+    needed = PROTOCOL_11
+    if command.action == MARK_RESTORED:
+        needed = PROTOCOL_16 if command.fields else PROTOCOL_15
+    if protocol < needed:
         raise InvalidRequest(
             f"`{command.action}` needs protocol {needed}; run `dynamo upgrade finalize`"
         )
@@ -53,12 +61,22 @@ def plan_restore_command(
     schema = _apply(command, topology, limits, rewinder.draw_id_gap())
     planned = with_schema(topology, schema, command.action)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
+    if command.action == MARK_RESTORED:
+        is_known = was_closed and protocol >= PROTOCOL_16 and _is_one_intact_store(topology)
+        return rewinder.rewind_cluster(planned, is_one_instant=is_known or any(command.fields))
     return _rewind(command.action, topology.schema, planned, rewinder)
 
 
+def _is_one_intact_store(topology: Topology) -> bool:
+    """Return whether one store has all data, and no index can be awaiting an earlier reset."""
+    rewinds = topology.schema.rewinds
+    was_torn = rewinds.loss_ms > 0 or (rewinds.is_torn and not rewinds.is_one_instant)
+    return len(topology.members) == 1 and not (was_torn or topology.moved)
+
+
 def _rewind(action: str, before: Schema, planned: Topology, rewinder: Rewinder) -> Topology:
-    if action in ("load restore", MARK_RESTORED):
-        return rewinder.rewind_cluster(planned, is_torn=action == MARK_RESTORED)
+    if action == "load restore":
+        return rewinder.rewind_cluster(planned, is_torn=False)
     ended = {*before.restores.open}.difference(planned.schema.restores.open)
     created = {each.created for each in ended if each.tables}
     for table in planned.schema.tables:
@@ -71,7 +89,7 @@ def _apply(command: AdminRequest, topology: Topology, limits: Limits, id_gap: in
     schema, restores = topology.schema, topology.schema.restores
     running = restores.of_cluster
     match command.action, command.fields:
-        case "mark restored", [] if running is None:
+        case "mark restored", [] | [bool()] if running is None:
             return schema
         case "begin restore", [str(token), str(snapshot), int(began_ms)] if running is None:
             return _open(schema, Restore(token, snapshot, began_ms))

@@ -224,6 +224,8 @@ class NodeStatus(Struct, frozen=True):
     waits_for_vote: bool = False
     """Whether it has lost its disk, and no epoch has given it a vote again."""
     restores: tuple[OpenRestore, ...] = ()
+    table_losses_ms: tuple[tuple[int, int], ...] = ()
+    """The id and time of each table that was rewound without the others."""
     torn_ms: int = 0
     """When the replicas last returned to different instants; 0 if never."""
     restoring: bool = False

@@ -27,10 +27,15 @@ def check_restores(cluster: ClusterReport) -> Iterator[Finding]:
 
 def _check_torn_transactions(cluster: ClusterReport) -> Iterator[Finding]:
     """No node can tell whether a transaction was torn, so name the tables that may have one."""
-    torn_ms = cluster.newest_status().torn_ms
+    status = cluster.newest_status()
+    losses_ms = dict(status.table_losses_ms)
     now_ms = max((host.wall_ms for _, host in cluster.hosts()), default=0)
-    names = [table.name for table in list_user_tables(cluster) if table.dependencies]
-    if names and torn_ms and now_ms < torn_ms + TORN_NOTICE_MS:
+    torn: dict[int, list[str]] = {}
+    for table in list_user_tables(cluster):
+        torn_ms = losses_ms.get(table.items.id, status.torn_ms)
+        if table.dependencies and torn_ms and now_ms < torn_ms + TORN_NOTICE_MS:
+            torn.setdefault(torn_ms, []).append(table.name)
+    for torn_ms, names in torn.items():
         yield Finding(
             "note",
             f"The replicas returned to earlier states on {_format_time(torn_ms)}, so transactions "

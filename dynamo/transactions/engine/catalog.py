@@ -19,7 +19,7 @@ from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import Address, pack, unpack
 from dynamo.transactions.storage.index_rows import IndexFields
-from dynamo.transactions.storage.port import Segment, Slot, Store, Stored
+from dynamo.transactions.storage.port import SUPERSEDED, Segment, Slot, Store, Stored
 from dynamo.util.tuples import new_tuple
 
 T = TypeVar("T")
@@ -201,15 +201,17 @@ class Catalog:
         stored = await self._read_once_reset(
             Slot(catalog, layout.build_shared_key(name)), deadline_ms
         )
+        if self._store.is_superseded():  # learned from this read; refuse before anything is written
+            raise SUPERSEDED.error()
         return _decode(stored.payload)
 
-    def is_torn(self, entry: Stored) -> bool:
+    def is_torn(self, slot: Slot, entry: Stored) -> bool:
         """Return whether an entry was last written before a torn rewind (`upkeep.rewind`)."""
-        rewinds = self._store.rewinds
-        return rewinds.is_torn and entry.version == rewinds.floor
+        name = slot.key[:-1].decode(errors="replace")
+        return entry.version == self._store.rewinds.find_reset_floor(name)
 
     async def _read_once_reset(self, slot: Slot, deadline_ms: float) -> Stored:
-        while self.is_torn(stored := await self._store.read(slot, deadline_ms)):
+        while self.is_torn(slot, stored := await self._store.read(slot, deadline_ms)):
             if self._store.now_ms() + 2 * RESET_POLL_MS >= deadline_ms:
                 raise _TORN.error()
             await asyncio.sleep(RESET_POLL_MS / 1000)
@@ -253,7 +255,7 @@ class Catalog:
                 )
                 if is_applied:
                     return after
-                if self.is_torn(stored):
+                if self.is_torn(slot, stored):
                     stored = await self._read_once_reset(slot, deadline_ms)
         finally:
             self.expire_unless(name, None)

@@ -263,7 +263,7 @@ class LogReader:
         is_disabled, oldest = await self._look_up(log, deadline_ms)  # first: the head may grow
         tables, head = await self._find_head(log, shard, deadline_ms)
         if after is not None and (not is_integer(after) or not 0 <= after < head.end):
-            if is_integer(after) and 0 < after < self._store.rewinds.floor:
+            if is_integer(after) and 0 < after < self._store.rewinds.find_entry_floor(log.table):
                 raise _build_too_old(after)  # a position in a history that was lost
             raise InvalidRequest(f"after must be from 0 to {head.end - 1}, not {after!r}")
         key = build_shard_key(log.table, log.id, shard)

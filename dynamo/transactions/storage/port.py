@@ -11,9 +11,12 @@ from random import Random
 from typing import NamedTuple, Protocol
 
 from dynamo.config import TableConfig
-from dynamo.errors import DynamoError
+from dynamo.errors import Code, DynamoError, Failure
 from dynamo.model.rewinds import NO_REWINDS, Rewinds
 from dynamo.model.transactional_regions import Regions
+
+SUPERSEDED = Failure(Code.NOT_SERVING, "the cluster was restored during this request; retry")
+"""How a store refuses work once it `is_superseded`."""
 
 
 class Slot(NamedTuple):

@@ -46,6 +46,7 @@ from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.layout import CATALOG, find_prefix_end
 from dynamo.transactions.storage.port import (
     ABSENT,
+    SUPERSEDED,
     Page,
     Segment,
     Slot,
@@ -71,7 +72,6 @@ SEEKS_AT_ONCE = 16
 """Partitions searched for a prefix. Raising it saves round trips in sparse indexes."""
 _UNKNOWN_VERSION = 1 << 62
 """Never matches, so the next `swap` fails and returns the register's state."""
-_SUPERSEDED = Failure(Code.NOT_SERVING, "the cluster was restored during this request; retry")
 _CUT_OFF = (
     "no majority of the catalog's replicas in {} answered; a region that is cut off from the "
     "others cannot use any transactional table, even its own, so retry once it reconnects"
@@ -140,7 +140,7 @@ class RetryingStore(Store):
 
     def is_superseded(self) -> bool:
         current = self._find_id(CATALOG)
-        rewound_ms = self.rewinds.time_ms
+        rewound_ms = self.rewinds.catalog_ms
         if self._catalog_id is None:
             self._catalog_id, self._rewound_ms = current, rewound_ms
         return self._catalog_id != current or self._rewound_ms != rewound_ms
@@ -151,7 +151,7 @@ class RetryingStore(Store):
     def _find_current_id(self, name: str) -> int | None:
         """Ids come from here alone, so that no work spans a restore."""
         if self.is_superseded():
-            raise _SUPERSEDED.error()
+            raise SUPERSEDED.error()
         return self._find_id(name)
 
     @property

@@ -1,7 +1,8 @@
 """Makes indexes and change logs agree with the items after a torn rewind.
 
 An item, its index rows and its log may each have returned to another instant. So every index is
-built again, and every log starts again at the rewind's floor.
+built again, and every log starts again at the rewind's floor. Copies from one instant keep their
+indexes, but not their logs, whose next sequence numbers a lost history may have issued.
 
 Invariant: no engine uses a table whose catalog entry has not been written since (`Catalog`), and
 that write is the last step here. Every step can be repeated, by several nodes at once.
@@ -32,7 +33,7 @@ RETRY_S, RECHECK_S = 1.0, 120.0
 async def reset_tables(engine: Engine, failures: FailureLog) -> None:
     """Run until cancelled, if the latest rewind was torn."""
     store = engine.store
-    while store.rewinds.is_torn:
+    while store.rewinds.needs_resets:
         is_done = await _reset_segment(engine, Segment(), failures)
         if is_done is None:  # a partition without a quorum must not hold up the others
             segments = [Segment(at, store.partitions) for at in range(store.partitions)]
@@ -46,7 +47,7 @@ async def _reset_segment(engine: Engine, segment: Segment, failures: FailureLog)
     """Return whether no entry was torn; None if they could not be read."""
     with failures.catch("the catalog"):
         entries = await engine.catalog.read_entries(segment, engine.store.now_ms() + SCAN_MS)
-        torn = [(slot, entry) for slot, entry in entries if engine.catalog.is_torn(entry)]
+        torn = [(slot, entry) for slot, entry in entries if engine.catalog.is_torn(slot, entry)]
         engine.store.random.shuffle(torn)  # the nodes thus share the work
         for slot, entry in torn:
             with failures.catch(slot.key[:-1].decode(errors="replace")):
@@ -65,7 +66,9 @@ async def _reset_table(engine: Engine, slot: Slot, entry: Stored) -> None:
         for shard in range(log.shards)
     )
     logs = tuple(replace(log, first=floor) for log in definition.logs)
-    reset = replace(_renumber(definition), logs=logs)
+    if not store.rewinds.keeps_indexes(name):
+        definition = _renumber(definition)
+    reset = replace(definition, logs=logs)
     await store.swap(slot, pack(reset), entry.version, store.now_ms() + TIMEOUT_MS)
 
 

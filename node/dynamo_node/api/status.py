@@ -50,7 +50,7 @@ class StatusSource(Protocol):
     def has_local_quorum(self) -> bool:
         """Return whether the node reaches a majority of its region; True without regions."""
 
-    def get_rewound_ms(self) -> int:
+    def get_rewound_ms(self, table: int) -> int:
         """Return when the cluster last returned to an earlier state; 0 if never."""
 
     def has_arrived(self, here: int, origin: int, wall_ms: int) -> bool:

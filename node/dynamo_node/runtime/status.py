@@ -53,8 +53,8 @@ class LocalStatus:
     def has_local_quorum(self) -> bool:
         return has_local_quorum(self._node.kernel.state)
 
-    def get_rewound_ms(self) -> int:
-        return self._node.kernel.state.rewinds.time_ms
+    def get_rewound_ms(self, table: int) -> int:
+        return self._node.kernel.state.rewinds.find_time_ms(table)
 
     def has_arrived(self, here: int, origin: int, wall_ms: int) -> bool:
         state = self._node.kernel.state

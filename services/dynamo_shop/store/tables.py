@@ -6,6 +6,7 @@ Operators may alter them later. On a cluster with regions, placement.py chooses 
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dynamo_client import (
@@ -136,20 +137,29 @@ class Tables:
             if name.startswith(_PREFIX)
         }
 
+    def get_loss_ms(self) -> int:
+        """Return when one of the shop's tables was last rewound without the cluster; 0 if never."""
+        assert self._database is not None, "no service declares a table"
+        rewinds = self._database.view().rewinds
+        return max(map(rewinds.find_loss_ms, self.get_table_ids().values()), default=0)
+
     async def wait_for_restore(self) -> None:
-        """Return when the cluster is being restored, or one of these tables was replaced."""
-        if self._database is None:
+        """Return when the shop's data goes back, or one of these tables was replaced."""
+        if (database := self._database) is None:
             await asyncio.Event().wait()
             return
-        opened = self.get_table_ids()
-        cluster = asyncio.ensure_future(self._database.wait_for_restore())
-        try:
-            while not (await asyncio.wait([cluster], timeout=TABLE_CHECK_S))[0]:
-                ids = self.get_table_ids()
-                if any(ids.get(name, 0) not in (0, opened.get(name)) for name in self._settings):
-                    return
-        finally:
-            cluster.cancel()
+
+        def get_history() -> tuple[str, int, int]:
+            return self.get_restore_id(), database.view().rewinds.time_ms, self.get_loss_ms()
+
+        opened, history = self.get_table_ids(), get_history()
+        while get_history() == history:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(TABLE_CHECK_S):
+                    await database.wait_for_restore()
+            ids = self.get_table_ids()
+            if any(ids.get(name, 0) not in (0, opened.get(name)) for name in self._settings):
+                return
 
     async def is_available(self, timeout_ms: float) -> bool:
         """Probe the store with the strictest kind of read that these tables use in this region.

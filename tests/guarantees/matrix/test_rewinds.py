@@ -5,12 +5,24 @@ Each way is a context manager. It saves a state, and returns to it when the bloc
 
 import asyncio
 from collections import Counter
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import count
 
 import pytest
 from recovery_simulation import archiving
+from rewind_simulation import (
+    LOST_DISK,
+    REPLACED_HOST,
+    SHORTENED_LEAVE,
+    TWO_LOST_DISKS,
+    PlainWitness,
+    RewindPlan,
+    RewindScenario,
+    StrongWitness,
+    TransactionalWitness,
+    insist,
+)
 from simulated_regions import THREE_REGIONS, RegionSimulation
 from simulated_table import collect_errors, run_on_table
 from table_kinds import TABLE, Sibling, Strong
@@ -27,8 +39,8 @@ from dynamo_client import (
     CursorTooOld,
     DynamoError,
     Index,
+    InvalidRequest,
     ReadCache,
-    Unavailable,
     backups,
 )
 from dynamo_client.cli.member_change import force
@@ -36,13 +48,6 @@ from dynamo_client.cli.member_change import force
 pytestmark = pytest.mark.slow
 
 _numbers = count()
-
-
-async def insist(request):
-    """Repeat a request while the cluster is unavailable, up to the simulation's time limit."""
-    while True:
-        with suppress(Unavailable):
-            return await request()
 
 
 async def add_orders(db, how_many=6):
@@ -114,6 +119,16 @@ async def volumes_at_once(table, directory):
 
 
 @asynccontextmanager
+async def volumes_of_one_instant(table, directory):
+    db, images = table.client.db, take_images(table, *table.machines)
+    generation = (await db.transactions.describe_table("orders")).generation
+    yield
+    await restart_on(table, images)
+    await backups.mark_restored(db, one_instant=True)
+    assert (await db.transactions.describe_table("orders")).generation == generation
+
+
+@asynccontextmanager
 async def survivors(table, directory):
     """Three disks have missed the last writes, and the others are lost."""
     images = take_images(table, "n1", "n2", "n3")
@@ -171,7 +186,7 @@ async def check_derived_data(table, log, lost_positions):
             await db.transactions.read_log(log, shard, after=position)
 
 
-WAYS = backup, point_in_time, volumes_in_turn, volumes_at_once, survivors
+WAYS = backup, point_in_time, volumes_in_turn, volumes_at_once, volumes_of_one_instant, survivors
 
 
 @pytest.mark.parametrize(("way", "workers"), [*((way, 1) for way in WAYS), (volumes_in_turn, 2)])
@@ -272,6 +287,51 @@ def test_forcing_out_a_node_that_has_no_only_copy_is_no_rewind():
     run_on_table(Strong, scenario, nodes=5)
 
 
+@pytest.mark.parametrize("way", [LOST_DISK, REPLACED_HOST, SHORTENED_LEAVE])
+def test_a_loss_in_a_table_with_one_copy_spares_the_others(way):
+    witnesses = [PlainWitness(w=1), PlainWitness(), StrongWitness(), TransactionalWitness()]
+    scenario = RewindScenario(0, RewindPlan(witnesses, [way]))
+    scenario.run()
+    assert [scenario.counts[f"spared tables: {each.rule}"] for each in witnesses[1:]] == [1, 1, 1]
+    assert scenario.counts["rewound tables: lww"] == 1
+
+
+def test_one_transactional_table_goes_back_and_a_later_loss_spares_it():
+    witnesses = [PlainWitness(w=1), TransactionalWitness(3), TransactionalWitness(4)]
+    scenario = RewindScenario(0, RewindPlan(witnesses, [TWO_LOST_DISKS, LOST_DISK]))
+    scenario.run()
+    assert scenario.counts["rewound tables: transactional"] == 1
+    assert scenario.counts["spared tables: transactional"] == 3
+
+
+def test_a_member_that_is_rebuilding_counts_although_it_is_not_named():
+    async def scenario(table):
+        ledger = table.client.db.strong(TABLE)
+        await ledger.put("balance", 100)
+        await table.kill("n1")
+        issued = await use_ledger(ledger)
+        revert(table, dict.fromkeys(["n2", "n3"]))
+        for node in "n1", "n2":
+            table.machines[node].start()
+        await table.simulation.passing(5000)
+        assert (await force(table.client.db, ["n3"], yes=False)).json["effects"][TABLE]
+        assert (await force(table.client.db, ["n3"], yes=True)).status == 0
+        assert table.cluster.topology.schema.rewinds.time_ms > max(issued)
+
+    run_on_table(Strong, scenario)
+
+
+async def start_witnesses(db, **options):
+    witnesses = [StrongWitness(), TransactionalWitness()]
+    for each in witnesses:
+        await each.create(db, **options)
+    for each in witnesses:
+        await each.begin()
+        await each.write("top")
+        assert each.written
+    return witnesses
+
+
 def test_a_table_is_reset_although_a_part_of_the_catalog_has_no_quorum():
     async def scenario(table):
         db, names = table.client.db, [f"table{number}" for number in range(6)]
@@ -303,10 +363,13 @@ def test_one_table_goes_back(tmp_path):
         await db.strong("ledger").put("balance", 100)
         await backups.snapshot(db, tmp_path / "snapshot")
         issued = await use_ledger(db.strong("ledger"))
+        witnesses = await start_witnesses(db)
         await db.drop_table("ledger")
         await backups.restore_table(db, tmp_path / "snapshot", "ledger")
         await check_ledger(db.strong("ledger"), *issued)
         assert await db.strong("other").put("unaffected", 1) == 1
+        for each in witnesses:
+            await each.check_spared()
 
     run_on_table(Sibling, scenario, nodes=5)
 
@@ -315,13 +378,18 @@ def test_a_region_with_the_last_writes_is_evicted():
     async def scenario(simulation, eu):
         us = await simulation.connect_in("us", timeout_ms=5000)
         await eu.strong("ledger").put("balance", 100, timeout_ms=5000)
+        witnesses = await start_witnesses(us, regions={"us": 3})
         await simulation.passing(1000)
         heal = simulation.regions.isolate("us")
         await simulation.passing(2 * shape.timing.idle_timeout_ms)
         issued = await use_ledger(eu.strong("ledger"))
         simulation.regions.destroy("eu")
         heal()
+        with pytest.raises(InvalidRequest, match=r"ledger: [^;]*locks.*-3-2: not rewound"):
+            await us.evict_region("eu", force=True)
         await us.evict_region("eu", force=True, accept_loss=True)
+        for each in witnesses:
+            await each.check_spared()
         await check_ledger(us.strong("ledger"), *issued)
 
     regions = ("eu", 2), ("us", 1)

@@ -14,6 +14,7 @@ from request_simulation.callers import API, CLIENT, SERVED, STORE
 from request_simulation.history import Outcome
 from request_simulation.scenario import CLIENTS
 from request_simulation.workload import PATHS
+from rewind_simulation import WAYS
 
 from dynamo.coordination.writes.grouped import GroupedPuts, PendingBatch
 from dynamo.membership.topology import Topology
@@ -53,6 +54,7 @@ REQUIRED = (
     *(f"faults: {kind}" for kind in ("damaged value", "reverted snapshot", "dead node")),
     *("strong model: change applied", "plain model: crossed request ok", "faults: isolation"),
     *map(str, PATHS),
+    *(f"ways back: {way}" for way in WAYS),
     *(f"{entry}, increments: {each}" for entry in (CLIENT, API) for each in Outcome),
     *(f"{entry}, writes: {each}" for entry in (CLIENT, API, STORE, SERVED) for each in Outcome),
     *(f"real client's messages: {name}" for name in CLIENT_MESSAGES),

@@ -11,6 +11,7 @@ from typing import NamedTuple
 import pytest
 from older_protocols import Releases
 from request_simulation.scenario import Plan, RequestScenario, draw_plan
+from rewind_simulation import SHAPE, RewindScenario, draw_rewind_plan
 from tiny_limits import TinyLimits, apply_tiny_limits, draw_tiny_limits
 
 from cluster_simulation.exercised import observe_nodes
@@ -38,15 +39,18 @@ WARM_KEYS = 2
 
 
 class Family(StrEnum):
-    """The scenarios: model clients on plain or on strong tables, or the production callers."""
+    """The scenarios: model clients on plain or strong tables, the production callers, or losses."""
 
     PLAIN = "plain"
     STRONG = "strong"
     REQUESTS = "requests"
+    REWINDS = "rewinds"
 
 
 ROTATION = (Family.PLAIN, Family.REQUESTS, Family.STRONG, Family.REQUESTS, Family.PLAIN)
 """Its length is odd, because the strong configurations vary with `seed % 4`."""
+REWIND_PERIOD = 15
+"""One seed in this many accepts losses instead."""
 
 
 class Setup(NamedTuple):
@@ -63,6 +67,9 @@ class Setup(NamedTuple):
             kinds = ", ".join(sorted({path.kind for path in self.plan.paths}))
             text = f"{cluster.nodes} nodes, {kinds}; {cluster.tracks} tracks of "
             text += ", ".join(cluster.kinds)
+        elif self.family is Family.REWINDS:
+            witnesses, ways = draw_rewind_plan(self.seed)
+            text = f"{', '.join(each.name for each in witnesses)}; {', then '.join(ways)}"
         else:
             text = describe_config(cluster)
         text += f"; {cluster.workers} workers" if cluster.workers > 1 else ""
@@ -88,7 +95,9 @@ class Result(NamedTuple):
 
 
 def choose_family(seed: int, regions: bool = False) -> Family:
-    return Family.PLAIN if regions else ROTATION[seed % len(ROTATION)]
+    if regions:
+        return Family.PLAIN
+    return Family.REWINDS if (seed + 1) % REWIND_PERIOD == 0 else ROTATION[seed % len(ROTATION)]
 
 
 def draw_setup(seed: int, regions: bool = False) -> Setup:
@@ -97,6 +106,8 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
         return Setup(
             seed, family, Plan(draw_region_config(seed)), tiny_limits=draw_tiny_limits(seed)
         )
+    if family is Family.REWINDS:
+        return Setup(seed, family, Plan(SHAPE))
     # Model clients do not negotiate, and use the features of protocol 12.
     oldest = PROTOCOL_MIN if family is Family.REQUESTS else PROTOCOL_12
     protocol = rng.randrange(oldest, PROTOCOL_MAX) if rng.random() < OLDER_SHARE else PROTOCOL_MAX
@@ -133,7 +144,7 @@ def run_setup(setup: Setup, trace: Trace | None = None) -> Result:
     """Run to completion or to the first violation."""
     counts = Counter({f"seeds: {setup.family}": 1})
     with setup.apply(counts), observe_nodes(counts, setup.family is Family.REQUESTS):
-        run = _run_requests if setup.family is Family.REQUESTS else _run_model
+        run = _run_model if setup.family in (Family.PLAIN, Family.STRONG) else _run_requests
         violation, faults = run(setup, counts, trace)
     counts.update({f"faults: {kind}": count for kind, count in faults.items()})
     return Result(setup.seed, violation, +counts)
@@ -151,7 +162,11 @@ def _run_model(
 def _run_requests(
     setup: Setup, counts: Counter[str], trace: Trace | None
 ) -> tuple[str, dict[str, int]]:
-    scenario, violation = RequestScenario(setup.seed, setup.plan, setup.releases, trace), ""
+    if setup.family is Family.REWINDS:
+        scenario = RewindScenario(setup.seed, draw_rewind_plan(setup.seed), trace)
+    else:
+        scenario = RequestScenario(setup.seed, setup.plan, setup.releases, trace)
+    violation = ""
     try:
         scenario.run()
     except Violation as error:

@@ -228,7 +228,17 @@ def restore_(
 
 
 @app.command(name="mark-restored")
-def mark_restored(context: typer.Context) -> None:
+def mark_restored(
+    context: typer.Context,
+    one_instant: Annotated[
+        bool,
+        typer.Option(
+            "--one-instant",
+            help="Keep the indexes. Only for copies made while all nodes were stopped, or by one "
+            "atomic snapshot; otherwise index queries may miss items.",
+        ),
+    ] = False,
+) -> None:
     """Tell the cluster that its volumes or data directories were restored from copies.
 
     The items stay as they are. The version numbers of strong items jump forward, existing cursors
@@ -237,9 +247,9 @@ def mark_restored(context: typer.Context) -> None:
     """
 
     async def action(db: Database) -> CommandResult:
-        await backups.mark_restored(db)
+        await backups.mark_restored(db, one_instant=one_instant)
         epoch = db.ring().epoch
-        line = f"the restore has ended, and any indexes are rebuilt (epoch {epoch})"
+        line = f"the restore has ended, and any indexes are ready (epoch {epoch})"
         return CommandResult(DONE, {"epoch": epoch}, [line])
 
     run(context, action)

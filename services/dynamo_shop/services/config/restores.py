@@ -30,6 +30,7 @@ class StoreIdentity(NamedTuple):
     table_ids: Mapping[str, int] = {}
     heartbeat: int = 0
     written_ms: int = 0
+    loss_ms: int = 0
 
 
 class RestoreDetector:
@@ -80,6 +81,8 @@ class RestoreDetector:
         for name, id in self._tables.get_table_ids().items():
             if id > old.table_ids.get(name, id):  # a lower id comes from an outdated view
                 return f"the table {name} was replaced"
+        if self._tables.get_loss_ms() > old.loss_ms:
+            return "one of the shop's tables may have lost writes"
         if request.seen_heartbeat > old.heartbeat:
             return "a running process has seen a later state"
         return request.evidence if request.restore_id == old.restore_id else ""
@@ -94,4 +97,5 @@ class RestoreDetector:
         id = f"R{secrets.token_hex(4).upper()}"
         heartbeat = max(old.heartbeat, seen, now_ms) + 1
         kept = old.table_ids if cluster == old.cluster_restore_id else {}
-        return StoreIdentity(id, cluster, {**kept, **current}, heartbeat, now_ms)
+        loss_ms = max(old.loss_ms, self._tables.get_loss_ms())
+        return StoreIdentity(id, cluster, {**kept, **current}, heartbeat, now_ms, loss_ms)

@@ -23,6 +23,7 @@ from dynamo.membership.topology import (
     with_schema,
     with_voter,
 )
+from dynamo.model.keys import item_key
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import NodeId, TableId
 from dynamo.protocol import PROTOCOL_14, PROTOCOL_15
@@ -265,5 +266,6 @@ def test_rewinds_rise_even_if_the_clock_does_not_and_need_protocol_15() -> None:
     second = rewinder._replace(wall_ms=5).rewind_table(first, 7)
     assert is_valid_successor(FIRST, first)
     assert Topology.decoded(second.encoded()) == second
-    assert second.schema.rewinds.find_floor(7) > second.schema.rewinds.find_floor(8) == 10**14
+    floors = [second.schema.rewinds.find_floor(item_key(0, id, b"k", b"")) for id in (7, 8)]
+    assert floors[0] > floors[1] == 10**14
     assert rewinder._replace(protocol=PROTOCOL_14).rewind_cluster(planned) == planned

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 from dynamo.errors import InvalidRequest
 from dynamo.membership.founding import Found, Founding, Waiting
 from dynamo.membership.reconfiguration.member_commands import plan_member_command
-from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.topology import Topology, initial_topology
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.model.types import NodeId
@@ -34,7 +33,7 @@ def read_hosts(ring: Ring | None) -> dict[str, tuple[str, str]]:
 
 def submit(topology: Topology, action: str, *fields: object, addresses: dict = PAIRS) -> Topology:
     command = AdminRequest(ADMIN_REQUEST, 0, action, topology.epoch, fields)
-    return plan_member_command(command, topology, None, addresses, Voter(NodeId("n1"), ""))
+    return plan_member_command(command, topology, None, addresses)
 
 
 def found(zone: str = "") -> Topology:

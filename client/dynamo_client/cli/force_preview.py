@@ -1,0 +1,45 @@
+"""What `member force` will do to each table, according to the planner that the nodes run."""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from dynamo.membership.reconfiguration.change import RingChange, list_quorums
+from dynamo.membership.reconfiguration.forcing import plan_force
+from dynamo.membership.reconfiguration.losses import describe_losses
+from dynamo.membership.reconfiguration.rewinding import Rewinder, describe_effects, list_effects
+from dynamo.model.types import NodeId
+from dynamo.protocol import PROTOCOL_16
+from dynamo_client.backups.restoring.restore_control import fetch_topology
+from dynamo_client.database import Database
+
+
+class ForcePreview(NamedTuple):
+    fields: tuple[object, ...]
+    """Those of the command to submit."""
+    losses: list[str]
+    effects: dict[str, list[str]]
+    notes: list[str]
+    """The effects as text, and warnings."""
+
+
+async def preview_force(
+    db: Database, lost: Sequence[str], nodes: dict[str, dict[str, Any]]
+) -> ForcePreview:
+    """`nodes` has the members' statuses. Raises InvalidRequest or Unavailable."""
+    topology, protocol = await fetch_topology(db), await db.active_protocol()
+    up = {NodeId(name) for name, node in nodes.items() if node["state"] != "unreachable"}
+    incomplete = {name for name, node in nodes.items() if node.get("partitions_missing")}
+    incomplete.update(name for name in topology.given_up if name not in up)
+    fields = (*lost, tuple(sorted(incomplete))) if protocol >= PROTOCOL_16 else tuple(lost)
+    change = RingChange(topology, list_quorums(topology)) if topology.is_joint else None
+    rewinder = Rewinder(protocol, wall_ms=0, draw_id_gap=int)
+    plan = plan_force(fields, topology, change, topology.voters[0], up, rewinder)
+    effects = list_effects(topology, plan.topology)
+    notes = describe_effects(effects)
+    if notes and protocol < PROTOCOL_16:
+        notes.append("until `dynamo upgrade finalize`, a loss in one table rewinds all tables")
+    elif protocol >= PROTOCOL_16 and not all(effects.values()):
+        notes.append(
+            "if the other members' disks were restored from copies, also run `dynamo mark-restored`"
+        )
+    return ForcePreview(fields, describe_losses(topology, plan.losses), effects, notes)
