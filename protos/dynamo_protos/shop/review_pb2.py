@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/review.proto\x12\x07shop.v1\x1a dynamo_protos/shop/privacy.proto\"\xa8\x01\n\x06Review\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\r\n\x05stars\x18\x03 \x01(\x05\x12\r\n\x05title\x18\x04 \x01(\t\x12\x0c\n\x04text\x18\x05 \x01(\t\x12\x0e\n\x06\x61uthor\x18\x06 \x01(\t\x12\x19\n\x11verified_purchase\x18\x07 \x01(\x08\x12\x0e\n\x06hidden\x18\x08 \x01(\x08\x12\x12\n\nwritten_ms\x18\t \x01(\x03\"O\n\x06Rating\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\x0f\n\x07\x61verage\x18\x03 \x01(\x01\x12\x11\n\thistogram\x18\x04 \x03(\x03\"3\n\x10PutReviewRequest\x12\x1f\n\x06review\x18\x01 \x01(\x0b\x32\x0f.shop.v1.Review\":\n\x13\x44\x65leteReviewRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\"\x16\n\x14\x44\x65leteReviewResponse\"j\n\x19ListProductReviewsRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\x16\n\x0einclude_hidden\x18\x04 \x01(\x08\"x\n\x1aListProductReviewsResponse\x12 \n\x07reviews\x18\x01 \x03(\x0b\x32\x0f.shop.v1.Review\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x1f\n\x06rating\x18\x03 \x01(\x0b\x32\x0f.shop.v1.Rating\"-\n\x16\x42\x61tchGetRatingsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\";\n\x17\x42\x61tchGetRatingsResponse\x12 \n\x07ratings\x18\x01 \x03(\x0b\x32\x0f.shop.v1.Rating\"L\n\x15ModerateReviewRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x0e\n\x06hidden\x18\x03 \x01(\x08\x32\x89\x04\n\rReviewService\x12\x37\n\tPutReview\x12\x19.shop.v1.PutReviewRequest\x1a\x0f.shop.v1.Review\x12K\n\x0c\x44\x65leteReview\x12\x1c.shop.v1.DeleteReviewRequest\x1a\x1d.shop.v1.DeleteReviewResponse\x12]\n\x12ListProductReviews\x12\".shop.v1.ListProductReviewsRequest\x1a#.shop.v1.ListProductReviewsResponse\x12T\n\x0f\x42\x61tchGetRatings\x12\x1f.shop.v1.BatchGetRatingsRequest\x1a .shop.v1.BatchGetRatingsResponse\x12\x41\n\x0eModerateReview\x12\x1e.shop.v1.ModerateReviewRequest\x1a\x0f.shop.v1.Review\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB-\n\x07shop.v1B\x10ReviewOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/review.proto\x12\x07shop.v1\x1a dynamo_protos/shop/privacy.proto\"\xa8\x01\n\x06Review\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\r\n\x05stars\x18\x03 \x01(\x05\x12\r\n\x05title\x18\x04 \x01(\t\x12\x0c\n\x04text\x18\x05 \x01(\t\x12\x0e\n\x06\x61uthor\x18\x06 \x01(\t\x12\x19\n\x11verified_purchase\x18\x07 \x01(\x08\x12\x0e\n\x06hidden\x18\x08 \x01(\x08\x12\x12\n\nwritten_ms\x18\t \x01(\x03\"O\n\x06Rating\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\x0f\n\x07\x61verage\x18\x03 \x01(\x01\x12\x11\n\thistogram\x18\x04 \x03(\x03\"J\n\x10PutReviewRequest\x12\x1f\n\x06review\x18\x01 \x01(\x0b\x32\x0f.shop.v1.Review\x12\x15\n\rwith_variants\x18\x02 \x01(\x08\":\n\x13\x44\x65leteReviewRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\"\x16\n\x14\x44\x65leteReviewResponse\"\x81\x01\n\x19ListProductReviewsRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\x16\n\x0einclude_hidden\x18\x04 \x01(\x08\x12\x15\n\rwith_variants\x18\x05 \x01(\x08\"x\n\x1aListProductReviewsResponse\x12 \n\x07reviews\x18\x01 \x03(\x0b\x32\x0f.shop.v1.Review\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x1f\n\x06rating\x18\x03 \x01(\x0b\x32\x0f.shop.v1.Rating\"D\n\x16\x42\x61tchGetRatingsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\x15\n\rwith_variants\x18\x02 \x01(\x08\";\n\x17\x42\x61tchGetRatingsResponse\x12 \n\x07ratings\x18\x01 \x03(\x0b\x32\x0f.shop.v1.Rating\"L\n\x15ModerateReviewRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x0e\n\x06hidden\x18\x03 \x01(\x08\x32\x89\x04\n\rReviewService\x12\x37\n\tPutReview\x12\x19.shop.v1.PutReviewRequest\x1a\x0f.shop.v1.Review\x12K\n\x0c\x44\x65leteReview\x12\x1c.shop.v1.DeleteReviewRequest\x1a\x1d.shop.v1.DeleteReviewResponse\x12]\n\x12ListProductReviews\x12\".shop.v1.ListProductReviewsRequest\x1a#.shop.v1.ListProductReviewsResponse\x12T\n\x0f\x42\x61tchGetRatings\x12\x1f.shop.v1.BatchGetRatingsRequest\x1a .shop.v1.BatchGetRatingsResponse\x12\x41\n\x0eModerateReview\x12\x1e.shop.v1.ModerateReviewRequest\x1a\x0f.shop.v1.Review\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB-\n\x07shop.v1B\x10ReviewOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,21 +38,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RATING']._serialized_start=249
   _globals['_RATING']._serialized_end=328
   _globals['_PUTREVIEWREQUEST']._serialized_start=330
-  _globals['_PUTREVIEWREQUEST']._serialized_end=381
-  _globals['_DELETEREVIEWREQUEST']._serialized_start=383
-  _globals['_DELETEREVIEWREQUEST']._serialized_end=441
-  _globals['_DELETEREVIEWRESPONSE']._serialized_start=443
-  _globals['_DELETEREVIEWRESPONSE']._serialized_end=465
-  _globals['_LISTPRODUCTREVIEWSREQUEST']._serialized_start=467
-  _globals['_LISTPRODUCTREVIEWSREQUEST']._serialized_end=573
-  _globals['_LISTPRODUCTREVIEWSRESPONSE']._serialized_start=575
-  _globals['_LISTPRODUCTREVIEWSRESPONSE']._serialized_end=695
-  _globals['_BATCHGETRATINGSREQUEST']._serialized_start=697
-  _globals['_BATCHGETRATINGSREQUEST']._serialized_end=742
-  _globals['_BATCHGETRATINGSRESPONSE']._serialized_start=744
-  _globals['_BATCHGETRATINGSRESPONSE']._serialized_end=803
-  _globals['_MODERATEREVIEWREQUEST']._serialized_start=805
-  _globals['_MODERATEREVIEWREQUEST']._serialized_end=881
-  _globals['_REVIEWSERVICE']._serialized_start=884
-  _globals['_REVIEWSERVICE']._serialized_end=1405
+  _globals['_PUTREVIEWREQUEST']._serialized_end=404
+  _globals['_DELETEREVIEWREQUEST']._serialized_start=406
+  _globals['_DELETEREVIEWREQUEST']._serialized_end=464
+  _globals['_DELETEREVIEWRESPONSE']._serialized_start=466
+  _globals['_DELETEREVIEWRESPONSE']._serialized_end=488
+  _globals['_LISTPRODUCTREVIEWSREQUEST']._serialized_start=491
+  _globals['_LISTPRODUCTREVIEWSREQUEST']._serialized_end=620
+  _globals['_LISTPRODUCTREVIEWSRESPONSE']._serialized_start=622
+  _globals['_LISTPRODUCTREVIEWSRESPONSE']._serialized_end=742
+  _globals['_BATCHGETRATINGSREQUEST']._serialized_start=744
+  _globals['_BATCHGETRATINGSREQUEST']._serialized_end=812
+  _globals['_BATCHGETRATINGSRESPONSE']._serialized_start=814
+  _globals['_BATCHGETRATINGSRESPONSE']._serialized_end=873
+  _globals['_MODERATEREVIEWREQUEST']._serialized_start=875
+  _globals['_MODERATEREVIEWREQUEST']._serialized_end=951
+  _globals['_REVIEWSERVICE']._serialized_start=954
+  _globals['_REVIEWSERVICE']._serialized_end=1475
 # @@protoc_insertion_point(module_scope)

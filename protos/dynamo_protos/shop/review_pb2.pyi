@@ -107,16 +107,20 @@ class PutReviewRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REVIEW_FIELD_NUMBER: _builtins.int
+    WITH_VARIANTS_FIELD_NUMBER: _builtins.int
+    with_variants: _builtins.bool
+    """Replace the user's review of any variant of the product, and accept the purchase of any."""
     @_builtins.property
     def review(self) -> Global___Review: ...
     def __init__(
         self,
         *,
         review: Global___Review | None = ...,
+        with_variants: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["review", b"review"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["review", b"review"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["review", b"review", "with_variants", b"with_variants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -167,6 +171,7 @@ class ListProductReviewsRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     INCLUDE_HIDDEN_FIELD_NUMBER: _builtins.int
+    WITH_VARIANTS_FIELD_NUMBER: _builtins.int
     product_id: _builtins.str
     limit: _builtins.int
     """1 to 100; 0 means 20."""
@@ -174,6 +179,8 @@ class ListProductReviewsRequest(_message.Message):
     """The previous response's next_page_token."""
     include_hidden: _builtins.bool
     """For staff."""
+    with_variants: _builtins.bool
+    """Include the reviews of the product's other variants that are on sale."""
     def __init__(
         self,
         *,
@@ -181,10 +188,11 @@ class ListProductReviewsRequest(_message.Message):
         limit: _builtins.int = ...,
         page_token: _builtins.str = ...,
         include_hidden: _builtins.bool = ...,
+        with_variants: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_hidden", b"include_hidden", "limit", b"limit", "page_token", b"page_token", "product_id", b"product_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_hidden", b"include_hidden", "limit", b"limit", "page_token", b"page_token", "product_id", b"product_id", "with_variants", b"with_variants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -223,16 +231,20 @@ class BatchGetRatingsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PRODUCT_IDS_FIELD_NUMBER: _builtins.int
+    WITH_VARIANTS_FIELD_NUMBER: _builtins.int
+    with_variants: _builtins.bool
+    """Include the reviews of each product's other variants that are on sale."""
     @_builtins.property
     def product_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
         product_ids: _abc.Iterable[_builtins.str] | None = ...,
+        with_variants: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["product_ids", b"product_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["product_ids", b"product_ids", "with_variants", b"with_variants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

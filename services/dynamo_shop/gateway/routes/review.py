@@ -7,7 +7,7 @@ LIST_REVIEWS = Route(
     "review.ListProductReviews",
     "browse",
     "List a product's reviews, newest first, with its rating.",
-    accept=("limit", "page_token"),
+    accept=("limit", "page_token", "with_variants"),
     hide=("reviews.user_id",),
 )
 PUT_REVIEW = Route(
@@ -15,7 +15,14 @@ PUT_REVIEW = Route(
     "review.PutReview",
     "use_account",
     "Write or replace your review.",
-    accept=("review.product_id", "review.stars", "review.title", "review.text", "review.author"),
+    accept=(
+        "review.product_id",
+        "review.stars",
+        "review.title",
+        "review.text",
+        "review.author",
+        "with_variants",
+    ),
     bind={"review.user_id": USER_ID},
 )
 
@@ -42,7 +49,7 @@ ROUTES = (
         "review.ListProductReviews",
         "administer",
         "List a product's reviews, including hidden ones.",
-        accept=("limit", "page_token"),
+        accept=("limit", "page_token", "with_variants"),
         bind={"include_hidden": lambda visit: True},
     ),
     Route(

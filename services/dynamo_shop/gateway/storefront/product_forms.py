@@ -11,8 +11,12 @@ from typing import Any
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
 from dynamo_shop.domain.json_messages import format_amount, to_json
 from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.products.categories import (
+    join_categories,
+    split_categories,
+)
 from dynamo_shop.gateway.errors import invalid
-from dynamo_shop.gateway.storefront.editing import Values, parse_fields, require_money, split_list
+from dynamo_shop.gateway.storefront.editing import Values, parse_fields, require_money
 from dynamo_shop.gateway.storefront.forms import Form
 from dynamo_shop.gateway.storefront.tiles import is_below
 
@@ -36,7 +40,7 @@ def read_values(stored: StoredProduct, on_hand: int | None) -> Values:
             "description": product.description,
             "brand": _as_line(product.brand),
             "picture": _as_line(product.picture),
-            "categories": _as_line(", ".join(product.categories)),
+            "categories": _as_line(join_categories(product.categories)),
             "attributes": "\n".join(attributes),
             "weight_grams": str(product.weight_grams or ""),
             "featured": "on" if product.featured else "",
@@ -56,7 +60,7 @@ def parse_changes(
     """
     parsers: dict[str, Any] = {
         "name": partial(_parse_name, form),
-        "categories": lambda name: _limit(name, split_list(form[name])),
+        "categories": lambda name: _limit(name, split_categories(form[name])),
         "attributes": partial(_parse_attributes, form, base),
         "weight_grams": partial(_parse_count, form),
         "stock": partial(_parse_count, form),

@@ -34,6 +34,19 @@ async def find_sold_out(view: View, products: Sequence[Product]) -> dict[str, Se
     return {id: variants for id, (is_sold_out, variants) in known.items() if is_sold_out}
 
 
+async def select_sold_out(view: View, products: Sequence[Product]) -> set[str]:
+    """Return the ids of those that neither the shop nor a seller has now. Raises PeerFailed."""
+    available = await _select_available(view, [each.product_id for each in products])
+    sold_out = set()
+
+    async def check(product: Product) -> None:
+        if product.product_id not in available and not await _is_offered(view, product):
+            sold_out.add(product.product_id)
+
+    await for_each(products, check, LOOKUP_CONCURRENCY)
+    return sold_out
+
+
 async def _select_available(view: View, ids: Sequence[str]) -> set[str]:
     available = set()
     for batch in split_batches(ids, CATALOG_BATCH_SIZE):

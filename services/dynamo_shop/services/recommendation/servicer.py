@@ -24,8 +24,11 @@ from dynamo_protos.shop.recommendation_pb2 import ModelVersions, Recommendations
 from dynamo_shop.domain.errors import Indeterminate, InvalidArgument, LimitExceeded, PeerFailed
 from dynamo_shop.domain.experiments import METHOD_EXPERIMENT, METHODS
 from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.products.categories import (
+    fold_category,
+    is_for_sale,
+)
 from dynamo_shop.domain.products.groups import drop_variants
-from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
@@ -240,13 +243,13 @@ class RecommendationService(recommendation_pb2_grpc.RecommendationServiceService
             return []
         request = catalog_pb2.BatchGetProductsRequest(product_ids=product_ids[:INPUT_PRODUCTS_MAX])
         response = await call_peer(self._catalog.BatchGetProducts, request, deadline.left_ms())
-        return [each for each in response.products if NOT_FOR_SALE not in each.categories]
+        return [each for each in response.products if is_for_sale(each.categories)]
 
     async def _rank_featured(self, inputs: list[str], deadline: Deadline) -> list[Product]:
         request = catalog_pb2.ListFeaturedRequest()
         response = await call_peer(self._catalog.ListFeatured, request, deadline.left_ms())
         featured = {each.product_id: each for each in response.products}
-        categories = {id: each.categories for id, each in featured.items()}
+        categories = {id: [*map(fold_category, each.categories)] for id, each in featured.items()}
         return [featured[id] for id in rank_by_category(categories, inputs)]
 
 

@@ -65,6 +65,10 @@ class ReviewReader:
         load = partial(self._load_summary, product_id, deadline)
         return await self._summaries.get(product_id, load)
 
+    async def has_reviews(self, product_id: str, deadline: Deadline) -> bool:
+        """Hidden reviews count. The answer is not cached."""
+        return bool(await self._query(product_id, deadline, 1))
+
     async def list_all(self, product_id: str, deadline: Deadline) -> list[Review]:
         """Return the reviews that are not withdrawn, newest first."""
 

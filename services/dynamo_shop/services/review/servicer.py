@@ -8,7 +8,7 @@ The index entry is written before the review and deleted after it.
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence, Set
 from typing import Any
 
 from dynamo_protos.shop import (
@@ -38,6 +38,7 @@ from dynamo_shop.services.review.logic import (
     to_proto,
 )
 from dynamo_shop.services.review.reader import NEWEST, REVIEWS, ReviewReader
+from dynamo_shop.services.review.variants import ReviewedVariants
 from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.deadline import Deadline
@@ -60,6 +61,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         self._catalog = host.peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._orders = host.peers.stub("order", order_pb2_grpc.OrderServiceStub)
         self._reader = ReviewReader(host)
+        self._variants = ReviewedVariants(host.peers, self._reader)
 
     @write_rpc
     async def PutReview(
@@ -69,12 +71,18 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         self._host.flags.require(Feature.REVIEW_SUBMISSION)
         product_id, user_id = review.product_id, review.user_id
         get = catalog_pb2.GetProductRequest(product_id=product_id)
-        await call_peer(self._catalog.GetProduct, get, deadline.left_ms())
+        group_id = (await call_peer(self._catalog.GetProduct, get, deadline.left_ms())).group_id
+        ids = {product_id}
+        if request.with_variants and group_id:
+            ids.update(await self._variants.list_ids(group_id, deadline))
+            earlier = await self._select_reviewed(user_id, ids, deadline)
+            product_id = product_id if product_id in earlier else min(earlier, default=product_id)
         stored = await self._reader.list_all(product_id, deadline)
         if sum(each.user_id != user_id for each in stored) >= REVIEWS_MAX:
             raise LimitExceeded(f"{product_id} has {REVIEWS_MAX:,} reviews and takes no more")
         review = review._replace(
-            verified_purchase=await self._has_ordered(user_id, product_id, deadline),
+            product_id=product_id,
+            verified_purchase=await self._has_ordered(user_id, ids, deadline),
             written_ms=self._host.wall_ms(),
         )
         await self._of_user.put(user_id, None, sort_key=product_id, timeout_ms=deadline.left_ms())
@@ -82,7 +90,10 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         def revise(value: Any) -> list[Any]:
             return as_value(review.revise(from_value(value) if value else None))
 
-        return await self._update(product_id, user_id, revise, deadline)
+        try:
+            return await self._update(product_id, user_id, revise, deadline)
+        finally:
+            self._variants.forget(group_id)
 
     @write_rpc
     async def ModerateReview(
@@ -122,9 +133,12 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         limit = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX)
         after = _parse_token(request.page_token)
         id, deadline, reader = request.product_id, Deadline(timeout_ms), self._reader
-        summary = await reader.summarize(id, deadline)
+        (ids,) = await self._variants.expand([id], deadline) if request.with_variants else [[id]]
+        histogram = await self._count_stars(ids, deadline)
         needs_all = after or request.include_hidden or limit >= NEWEST
-        reviews = await (reader.list_all if needs_all else reader.list_newest)(id, deadline)
+        read = reader.list_all if needs_all else reader.list_newest
+        reviews = [review for each in ids for review in await read(each, deadline)]
+        reviews.sort(key=lambda review: review.position, reverse=True)
         rest = [
             review
             for review in reviews
@@ -134,7 +148,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         return review_pb2.ListProductReviewsResponse(
             reviews=map(to_proto, rest[:limit]),
             next_page_token="{}-{}".format(*rest[limit - 1].position) if rest[limit:] else "",
-            rating=build_rating(id, summary.histogram),
+            rating=build_rating(id, histogram),
         )
 
     @read_rpc
@@ -146,8 +160,10 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
             raise InvalidArgument("product_ids", f"give at most {RATINGS_MAX} product_ids")
         for id in ids:
             check_id("product_ids", id)
-        summaries = await asyncio.gather(*(self._reader.summarize(id, deadline) for id in ids))
-        histograms = (each.histogram for each in summaries)
+        groups = [[id] for id in ids]
+        if request.with_variants:
+            groups = await self._variants.expand(ids, deadline)
+        histograms = await asyncio.gather(*(self._count_stars(each, deadline) for each in groups))
         return review_pb2.BatchGetRatingsResponse(ratings=map(build_rating, ids, histograms))
 
     @read_rpc
@@ -173,6 +189,14 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
                 await self._delete(id, request.user_id, deadline)
         return privacy_pb2.Erasure()
 
+    async def _count_stars(self, ids: Sequence[str], deadline: Deadline) -> list[int]:
+        histograms = [(await self._reader.summarize(id, deadline)).histogram for id in ids]
+        return [sum(counts) for counts in zip(*histograms, strict=True)]
+
+    async def _select_reviewed(self, user_id: str, ids: Set[str], deadline: Deadline) -> set[str]:
+        entries = self._of_user.query(user_id, start=min(ids), timeout_ms=deadline.left_ms())
+        return {id async for entry in entries if (id := entry.sort_key.decode()) in ids}
+
     async def _list_reviewed(self, user_id: str, after: str, deadline: Deadline) -> list[str]:
         check_id("user_id", user_id)
         entries = self._of_user.query(
@@ -195,13 +219,13 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         with after_first_write():
             await self._of_user.delete(user_id, sort_key=product_id, timeout_ms=deadline.left_ms())
 
-    async def _has_ordered(self, user_id: str, product_id: str, deadline: Deadline) -> bool:
+    async def _has_ordered(self, user_id: str, product_ids: Set[str], deadline: Deadline) -> bool:
         request = order_pb2.ListOrdersRequest(user_id=user_id, limit=100)
         for _ in range(0 if self._host.peers.missing("order") else VERIFIED_PAGES):
             page = await call_peer(self._orders.ListOrders, request, deadline.left_ms())
             kept = [each for each in page.orders if each.state != order_pb2.ORDER_STATE_CANCELLED]
             ids = {line.product_id for order in kept for line in order.lines}
-            if any(is_product_or_its_offer(id, product_id) for id in ids):
+            if any(is_product_or_its_offer(id, each) for id in ids for each in product_ids):
                 return True
             if not page.next_page_token:
                 break

@@ -16,8 +16,8 @@ from dynamo_shop.services.search.schema import ANALYZERS, build_document, build_
 
 WRITER_BYTES = 32_000_000
 """Raising it makes fewer segments while building the index."""
-_LAYOUT = "v3"
-"""Names the subdirectory. A new schema needs a new name, and is then built from the catalog."""
+_LAYOUT = "v4"
+"""Names the subdirectory. New fields or terms need a new name, which rebuilds the index."""
 
 
 class ProductIndex:

@@ -13,7 +13,9 @@ import structlog
 
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, search_pb2
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.domain.products.listings import NOT_FOR_SALE
+from dynamo_shop.domain.products.categories import (
+    is_for_sale,
+)
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.services.search.index import ProductIndex
@@ -155,7 +157,7 @@ class Indexer:
             indexed = (
                 each
                 for each in page.products
-                if not is_offer(each.product_id) and NOT_FOR_SALE not in each.categories
+                if not is_offer(each.product_id) and is_for_sale(each.categories)
             )
             total, request.page_token = _add_digests(total, indexed), page.next_page_token
             if not request.page_token:
@@ -164,7 +166,7 @@ class Indexer:
 
 def _remove_if_not_for_sale(product: catalog_pb2.Product) -> catalog_pb2.Product:
     """Return a removal, so that a product that moves to the category leaves the index."""
-    if NOT_FOR_SALE in product.categories:
+    if not is_for_sale(product.categories):
         return catalog_pb2.Product(product_id=product.product_id, removed=True)
     return product
 

@@ -26,6 +26,8 @@ from dynamo_shop.services.search.schema import (
     FACETS,
     collect_texts,
     hash_key,
+    is_unspaced,
+    list_terms,
     split_words,
 )
 from dynamo_shop.services.search.windows import WindowFinder
@@ -176,7 +178,7 @@ class IndexReader:
             return Query.all_query(), ""
         words = tuple(map(self._correct, criteria.words))
         text = self._match_words(words, Occur.Must)
-        if len(words) > 1 and not self._has_match(text):
+        if len(list_terms(words)) > 1 and not self._has_match(text):
             text = self._match_words(words, Occur.Should)
         return text, " ".join(words) if words != criteria.words else ""
 
@@ -196,7 +198,7 @@ class IndexReader:
 
     def _correct(self, word: str) -> str:
         """Replace a word that no product has with the nearest that one has, or complete it."""
-        if len(word) < 3 or not word.isalpha() or self._is_known(word):
+        if len(word) < 3 or not word.isalpha() or is_unspaced(word) or self._is_known(word):
             return word
         for distance in (1, 2) if len(word) > 5 else (1,):
             near = Query.fuzzy_term_query(self._schema, "all_words", word, distance)
@@ -218,7 +220,7 @@ class IndexReader:
         return is_common or self._has_match(self._match_word(word))
 
     def _match_words(self, words: Sequence[str], occur: Occur) -> Query:
-        return Query.boolean_query([(occur, self._match_word(word)) for word in words])
+        return Query.boolean_query([(occur, self._match_word(term)) for term in list_terms(words)])
 
     def _match_word(self, word: str) -> Query:
         fields = [

@@ -1,6 +1,11 @@
-"""The index's fields, and the document of a product."""
+"""The index's fields, and the document of a product.
+
+Chinese, Japanese, Korean and Thai do not put a space after every word. Their text is indexed as
+single characters and overlapping pairs, and a query asks for its pairs. That needs no dictionary.
+"""
 
 import hashlib
+import re
 import unicodedata
 from collections.abc import Iterable
 
@@ -8,6 +13,9 @@ import tantivy
 from tantivy import Filter, TextAnalyzerBuilder, Tokenizer
 
 from dynamo_protos.shop import catalog_pb2
+from dynamo_shop.domain.products.categories import (
+    fold_category,
+)
 
 BOOSTS = {"name": 2.0, "brand_name": 1.5, "details": 1.0, "description": 1.0}
 """The stemmed text fields, and the weight of a match in each."""
@@ -16,6 +24,12 @@ FACETS = ("categories", "brands", "attributes")
 KEYS = ("key", "group_key", "brand_key", "category_key")
 """Hashes that ranking reads for each match without loading its document."""
 _TOKEN_BYTES = 64
+_UNSPACED = (
+    "[\u0e01-\u0e3a\u0e40-\u0e46\u3005-\u3007\u3041-\u3096\u30a1-\u30fa\u30fc"
+    "\u3400-\u4dbf\u4e00-\u9fff\uac00-\ud7a3\U00020000-\U000323af]"
+)
+_UNSPACED_RUN = re.compile(f"{_UNSPACED}+")
+_UNSPACED_WORD = re.compile(f"{_UNSPACED}{{1,{_TOKEN_BYTES // 4 - 1}}}")
 
 
 def _build_analyzer(*last: Filter) -> tantivy.TextAnalyzer:
@@ -30,7 +44,16 @@ ANALYZERS = {"words": _build_analyzer(), "stems": _build_analyzer(Filter.stemmer
 
 def split_words(text: str) -> list[str]:
     """Return the words of a text in lower case and without accents."""
-    return ANALYZERS["words"].analyze(_normalize(text))
+    return ANALYZERS["words"].analyze(_separate_scripts(_normalize(text)))
+
+
+def is_unspaced(word: str) -> bool:
+    return bool(_UNSPACED_RUN.fullmatch(word))
+
+
+def list_terms(words: Iterable[str]) -> list[str]:
+    """Return what a product must contain to match the words of a query."""
+    return [term for word in words for term in _list_pairs(word) or [word]]
 
 
 def build_schema() -> tantivy.Schema:
@@ -58,7 +81,8 @@ def derive_keys(product: catalog_pb2.Product) -> tuple[int, int, int, int]:
     """Return the values of KEYS."""
     key = hash_key(product.product_id)
     group = hash_key(f"group {product.group_id}") if product.group_id else key
-    return key, group, hash_key(product.brand), hash_key("".join(product.categories[-1:]))
+    category = fold_category("".join(product.categories[-1:]))
+    return key, group, hash_key(product.brand), hash_key(category)
 
 
 def collect_texts(product: catalog_pb2.Product) -> dict[str, str]:
@@ -83,9 +107,10 @@ def build_document(
     """`price` is on the scale that all documents share."""
     document = tantivy.Document()
     for field, text in collect_texts(product).items():
-        document.add_text(field, text)
+        split = _split_runs if field in BOOSTS else _separate_scripts
+        document.add_text(field, text if text.isascii() else split(text))
     exact: dict[str, Iterable[str]] = {
-        "categories": product.categories,
+        "categories": map(fold_category, product.categories),
         "brands": [product.brand],
         "attributes": [f"{name}:{value}" for name, value in product.attributes.items()],
         "currency": [product.price.currency_code],
@@ -101,6 +126,18 @@ def build_document(
     document.add_float("price", price)
     document.add_bytes("product", product.SerializeToString(deterministic=True))
     return document
+
+
+def _separate_scripts(text: str) -> str:
+    return _UNSPACED_WORD.sub(r" \g<0> ", text)
+
+
+def _split_runs(text: str) -> str:
+    return _UNSPACED_RUN.sub(lambda run: " ".join(["", *run[0], *_list_pairs(run[0]), ""]), text)
+
+
+def _list_pairs(word: str) -> list[str]:
+    return [word[at : at + 2] for at in range(len(word) - 1)] if is_unspaced(word) else []
 
 
 def _join(texts: Iterable[str]) -> str:

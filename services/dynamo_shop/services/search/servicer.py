@@ -22,6 +22,9 @@ from dynamo_protos.shop import search_pb2, search_pb2_grpc
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed, ShopError
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import from_message
+from dynamo_shop.domain.products.categories import (
+    fold_category,
+)
 from dynamo_shop.domain.products.listings import apply_listing, parse_market
 from dynamo_shop.domain.products.results import RESULTS_SHOWN_MAX
 from dynamo_shop.domain.settings import Feature
@@ -195,7 +198,9 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
             if start is not None and end is not None and start > end:
                 raise InvalidArgument("min_price", "min_price exceeds max_price; swap them")
         words = _parse_words("query", request.query)
-        filters = tuple(tuple(sorted(set(getattr(request, facet)) - {""})) for facet in FACETS)
+        accepted = {facet: set(getattr(request, facet)) for facet in FACETS}
+        accepted["categories"] = set(map(fold_category, request.categories))
+        filters = tuple(tuple(sorted(accepted[facet] - {""})) for facet in FACETS)
         market = parse_market(request.market)
         is_browsing = not request.query.strip()
         prices = await build_ranges(low, high, self._get_reader().currency_codes, deadline)

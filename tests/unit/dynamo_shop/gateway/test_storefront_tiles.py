@@ -54,7 +54,7 @@ async def test_a_product_has_one_tile_and_counts_once(
         await web.call("inventory.Adjust", product_id="XL", difference=1, request_id="new")
         ann = Shopper(web)
         page = await ann.open("/product/M")
-        assert "Size S M L XL" in page.text
+        assert "Size S sold out M sold out L sold out XL Save" in page.text
         featured = (await ann.open("/")).text.partition("Featured")[2].partition("Popular")[0]
         assert featured.count("Wool jumper") == 1
         assert "Hat $5.00 Sold out" in featured

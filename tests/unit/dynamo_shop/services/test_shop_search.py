@@ -49,6 +49,7 @@ from dynamo_shop.services.search.ranking import (
     Signals,
     rank,
 )
+from dynamo_shop.services.search.schema import hash_key, split_words
 
 pytestmark = pytest.mark.slow
 
@@ -449,3 +450,24 @@ async def test_a_broad_filter_counts_the_other_values_of_its_attribute(
     found = await search(shop, attributes=["color:red"])
     counts = [(each.value, each.count, each.grouped_count) for each in found.attributes]
     assert counts == [("color:red", 2, 2), ("color:blue", 1, 1)]
+
+
+def test_words_are_found_in_scripts_without_spaces() -> None:
+    names = [
+        "景德镇陶瓷茶杯500ml",
+        "有机绿茶" * 9,
+        "ステンレスマグカップ",
+        "유기농녹차",
+        "แก้วกาแฟเซรามิก",
+    ]
+    index = ProductIndex(None)
+    index.apply([product(str(at), name) for at, name in enumerate(names)], set())
+    index.commit(b"")
+    expected = {"茶杯": "0", "陶瓷茶杯": "0", "陶瓷杯子": "0", "500ml": "0", "茶": "01", "红茶": ""}
+    expected |= {names[1]: "1", "マグ": "2", "녹차": "3", "กาแฟ": "4"}
+    for query, ids in expected.items():
+        words = tuple(split_words(query))
+        criteria = queries.Criteria(words, ((), (), ()), (), "", pb.SEARCH_SORT_UNSPECIFIED)
+        found = index.reader.search(criteria, [])
+        assert set(found.candidates.group_keys) == set(map(hash_key, ids)), query
+        assert not found.summary.corrected_query

@@ -10,8 +10,11 @@ from starlette.responses import Response
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_protos.shop.search_pb2 import FacetCount
 from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.products.categories import (
+    fold_category,
+    is_for_sale,
+)
 from dynamo_shop.domain.products.groups import drop_variants, group_key_of
-from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.domain.products.results import ALL_FACET_VALUES, FACET_VALUES
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.routes.catalog import LIST_FEATURED
@@ -79,7 +82,7 @@ async def _list_featured(view: View) -> list[Product]:
     products, token = list[Product](), ""
     for _ in range(FEATURED_PAGES):
         page = await view.run(LIST_FEATURED, page_token=token)
-        for_sale = [each for each in page.products if NOT_FOR_SALE not in each.categories]
+        for_sale = [each for each in page.products if is_for_sale(each.categories)]
         products, token = drop_variants([*products, *for_sale]), page.next_page_token
         if len(products) >= FEATURED_TILES or not token:
             break
@@ -163,7 +166,9 @@ def _describe_shown(hits: dict[str, Any]) -> str:
 
 async def _fetch_ratings(view: View, hits: Any) -> dict[str, Any]:
     ids = [hit.product.product_id for hit in hits]
-    ratings = (await view.run(GET_RATINGS, product_ids=ids)).ratings if ids else ()
+    if not ids:
+        return {}
+    ratings = (await view.run(GET_RATINGS, product_ids=ids, with_variants=True)).ratings
     return {rating.product_id: rating for rating in ratings if rating.count}
 
 
@@ -173,6 +178,8 @@ def _build_facets(view: View, found: Any) -> dict[str, list[Filter]]:
     lists = {"category": found.categories, "brand": found.brands, "attribute": found.attributes}
     for name, counted in lists.items():
         active = view.query.getlist(name)
+        if name == "category":
+            active = [*map(fold_category, active)]
         counts = {each.value: each for each in counted}
         for value in dict.fromkeys([*counts, *active]):
             heading, _, label = value.partition(":") if name == "attribute" else (name, "", value)

@@ -14,7 +14,7 @@ from dynamo_shop.gateway.routes.checkout import QUOTE_CLICK
 from dynamo_shop.gateway.routes.recommendation import BOUGHT_TOGETHER, SIMILAR
 from dynamo_shop.gateway.routes.review import LIST_REVIEWS, PUT_REVIEW
 from dynamo_shop.gateway.storefront.page import Page, find_route
-from dynamo_shop.gateway.storefront.sizes import rank_size
+from dynamo_shop.gateway.storefront.stock import select_sold_out
 from dynamo_shop.gateway.storefront.tiles import (
     ROW_LENGTH,
     Row,
@@ -23,6 +23,7 @@ from dynamo_shop.gateway.storefront.tiles import (
     find_sale_prices,
     omit_groups,
 )
+from dynamo_shop.gateway.storefront.variant_links import VariantLinks, link_variants
 from dynamo_shop.gateway.storefront.view import View
 
 LIST_OFFERS = find_route("GET /api/products/{product_id}/offers")
@@ -44,11 +45,15 @@ async def show_product(view: View) -> Response:
     id = view.params["product_id"]
     product = await view.run(GET_PRODUCT, product_id=id)
     reviews = view.run(
-        LIST_REVIEWS, product_id=id, limit=REVIEWS_PER_PAGE, page_token=view.page_token
+        LIST_REVIEWS,
+        product_id=id,
+        limit=REVIEWS_PER_PAGE,
+        page_token=view.page_token,
+        with_variants=True,
     )
-    (choices, click), variants, reviews, rows, ad = await asyncio.gather(
+    (choices, click), (variants, sold_out), reviews, rows, ad = await asyncio.gather(
         _list_choices(view, product),
-        view.optional(_list_variants(view, product)),
+        _list_variants(view, product),
         view.optional(reviews),
         _build_rows(view, product),
         view.optional(_choose_ad(view, product)),
@@ -59,7 +64,8 @@ async def show_product(view: View) -> Response:
         best=choices[0],
         click=click,
         others=[choice for choice in choices[1:] if choice.available != 0],
-        variants=variants or {},
+        variants=variants,
+        sold_out=sold_out,
         reviews=reviews,
         rows=rows,
         ad=ad,
@@ -72,7 +78,7 @@ async def write_review(view: View) -> Response:
     if not view.form["stars"]:
         raise invalid({"stars": "choose 1 to 5 stars"})
     texts, stars = view.form.pick("title", "text", "author"), view.form.parse_integer("stars")
-    await view.run(PUT_REVIEW, **view.params, **texts, stars=stars)
+    await view.run(PUT_REVIEW, **view.params, **texts, stars=stars, with_variants=True)
     return view.redirect(view.path.removesuffix("/review"), "reviewed")
 
 
@@ -110,21 +116,14 @@ async def _quote_click(view: View, item_id: str) -> checkout_pb2.Quote | None:
     )
 
 
-async def _list_variants(view: View, product: catalog_pb2.Product) -> dict[str, dict[str, str]]:
-    """For each attribute that varies, map its values to the variant most like this product."""
+async def _list_variants(view: View, product: catalog_pb2.Product) -> tuple[VariantLinks, set[str]]:
+    """Also return the ids of the linked variants that are known to be sold out."""
     if not product.group_id:
-        return {}
-    group = await list_group(view.run, product.group_id)
-    own = set(product.attributes.items())
-    options: dict[str, dict[str, str]] = {}
-    for variant in sorted(group, key=lambda each: len(own & set(each.attributes.items()))):
-        for name, value in variant.attributes.items():
-            options.setdefault(name, {})[value] = variant.product_id
-    return {
-        name: {value: values[value] for value in sorted(values, key=rank_size)}
-        for name, values in sorted(options.items())
-        if len(values) > 1
-    }
+        return [], set()
+    group = await view.optional(list_group(view.run, product.group_id))
+    links = link_variants(product, group or [])
+    linked = {each.product_id: each for _, values in links for each in values.values()}
+    return links, await view.optional(select_sold_out(view, [*linked.values()])) or set()
 
 
 async def _build_rows(view: View, product: catalog_pb2.Product) -> list[Row]:

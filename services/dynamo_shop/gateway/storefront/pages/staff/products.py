@@ -14,6 +14,7 @@ from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.gateway.errors import HttpError, invalid, not_found
 from dynamo_shop.gateway.routes.catalog import PUT_PRODUCTS, list_group
+from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
 from dynamo_shop.gateway.storefront.editing import (
     SEEN,
     Values,
@@ -39,6 +40,7 @@ from dynamo_shop.gateway.storefront.tiles import is_below
 from dynamo_shop.gateway.storefront.variants import name_group, name_variant
 from dynamo_shop.gateway.storefront.view import View
 from dynamo_shop.runtime.clients.currencies import check_known
+from dynamo_shop.util.concurrency import split_batches
 
 LIST_PRODUCTS = find_route("GET /api/admin/products")
 DELETE_PRODUCT = find_route("DELETE /api/admin/products/{product_id}")
@@ -146,11 +148,22 @@ async def _save(view: View) -> Response:
             fields.setdefault("name", name)
     if "price" not in fields:
         schedule = to_json(stored)["scheduled_prices"]
+    if "description" in fields and not form["own_description"]:
+        await _share_description(view, product, fields["description"])
     if fields or product.removed:
         await _write(view, stored, fields, schedule)
     if units is not None:
         await _set_stock(view, stock, units)
     return view.redirect(view.path, "saved")
+
+
+async def _share_description(view: View, product: Product, text: str) -> None:
+    """Call this before the product is written, so that a repeated save finds the variants left."""
+    _, *others = await _list_variants(view, product)
+    sharing = [each for each in others if each.description == product.description]
+    for batch in split_batches(sharing, CATALOG_BATCH_SIZE):
+        edited = [to_json(each) | {"description": text} for each in batch]
+        await _put_products(view, products=edited, only=["description"], keep_removed=True)
 
 
 def _subtract_unpacked(counted: int, unpacked: int | None) -> int:
@@ -288,14 +301,18 @@ async def _write(
     after = to_json(product) | fields
     is_whole = product.removed or not product.name
     scheduled = [each | {"product_id": after["product_id"]} for each in schedule]
+    await _put_products(
+        view,
+        products=[after],
+        expected_version=stored.version,
+        only=[] if is_whole else sorted(fields.keys() - {"regular_price"}),
+        scheduled_prices=scheduled if is_whole or "price" in fields else [],
+    )
+
+
+async def _put_products(view: View, **request: Any) -> None:
     try:
-        await view.run(
-            PUT_PRODUCTS,
-            products=[after],
-            expected_version=stored.version,
-            only=[] if is_whole else sorted(fields.keys() - {"regular_price"}),
-            scheduled_prices=scheduled if is_whole or "price" in fields else [],
-        )
+        await view.run(PUT_PRODUCTS, **request)
     except HttpError as error:
         if error.reason == "FULL":
             raise invalid({"description": f"{error}; shorten the description"}) from None
