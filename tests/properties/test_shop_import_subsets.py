@@ -154,3 +154,19 @@ async def test_a_part_of_an_export_changes_nothing(platform: str, tmp_path: Path
                 accepted += "unchanged" in result.counts
             assert await merchant.read() == before, subset
         assert accepted > len(subsets) // 3, "refusing everything would pass too"
+
+
+@pytest.mark.rotating
+@pytest.mark.parametrize("platform", EXPORTS)
+async def test_the_shops_own_export_changes_nothing(platform: str, tmp_path: Path) -> None:
+    text, sold, options = EXPORTS[platform]
+    async with running_merchant(tmp_path) as merchant:
+        await merchant.load(text, **options)
+        before, file = await merchant.read(), await merchant.export()
+        assert await merchant.load_file(file, reset=True) == ({"unchanged": sold}, [], [])
+        for subset in draw_subsets(file.read_text("utf-8-sig"), Random(platform)):
+            if platform == "shopify" and "sale price" in subset and "compare" not in subset:
+                continue  # an empty sale price alone ends a reduction
+            with suppress(InvalidArgument):
+                await merchant.load(subset, reset=True)
+            assert await merchant.read() == before, subset

@@ -10,6 +10,7 @@ from shop_backoffice import BackOffice, back_office
 
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_shop.domain.money import from_message
+from dynamo_shop.tools.importer.exporting import CatalogExport, write_csv, write_workbook
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.loading import ProductLoader
 from dynamo_shop.tools.importer.options import ReadOptions
@@ -38,15 +39,25 @@ class Merchant:
     async def load(self, *lines: str, reset: bool = False, **options: Any) -> Result:
         """Skip invalid rows, unless `skips_invalid` is false."""
         self._file.write_text("\n".join(lines), encoding="utf-8")
+        return await self.load_file(self._file, reset=reset, **options)
+
+    async def load_file(self, file: Path, reset: bool = False, **options: Any) -> Result:
         now = datetime.fromtimestamp(self.office.now_ms / 1000, UTC)
         chosen = ReadOptions(**{"now": now, "skips_invalid": True, **options})
-        contents = read_product_file(self._file, None, None, chosen)
+        contents = read_product_file(file, None, None, chosen)
         loader = ProductLoader(
             self.office.host.peers, default_stock=None, reset_stock=reset, currencies=["USD", "EUR"]
         )
         await loader.load(contents)
         problems = [*contents.problems, *loader.plan.problems]
         return Result(dict(+loader.counts), problems, loader.plan.notes.render())
+
+    async def export(self, suffix: str = ".csv") -> Path:
+        export, file = CatalogExport(self.office.host.peers), self._file.with_name(f"out{suffix}")
+        await export.read()
+        with file.open("wb") as output:
+            (write_csv if suffix == ".csv" else write_workbook)(export.list_rows(), output)
+        return file
 
     async def read(self) -> dict[str, Stored]:
         """Return the products on sale."""

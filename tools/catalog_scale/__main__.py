@@ -18,7 +18,7 @@ from typing import Any
 sys.path.append(str(Path(__file__).parents[2] / "tests" / "support"))
 
 from scale_journey import buy_product, prepare_pages
-from scale_pages import measure_pages
+from scale_pages import measure_pages, measure_searches
 from scale_shop import MeasuredShop
 
 from dynamo_bench.harness.cluster import PYTHON
@@ -108,19 +108,35 @@ async def measure(options: argparse.Namespace, scratch: Path) -> bool:
     return all(verdicts)
 
 
+async def measure_import_and_search(options: argparse.Namespace, scratch: Path) -> bool:
+    async with ShopProcess(directory=scratch) as process:
+        shop = MeasuredShop(process, PYTHON, scratch)
+        show(f"import of {options.quick:,}", await shop.grow(options.quick))
+        await shop.check_results()
+        show("uncached searches, CPU ms", await measure_searches(shop))
+    show("machine", machine_facts())
+    return True
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--products", type=int, nargs=2, default=(20_000, 200_000), metavar="N")
     parser.add_argument("--release", default="40745a7", help="a git revision; '' skips it")
     parser.add_argument("--idle-seconds", type=float, default=30)
+    parser.add_argument("--quick", type=int, metavar="N", help="only import and search N products")
     options = parser.parse_args()
+    if options.quick is not None:
+        others = {name: value for name, value in vars(options).items() if name != "quick"}
+        if options.quick < 1000 or any(parser.get_default(k) != v for k, v in others.items()):
+            parser.error("--quick needs at least 1000 products, and takes no other option")
     if not 1000 <= options.products[0] < options.products[1] or options.idle_seconds <= 0:
         parser.error("give two ascending sizes of at least 1000, and a positive idle time")
-    if not (shutil.which("chromium") and shutil.which("chromedriver")):
+    if not options.quick and not (shutil.which("chromium") and shutil.which("chromedriver")):
         parser.error("chromium or chromedriver is not on PATH; install both")
     os.environ["DYNAMO_RATE_LIMIT"] = "100000/minute"
     with tempfile.TemporaryDirectory(prefix="dynamo-catalog-") as scratch:
-        sys.exit(0 if asyncio.run(measure(options, Path(scratch))) else 1)
+        run = measure_import_and_search if options.quick else measure
+        sys.exit(0 if asyncio.run(run(options, Path(scratch))) else 1)
 
 
 if __name__ == "__main__":

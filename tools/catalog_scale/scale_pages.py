@@ -44,15 +44,10 @@ async def measure_pages(
 
         async def get(path: str, label: str = "") -> httpx.Response:
             url = path.format(**values) + f"?{values['checkout']}" * path.startswith("/checkout/")
-            for attempt in range(ATTEMPTS):
-                await asyncio.sleep(attempt + PAUSE_S)
-                before_s = read_cpu_s(pids)
-                response = await (stranger if path in _ANONYMOUS else staff).get(url)
-                if response.status_code != httpx.codes.SERVICE_UNAVAILABLE:
-                    break
-                print(f"{url} answered 503 after {response.elapsed.total_seconds():.2f} s")
-            samples.setdefault(label + path, []).append((read_cpu_s(pids) - before_s) * 1000)
-            return response.raise_for_status()
+            client = stranger if path in _ANONYMOUS else staff
+            response, cpu_ms = await _measure_request(client, url, pids)
+            samples.setdefault(label + path, []).append(cpu_ms)
+            return response
 
         for path in dict.fromkeys(paths):
             for _ in range(REQUESTS):
@@ -66,3 +61,28 @@ async def measure_pages(
             raise SystemExit(f"{_SHORT_PAGE} lacks the products {missing}")
         cookies.update(staff.cookies)
     return {path: median(each) for path, each in samples.items()}
+
+
+async def measure_searches(shop: MeasuredShop) -> dict[str, float]:
+    """Return the median CPU ms of each public search, as the first after a catalog change."""
+    paths, pids = [path for path in _SEARCHES if not path.startswith("/staff")], shop.list_pids()
+    samples: dict[str, list[float]] = {path: [] for path in paths}
+    async with shop.open_client() as client:
+        for _ in range(UNCACHED_REQUESTS):
+            await shop.change_catalog()
+            for path in paths:
+                samples[path].append((await _measure_request(client, path, pids))[1])
+    return {path: round(median(each), 1) for path, each in samples.items()}
+
+
+async def _measure_request(
+    client: httpx.AsyncClient, url: str, pids: list[int]
+) -> tuple[httpx.Response, float]:
+    for attempt in range(ATTEMPTS):
+        await asyncio.sleep(attempt + PAUSE_S)
+        before_s = read_cpu_s(pids)
+        response = await client.get(url)
+        if response.status_code != httpx.codes.SERVICE_UNAVAILABLE:
+            break
+        print(f"{url} answered 503 after {response.elapsed.total_seconds():.2f} s")
+    return response.raise_for_status(), (read_cpu_s(pids) - before_s) * 1000

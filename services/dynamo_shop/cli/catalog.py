@@ -1,19 +1,24 @@
-"""The `import` and `reindex` commands."""
+"""The `import`, `export` and `reindex` commands."""
 
 import asyncio
 import json
+import sqlite3
+import sys
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial
+from importlib.util import find_spec
 from itertools import islice
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Annotated, Literal
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import httpx
 import typer
 
+from dynamo.toolkit.process.extras import format_install_line
 from dynamo.toolkit.terminal import escape_controls
 from dynamo_protos.shop import search_pb2, search_pb2_grpc
 from dynamo_protos.shop.currency_pb2 import ListCurrenciesResponse
@@ -27,6 +32,7 @@ from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.services.registry import SHOP
 from dynamo_shop.tools.importer.cells import parse_currency
 from dynamo_shop.tools.importer.contents import FileContents
+from dynamo_shop.tools.importer.exporting import CatalogExport, Cell, write_csv, write_workbook
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.images import copy_images
 from dynamo_shop.tools.importer.loading import TIMEOUT_MS, ProductLoader, check_problems
@@ -118,6 +124,11 @@ def import_products(
     check_problems(len(contents.problems), skip_invalid)
     if not contents.products and not contents.withdrawn:
         raise InvalidArgument("FILE", f"{file} has no products to import")
+    if reset_stock and stock is None and all(each.stock is None for each in contents.products):
+        problem = f"--reset-stock has no effect, because {file} has no count in a column `stock`"
+        if not contents.fields and not contents.withdrawn:
+            raise InvalidArgument("FILE", problem)
+        typer.echo(f"warning: {problem}", err=True)
     if compare:
         _print_products(contents)
         asyncio.run(_compare(file, contents, address))
@@ -134,6 +145,39 @@ def import_products(
     if counts["invalid"] and not skip_invalid:
         problem = f"rows whose stock could not be set: {counts['invalid']:,}"
         raise InvalidArgument("FILE", f"{problem}; the other rows were imported")
+
+
+def export_products(
+    file: Annotated[
+        Path | None,
+        typer.Argument(metavar="[FILE]", help="A .csv or .xlsx file. [default: print CSV]"),
+    ] = None,
+    address: Address = SHOP,
+) -> None:
+    """Export the products on sale, to edit them in a spreadsheet and import them again.
+
+    An existing file is replaced once the export is complete.
+    """
+    check_address(address)
+    writers = {".csv": write_csv, ".xlsx": write_workbook}
+    if file and file.suffix.lower() not in writers:
+        raise typer.BadParameter(f"{file} must end in .csv or .xlsx", param_hint="FILE")
+    if file and not file.parent.is_dir():
+        raise typer.BadParameter(f"there is no directory {file.parent}", param_hint="FILE")
+    if file and file.suffix.lower() == ".xlsx" and not find_spec("openpyxl"):
+        raise InvalidArgument("FILE", f"writing XLSX needs openpyxl; {format_install_line('xlsx')}")
+    export = asyncio.run(_read_catalog(address))
+    rows: Iterable[Sequence[Cell]] = export.list_rows()
+    if file:
+        with TemporaryDirectory(dir=file.parent) as scratch:
+            with (staged := Path(scratch, file.name)).open("wb") as output:
+                writers[file.suffix.lower()](rows, output)
+            staged.replace(file)
+    else:
+        if sys.stdout.isatty():
+            rows = ([escape_controls(c) if isinstance(c, str) else c for c in row] for row in rows)
+        write_csv(rows, sys.stdout.buffer)
+    typer.echo(f"{export.products:,} exported", err=True)
 
 
 def reindex(
@@ -227,6 +271,20 @@ async def _load(
             _report(file, loader.plan.notes.render(), loader.plan.problems)
         plan = loader.plan
         return loader.counts + Counter(scheduled=plan.scheduled, without_stock=plan.without_stock)
+
+
+async def _read_catalog(address: str) -> CatalogExport:
+    await _ask_shop(address)
+    async with Peers(address) as peers:
+        export = CatalogExport(peers)
+        try:
+            await export.read()
+        except sqlite3.OperationalError as error:
+            problem = f"cannot keep the catalog in a temporary file: {error}"
+            raise InvalidArgument(
+                "FILE", f"{problem}; set TMPDIR to a disk with more room"
+            ) from error
+        return export
 
 
 async def _ask_shop(address: str) -> ListCurrenciesResponse:

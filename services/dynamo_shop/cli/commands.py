@@ -13,7 +13,7 @@ import typer
 from dynamo.toolkit.process.logs import log_as_json
 from dynamo.toolkit.terminal.help import group_commands
 from dynamo_shop.cli.analytics import analytics
-from dynamo_shop.cli.catalog import import_products, reindex
+from dynamo_shop.cli.catalog import export_products, import_products, reindex
 from dynamo_shop.cli.credentials import credentials
 from dynamo_shop.cli.demo import demo
 from dynamo_shop.cli.fraud import train_fraud
@@ -61,6 +61,7 @@ app = typer.Typer(
             "Simulate external systems": ("provider", "sink"),
             "Maintain data": (
                 "import",
+                "export",
                 "rates",
                 "roles",
                 "replay",
@@ -262,6 +263,7 @@ for command in (
     app.command()(command)
 app.add_typer(analytics)
 app.command("import")(import_products)
+app.command("export")(export_products)
 app.command()(reindex)
 app.command()(rates)
 

@@ -26,6 +26,10 @@ _TOKEN = re.compile(
 """Twelve or more digits could be a card number, so only the vault's exact format may have them."""
 
 
+def is_id(text: str) -> bool:
+    return bool(_ID.fullmatch(text))
+
+
 def check_id(field: str, id: str) -> None:
     if not _ID.fullmatch(id):
         allowed = f"1 to {ID_CHARS_MAX} letters, digits and . _ : @ + -"

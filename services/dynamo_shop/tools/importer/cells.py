@@ -3,7 +3,6 @@
 import hashlib
 import html
 import re
-import unicodedata
 from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache, wraps
@@ -13,6 +12,7 @@ from typing import TypeVar
 from dynamo.toolkit.inputs.numbers import parse_decimal, parse_integer, strip_cell
 from dynamo_shop.domain.ids import ID_CHARS_MAX
 from dynamo_shop.domain.money import DECIMALS, Money
+from dynamo_shop.domain.products.categories import fold_category, join_categories, split_categories
 
 _SIGNS = {
     "€": ("EUR",),
@@ -44,7 +44,7 @@ def _cache_short(parse: Callable[..., T]) -> Callable[..., T]:
 
 def parse_id(text: str) -> str:
     """Replace the characters that ids cannot have. Long and non-ASCII texts get a hash."""
-    if re.fullmatch(r"\d[.,]\d+E\+\d+", text):
+    if re.fullmatch(r"\d([.,]\d+)?[Ee]\+\d+", text):
         raise ValueError(f"a spreadsheet has rounded {text!r}; format the column as text")
     return spell_id(text)
 
@@ -97,7 +97,11 @@ def parse_price(text: str, currency: str, separator: str) -> Money:
 @_cache_short
 def parse_stock(text: str, separator: str) -> int:
     """A negative count, which shops use for back orders, means no stock."""
-    return int(_check_range(text, Decimal(max(parse_integer(text.lstrip("'"), separator), 0))))
+    return int(_check_range(text, Decimal(max(parse_count(text, separator), 0))))
+
+
+def parse_count(text: str, separator: str) -> int:
+    return parse_integer(text.lstrip("'"), separator)
 
 
 @_cache_short
@@ -126,10 +130,17 @@ def parse_flag(text: str) -> bool:
 @_cache_short
 def parse_categories(text: str) -> list[str]:
     """Split `Home > Kitchen, Gifts`. A backslash escapes a comma."""
-    text = re.sub(r"&#?\w+;", lambda found: html.unescape(found[0]), text)
-    text = unicodedata.normalize("NFKC", text)
-    names = (name.replace("\\,", ",").strip() for name in re.split(r"(?<!\\),|[>|;]", text))
-    return list(dict.fromkeys(" ".join(name.lower().split()) for name in names if name))
+    return [*map(fold_category, split_categories(_decode_entities(text)))]
+
+
+@_cache_short
+def escape_category_path(text: str) -> str:
+    """Convert a cell in which only `>` separates categories, for `parse_categories`."""
+    return join_categories(_decode_entities(text).replace("\\,", ",").split(">"))
+
+
+def _decode_entities(text: str) -> str:
+    return re.sub(r"&#?\w+;", lambda found: html.unescape(found[0]), text)
 
 
 def parse_pictures(text: str) -> list[str]:

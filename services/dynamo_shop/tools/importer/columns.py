@@ -5,8 +5,13 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from dynamo.toolkit.inputs.tables import fold_name
+from dynamo_shop.tools.importer.cells import escape_category_path
+from dynamo_shop.tools.importer.counts import COUNTS
+from dynamo_shop.tools.importer.guards import strip_guard
+from dynamo_shop.tools.importer.ignored import classify_ignored
 from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.rows import BadRow, Row
+from dynamo_shop.tools.importer.statuses import FLAGS
 
 _NAMES = {
     "sku": "sku,variant sku,product id,stock code,product code,item number,article number,"
@@ -19,13 +24,22 @@ _NAMES = {
     "net price": "price tax excluded,price (tax excl.)",
     "gross price": "price tax included,price (tax incl.)",
     "sale price": "sale price,special price",
+    "compare price": "compare at price",
     "sale start": "date sale price starts,special price from date,special from date",
     "sale end": "date sale price ends,special price to date,special to date",
     "sale period": "sale price effective date",
     "currency": "currency,currency code",
     "stock": "stock,variant inventory qty,inventory quantity,quantity,qty,inventory,"
-    "stock quantity,on hand,bestand,quantity to sell on facebook",
-    "in stock": "in stock?,is in stock",
+    "stock quantity,on hand,on hand (current),quantity on hand,qty on hand,bestand,"
+    "quantity to sell on facebook",
+    "new count": "on hand (new)",
+    "available": "available,available (not editable),available quantity,quantity available,"
+    "qty available,available stock",
+    "committed": "committed,committed (not editable),committed quantity,allocated",
+    "reserved": "reserved,reserved quantity,quantity reserved",
+    "unavailable": "unavailable,unavailable (not editable)",
+    "location": "location,warehouse",
+    "in stock": "in stock?,is in stock,in stock,stock status",
     "availability": "availability",
     "backorders": "backorders allowed?,allow backorders,variant inventory policy,"
     "continue selling when out of stock",
@@ -40,17 +54,30 @@ _NAMES = {
     "weight unit": "weight unit",
     "group": "group id,item group id,handle,url handle,parent",
     "published": "published,published on online store,product online,active (0/1)",
-    "status": "status",
+    "status": "status,product status,post status",
+    **{name: f"{name},{name}?,is {name}" for name in FLAGS},
     "visibility": "visibility in catalog,visibility",
     "position": "position",
     "featured": "featured,is featured?",
     "color": "color,colour",
     "size": "size",
     "material": "material",
+    "scent": "scent,fragrance",
+    "flavor": "flavor,flavour",
 }
+OPTIONS = ("color", "size", "material", "scent", "flavor")
+"""The options that have a column of their own. Others need numbered name and value columns."""
 ALIASES = {field: names.split(",") for field, names in _NAMES.items()}
 """The first of a field's columns that is filled supplies its value. A price or a weight has only
 its first column, because the others may differ in meaning or unit."""
+EXPORT_TITLES = {
+    field: ALIASES[field][0]
+    for field in (
+        *("sku", "name", "group", "status", "price", "currency", "stock", "sale price"),
+        *("sale start", "sale end", "compare price", "description", "categories", "brand"),
+        *("picture", "weight", "featured"),
+    )
+}
 _PLATFORM_ALIASES = {
     "shopify": {
         "variant picture": ["variant image", "variant image url"],
@@ -90,6 +117,8 @@ _SIGNATURES = {
     "shopify": ["handle", "url handle"],
     "woocommerce": ["visibility in catalog", "date sale price starts", "attribute 1 value(s)"],
 }
+_SHEET_SIGNS = {"price", "groupid", "status", "option1name", *OPTIONS}
+"""WooCommerce has none of these columns. A sheet may have the same columns for a sale's dates."""
 HEADERS = [
     *([name] for name in ALIASES["name"]),
     *(["description", price] for price in ALIASES["price"]),
@@ -110,7 +139,7 @@ SOURCES = {
 """The parts of a product, and the fields that can set each, in order of precedence."""
 _COUNTS = ("count", "stockcount", "units")
 """Beside a price, these may be the size of a pack."""
-_ATTRIBUTES = ("option", "color", "size", "material", "variations", "more attributes", "features")
+_ATTRIBUTES = ("option", *OPTIONS, "variations", "more attributes", "features")
 
 _CONTROL = re.compile(r"\x1b\[[0-9;]*m|[\x00-\x08\x0e-\x1f\x7f]")
 _OPTION = re.compile(r"(?:option|attribute)(\d+)(name|value|value\(s\))")
@@ -133,6 +162,11 @@ class Columns:
         self.platform = next(
             (name for name, signs in _SIGNATURES.items() if {*map(fold_name, signs)} & {*names}), ""
         )
+        self.is_export = {*map(fold_name, EXPORT_TITLES.values())} <= {*names}
+        """Whether the file has every column of the shop's own export."""
+        is_sheet = not {"type", "parent", "visibilityincatalog", "attribute1value(s)"} & {*names}
+        if self.platform == "woocommerce" and is_sheet and _SHEET_SIGNS & {*names}:
+            self.platform = ""
         self.notes: list[str] = []
         self.tax = ""
         """`included` or `excluded`, if the price column says so."""
@@ -143,6 +177,7 @@ class Columns:
                 raise ValueError("there is no price column; name one `price`, or add `sku`")
             if counts := [_Column(0, at, "") for at, name in enumerate(names) if name in _COUNTS]:
                 found.setdefault("stock", counts[:1])
+        self._check_counts(found, names)
         for field in [each for each in found if each.startswith("option ")]:
             if field.replace("name", "value") not in found:
                 del found[field]
@@ -161,8 +196,7 @@ class Columns:
             if not options.weight_unit and self.platform in ("magento", "prestashop"):
                 del found["weight"]
                 self.notes.append("weights are left out: the file has no unit; pass --weight-unit")
-        found.pop("price per unit", None)
-        found.pop("other prices", None)
+        declined = found.pop("price per unit", []) + found.pop("other prices", [])
         self.titles = {field: titles[each[0].place] for field, each in found.items()}
         self._indexes = [(field, each.place) for field in found for each in found[field]]
         self.name_field = "name" if "name" in found else "description"
@@ -170,6 +204,11 @@ class Columns:
         used = {index for _, index in self._indexes}
         if ignored := [title for at, title in enumerate(titles) if title and at not in used]:
             self.notes.insert(0, f"ignoring the columns {', '.join(ignored)}")
+        used |= {each.place for each in declined}
+        used -= {each.place for each in found.get("tax rule", ())}
+        unused = (pair for pair in enumerate(titles) if pair[0] not in used)
+        self._ignored = [*filter(None, (classify_ignored(*each, self.platform) for each in unused))]
+        self._paths = self._find_category_paths(found, names)
         if "price" not in found and found.keys() <= {"sku", "id"}:
             raise ValueError("no column has a price, a stock or another field of a product")
 
@@ -208,6 +247,29 @@ class Columns:
             found.setdefault(field, []).append(_Column(rank, index, unit))
         return {field: sorted(columns) for field, columns in found.items()}
 
+    def _check_counts(self, found: dict[str, list[_Column]], names: list[str]) -> None:
+        counts = found.keys() & COUNTS
+        if not counts:
+            found.pop("location", None)
+        if self.platform != "shopify" or "price" in found:
+            return
+        if not counts and {"hscode", "coo"} & {*names}:
+            remedy = "export all quantity types, or name the location's column `Available`"
+            raise ValueError(f"no column of this inventory export is known as a count; {remedy}")
+        if "location" in found and not counts & {"available", "committed"}:
+            risk = "units on hand may be sold already"
+            self.notes.append(f"warning: {risk}; add the column `Committed` or `Available`")
+
+    def _find_category_paths(self, found: dict[str, list[_Column]], names: list[str]) -> set[int]:
+        """Return the columns that hold one path of categories, whose names may have commas."""
+        paths = {"googleproductcategory"}
+        if self.platform in ("shopify", "prestashop"):
+            paths |= {"productcategory", "producttype", "category", "type"}
+        elif {"availability", "imagelink", "itemgroupid", *paths} & {*names}:  # a product feed
+            paths |= {"productcategory", "producttype"}
+        columns = (*found.get("categories", ()), *found.get("type", ()))
+        return {each.place for each in columns if names[each.place] in paths}
+
     def _choose_price(
         self, found: dict[str, list[_Column]], titles: Sequence[str], tax: str
     ) -> None:
@@ -230,8 +292,19 @@ class Columns:
         fields: dict[str, str] = {}
         for field, index in self._indexes:
             if text := as_text(cells[index]):
-                fields.setdefault(field, text)
+                text = text if self.platform else strip_guard(text)
+                fields.setdefault(
+                    field, escape_category_path(text) if index in self._paths else text
+                )
         return fields
+
+    def list_warnings(self, cells: Sequence[Any]) -> list[str]:
+        """Return one for each of the row's ignored cells that affects money or sales."""
+        return [
+            each.warning
+            for each in self._ignored
+            if not each.harmless.fullmatch(as_text(cells[each.place])[:100])
+        ]
 
 
 def name_column(field: str) -> str:

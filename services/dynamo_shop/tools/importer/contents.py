@@ -58,6 +58,8 @@ class FileContents:
     """One per invalid row, with its line and column."""
     notes: list[str] = field(default_factory=list)
     """Assumptions that the user should know about."""
+    has_exact_ids: bool = False
+    """Whether similar ids are known to be different products, as on invoices."""
 
     def add(self, stocked: StockedProduct, origin: Origin) -> None:
         self.products.append(stocked)

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.columns import Columns
+from dynamo_shop.tools.importer.counts import INVENTORY_FIELDS, identify_variant, resolve_counts
 from dynamo_shop.tools.importer.limits import check_held
 from dynamo_shop.tools.importer.platforms import generic, magento, prestashop, shopify, woocommerce
 from dynamo_shop.tools.importer.rows import Row
@@ -21,8 +22,8 @@ CREATE TABLE resolved (at INTEGER PRIMARY KEY, rows);
 
 
 class RowFamilies:
-    def __init__(self, file: str, columns: Columns) -> None:
-        self._file, self._columns = file, columns
+    def __init__(self, file: str, columns: Columns, separator: str) -> None:
+        self._file, self._columns, self._separator = file, columns, separator
         self._rows = Spool[tuple[int, dict[str, str], list[str]]]()
         self._database = open_scratch(self, _SCHEMA)
 
@@ -31,6 +32,8 @@ class RowFamilies:
         # WooCommerce may be recognized only after the last row. Its links include the generic ones.
         is_magento = self._columns.platform == "magento"
         links = magento.list_links(row) if is_magento else woocommerce.list_links(row)
+        if "location" in row.cells and not links:
+            links = [identify_variant(row)]
         for name in links:
             self._database.execute("REPLACE INTO links VALUES (?, ?)", (name, len(self._rows)))
         self._rows.append((row.line, row.cells, links))
@@ -55,7 +58,7 @@ class RowFamilies:
         query = "SELECT rows FROM resolved WHERE at = ?"
         for at, (line, fields, links) in enumerate(self._rows):
             if not links:
-                yield from _resolve_rows(self._columns, [Row(line, fields)])
+                yield from _resolve_rows(self._columns, [Row(line, fields)], self._separator)
                 continue
             if not (found := self._database.execute(query, (at,)).fetchone()):
                 self._resolve_family(links)
@@ -73,7 +76,9 @@ class RowFamilies:
                     waiting.update(each for each in more if each not in seen)
                     chars += sum(map(len, fields.values()))
                     check_held(self._file, line, len(family), chars, "a group of variants")
-        resolved = _resolve_rows(self._columns, [family[at] for at in sorted(family)])
+        resolved = _resolve_rows(
+            self._columns, [family[at] for at in sorted(family)], self._separator
+        )
         sizes = Counter(row.cells.get("group") for row in resolved)
         by_place: dict[int, list[Row]] = {at: [] for at in family}
         for row in resolved:
@@ -84,7 +89,9 @@ class RowFamilies:
         self._database.executemany("INSERT INTO resolved VALUES (?, ?)", pickled)
 
 
-def _resolve_rows(columns: Columns, rows: list[Row]) -> list[Row]:
+def _resolve_rows(columns: Columns, rows: list[Row], separator: str) -> list[Row]:
+    if not columns.titles.keys().isdisjoint(INVENTORY_FIELDS):
+        rows = resolve_counts(rows, separator)
     for row in rows:
         for field in ("picture", "more pictures"):
             if field in row.cells:
@@ -98,4 +105,7 @@ def _resolve_rows(columns: Columns, rows: list[Row]) -> list[Row]:
             return magento.resolve_rows(rows)
         case "prestashop":
             return prestashop.resolve_rows(rows)
-    return generic.resolve_rows(rows)
+    resolved = generic.resolve_rows(rows)
+    if columns.is_export:
+        generic.keep_names(resolved)
+    return resolved

@@ -34,6 +34,7 @@ def read_product_file(
             table = replace(table, rows=_skip_malformed(rows, problems))
             if any(map(table.has, invoices.HEADERS)):
                 contents = invoices.derive_products(table, currency, options)
+                contents.has_exact_ids = True
             else:
                 contents = merchant.read_products(limit_rows(table), currency, options)
             for problem in problems:

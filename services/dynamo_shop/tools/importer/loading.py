@@ -15,26 +15,21 @@ from dynamo_protos.shop import (
     catalog_pb2_grpc,
     inventory_pb2,
     inventory_pb2_grpc,
-    warehouse_pb2,
-    warehouse_pb2_grpc,
 )
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.money import as_message
-from dynamo_shop.runtime.peers import Peers, call_peer, call_with_retries, ignore_reasons
-from dynamo_shop.tools.importer.batching import BATCH, CALL_TIMEOUT_MS, BatchSizer, call_once
+from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.tools.importer.batching import BATCH, BatchSizer, call_once
 from dynamo_shop.tools.importer.contents import FileContents
-from dynamo_shop.tools.importer.lookups import CatalogLookup
+from dynamo_shop.tools.importer.lookups import READ_BATCH, CatalogLookup, StockLookup
 from dynamo_shop.tools.importer.planning import Plan, Planner, Step
 from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.rows import BadRow
 from dynamo_shop.tools.importer.unrecorded import describe_count_risk
-from dynamo_shop.util.concurrency import for_each, split_batches
-from dynamo_shop.util.deadline import Deadline
+from dynamo_shop.util.concurrency import for_each
 
 BATCH_BYTES = 1 << 20
 """A write ends at BATCH products or at this size."""
-READ_BATCH = 50
-"""The limit of GetAvailability."""
 CONCURRENT_BATCHES = 2
 """Raising it makes shoppers wait behind more of the import."""
 TIMEOUT_MS = 60_000
@@ -53,7 +48,7 @@ class ProductLoader:
     ) -> None:
         self._catalog = peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._inventory = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
-        self._warehouse = peers.stub("warehouse", warehouse_pb2_grpc.WarehouseServiceStub)
+        self._stocks = StockLookup(peers)
         self._lookup, self._currencies = CatalogLookup(peers), currencies
         self._default_stock, self._reset_stock = default_stock, reset_stock
         self._request_id, self._sizer = secrets.token_hex(16), BatchSizer()
@@ -87,7 +82,7 @@ class ProductLoader:
         """Units or sales show that an earlier import did not overrule the product's count."""
         waiting = (self.plan.steps[at] for at in self.plan.unrecorded_counts)
         while steps := list(islice(waiting, READ_BATCH)):
-            stocks = await self._read_stocks([each.product.product_id for each in steps])
+            stocks = await self._stocks.read([each.product.product_id for each in steps])
             for step, stock in zip(steps, stocks, strict=True):
                 if step.stock and not (stock.on_hand or stock.sold):
                     self.plan.notes.add(warning, step.line)
@@ -97,7 +92,7 @@ class ProductLoader:
         waiting = iter(all_pools)
         while pools := list(islice(waiting, READ_BATCH)):
             steps = {at: self.plan.steps[at] for pool in pools for at in pool}
-            stocks = await self._read_stocks([each.product.product_id for each in steps.values()])
+            stocks = await self._stocks.read([each.product.product_id for each in steps.values()])
             given = {at: s.on_hand + s.sold for at, s in zip(steps, stocks, strict=True)}
             for pool in pools:
                 left = max(0, sum((steps[at].stock or 0) - given[at] for at in pool))
@@ -105,16 +100,6 @@ class ProductLoader:
                     if (share := steps[at].stock) and not given[at]:
                         self.plan.steps[at] = steps[at]._replace(stock=min(share, left))
                         left = max(0, left - share)
-
-    async def _read_stocks(self, ids: Sequence[str]) -> list[inventory_pb2.Stock]:
-        stocks: list[inventory_pb2.Stock] = []
-        for part in split_batches(ids, READ_BATCH):
-            request = inventory_pb2.GetAvailabilityRequest(product_ids=part)
-            found = await call_with_retries(
-                self._inventory.GetAvailability, request, Deadline(TIMEOUT_MS)
-            )
-            stocks += found.stocks
-        return stocks
 
     async def _write(self, contents: FileContents, steps: Sequence[Step]) -> None:
         """Safe to repeat. A SKU has its record before its product, so no other takes its id."""
@@ -160,11 +145,9 @@ class ProductLoader:
         if self._reset_stock:  # a count includes the sold units that are not packed
             request.reset_id = self._request_id
             # Sales are read first, so that a concurrent one is subtracted at least once.
-            request.sold.update({s.product_id: s.sold for s in await self._read_stocks([*targets])})
-            with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
-                count = warehouse_pb2.CountUnpackedRequest(product_ids=list(targets))
-                unpacked = await call_peer(self._warehouse.CountUnpacked, count, CALL_TIMEOUT_MS)
-                targets = {id: max(0, units - unpacked.units[id]) for id, units in targets.items()}
+            request.sold.update({s.product_id: s.sold for s in await self._stocks.read([*targets])})
+            unpacked = await self._stocks.count_unpacked([*targets])
+            targets = {id: max(0, units - unpacked.get(id, 0)) for id, units in targets.items()}
         request.units.update(targets)
         return await call_once(self._inventory.BatchSetStock, request, "inventory")
 

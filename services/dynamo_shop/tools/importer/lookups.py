@@ -1,17 +1,27 @@
-"""What an import reads from the catalog. Every method may raise PeerFailed or InvalidArgument."""
+"""What an import reads from the shop. Every method may raise PeerFailed or InvalidArgument."""
 
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
-from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
+from dynamo_protos.shop import (
+    catalog_pb2,
+    catalog_pb2_grpc,
+    inventory_pb2,
+    inventory_pb2_grpc,
+    warehouse_pb2,
+    warehouse_pb2_grpc,
+)
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.products.samples import read_sample_products
-from dynamo_shop.runtime.peers import Peers, call_with_retries
-from dynamo_shop.tools.importer.batching import STALL_MS, BatchSizer, call_once
+from dynamo_shop.runtime.peers import Peers, call_peer, call_with_retries, ignore_reasons
+from dynamo_shop.tools.importer.batching import CALL_TIMEOUT_MS, STALL_MS, BatchSizer, call_once
 from dynamo_shop.tools.importer.records import Known, decode_record
+from dynamo_shop.util.concurrency import split_batches
 from dynamo_shop.util.deadline import Deadline
 
 PAGE = 100
 """The limit of ListProducts."""
+READ_BATCH = 50
+"""The limit of GetAvailability."""
 
 
 class CatalogLookup:
@@ -62,11 +72,39 @@ class CatalogLookup:
         return sum(self._known[id].record.is_complete for id in ids) * 2 < len(ids)
 
     async def scan(self) -> AsyncIterator[catalog_pb2.Product]:
+        async for page in self.scan_pages():
+            for product in page:
+                yield product
+
+    async def scan_pages(self) -> AsyncIterator[Sequence[catalog_pb2.Product]]:
         request = catalog_pb2.ListProductsRequest(limit=PAGE)
         while True:
             page = await call_with_retries(self._catalog.ListProducts, request, Deadline(STALL_MS))
-            for product in page.products:
-                yield product
+            yield page.products
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
+
+
+class StockLookup:
+    def __init__(self, peers: Peers) -> None:
+        self._inventory = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
+        self._warehouse = peers.stub("warehouse", warehouse_pb2_grpc.WarehouseServiceStub)
+
+    async def read(self, ids: Sequence[str]) -> list[inventory_pb2.Stock]:
+        stocks: list[inventory_pb2.Stock] = []
+        for part in split_batches(ids, READ_BATCH):
+            request = inventory_pb2.GetAvailabilityRequest(product_ids=part)
+            found = await call_with_retries(
+                self._inventory.GetAvailability, request, Deadline(STALL_MS)
+            )
+            stocks += found.stocks
+        return stocks
+
+    async def count_unpacked(self, ids: Sequence[str]) -> Mapping[str, int]:
+        """Return the sold units that are still on the shelf; none without a warehouse service."""
+        with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
+            request = warehouse_pb2.CountUnpackedRequest(product_ids=ids)
+            found = await call_peer(self._warehouse.CountUnpacked, request, CALL_TIMEOUT_MS)
+            return dict(found.units)
+        return {}

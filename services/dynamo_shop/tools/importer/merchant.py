@@ -17,12 +17,12 @@ from dynamo_shop.tools.importer.columns import Columns
 from dynamo_shop.tools.importer.contents import FileContents, Origin, StockedProduct
 from dynamo_shop.tools.importer.drafts import HASHES_MAX, derive_draft_id, hash_cells
 from dynamo_shop.tools.importer.families import RowFamilies
-from dynamo_shop.tools.importer.names import name_variant
+from dynamo_shop.tools.importer.names import derive_unkeyed_id, name_variant
 from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.platforms import woocommerce
 from dynamo_shop.tools.importer.prices import PriceParser
-from dynamo_shop.tools.importer.rows import BadRow, Row
+from dynamo_shop.tools.importer.rows import NO_VARIANTS, BadRow, Row
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict
 
 SKU_CHARS = 200
@@ -35,14 +35,17 @@ def read_products(table: InputTable, currency: str | None, options: ReadOptions)
         columns = Columns(table.columns, options)
     except ValueError as error:
         raise InputError(table.name, None, str(error)) from None
-    rows, types = RowFamilies(table.name, columns), set[str]()
+    rows, types, notes = RowFamilies(table.name, columns, table.separator), set[str](), LineNotes()
     for line, read in table.rows:
         rows.add(row := Row(line, columns.read(read)))
+        for warning in columns.list_warnings(read):
+            notes.add(warning, line)
         if not columns.platform and "type" in row.cells:
             kinds = woocommerce.read_types(row)[:1]
             types.update(kind if kind in woocommerce.TYPES else "other" for kind in kinds)
     if "variable" in types or (types and "other" not in types):
         columns.platform = "woocommerce"
+    columns.notes += notes.render()
     return _ProductBuilder(columns, rows, table.separator, currency, options).build()
 
 
@@ -77,11 +80,10 @@ class _ProductBuilder:
             if row.parent_sku:
                 field = "kind" if self._columns.platform == "magento" else "type"
                 contents.non_products[cells.spell_id(row.parent_sku)] = (field,)
-            if row.left_out:
-                with suppress(BadRow):
-                    withdrawn.append(self._leave_out(row))
-                continue
             try:
+                if row.left_out:
+                    withdrawn.append(self._leave_out(row))
+                    continue
                 self._add(row)
                 if row.shares_sku:
                     withdrawn.append(self._trace(replace(row, shares_sku=False, id_suffix="")))
@@ -137,7 +139,8 @@ class _ProductBuilder:
         may_be_variant &= not row.has_parent
         exception = ", unless it is a variant in the shop" * may_be_variant
         self._note(f"left out ({row.left_out}){exception}", row)
-        origin = self._trace(row)
+        if not (origin := self._trace(row)).id:
+            raise BadRow("sku", "the row has neither a SKU nor a name")
         if may_be_variant or row.left_out == woocommerce.OVERRIDDEN:
             try:
                 update = self._parse(replace(row, stock_pool=""))
@@ -151,7 +154,7 @@ class _ProductBuilder:
     def _describe_draft(self, origin: Origin) -> None:
         """Keep what tells the row from a product's if a later file lacks its SKU or its handle."""
         row, contents = origin.row, self._contents
-        if not row.left_out or origin.update:
+        if row.left_out in ("", NO_VARIANTS) or origin.update:
             return
         if id := derive_draft_id(self._columns.read_name(row)):
             contents.non_products[id] = row.left_out_by
@@ -169,6 +172,10 @@ class _ProductBuilder:
                 self._contents.origins[id] = origin
                 self._contents.withdrawn.append(id)
                 return
+        row, other = origin.row, self._contents.origins.get(self._find_place(origin))
+        if other and row.left_out and origin.sku and not (other.row.left_out or origin.other_id):
+            error = BadRow("sku", f"line {other.row.line} sells this SKU; remove one of the rows")
+            self._contents.problems.append(self._columns.describe(row.line, error))
 
     def _parse(self, row: Row) -> StockedProduct:
         """Return the row as a new product, which may lack a name or a price. Raises BadRow."""
@@ -217,8 +224,7 @@ class _ProductBuilder:
     def _derive_id(self, row: Row) -> str:
         id = row.parse("sku", cells.parse_id) or row.parse("id", cells.parse_id)
         if not id:
-            words = [row.cells.get("group", self._columns.read_name(row)), *row.list_choices()]
-            return cells.spell_id(" ".join(words).lower())
+            return derive_unkeyed_id(row, self._columns.read_name(row))
         return cells.spell_id(f"{id} {row.id_suffix.lower()}".strip()) if row.shares_sku else id
 
     def _parse_weight(self, row: Row) -> int:

@@ -4,7 +4,8 @@ import html
 import re
 from collections.abc import Collection, Sequence
 
-from dynamo_shop.tools.importer.cells import strip_markup
+from dynamo_shop.tools.importer.cells import spell_id, strip_markup
+from dynamo_shop.tools.importer.rows import Row
 
 
 def name_variant(name: str, options: Sequence[str]) -> str:
@@ -14,6 +15,11 @@ def name_variant(name: str, options: Sequence[str]) -> str:
     if stem and set(suffix.split(", ")) <= set(options):  # WooCommerce has appended some of them
         name = stem
     return f"{name} ({', '.join(options)})"
+
+
+def derive_unkeyed_id(row: Row, name: str) -> str:
+    """Return the id that the row has without a SKU."""
+    return spell_id(" ".join([row.cells.get("group", name), *row.list_choices()]).lower())
 
 
 def find_option(name: str, option: str) -> int:

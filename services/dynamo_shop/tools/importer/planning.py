@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Literal, NamedTuple, TypeVar
 
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
+from dynamo_shop.domain.ids import is_id
 from dynamo_shop.domain.money import Money, from_message
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.tools.importer import cells
@@ -24,8 +25,9 @@ from dynamo_shop.tools.importer.platforms.woocommerce import OVERRIDDEN
 from dynamo_shop.tools.importer.prices import PERIOD
 from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.records import ImportRecord, Known
-from dynamo_shop.tools.importer.rows import BadRow, Row
+from dynamo_shop.tools.importer.rows import NO_VARIANTS, BadRow, Row
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict, open_scratch
+from dynamo_shop.tools.importer.twins import TwinFinder, fold_options, hash_platform_key
 from dynamo_shop.tools.importer.unrecorded import describe_count_risk, describe_draft_risk
 from dynamo_shop.tools.importer.updates import RowContext, Update
 
@@ -34,6 +36,15 @@ _MASKABLE = (
     *("attributes", "weight_grams", "group_id", "media"),
 )
 _UNKEYED = "CREATE TABLE unkeyed (name TEXT, at INTEGER, PRIMARY KEY (name, at)) WITHOUT ROWID"
+_SAME_VARIANT = (
+    "nothing tells this variant from that of line {}; "
+    "give them different options, in columns such as `option 1 name` and `option 1 value`"
+)
+_TWIN = (
+    "this may be the product {0!r} under another SKU; write {0!r} as the SKU to change it, "
+    "or add that product's row to the file if they are different products"
+)
+_NAMESAKE = "warning: a product with this name and another SKU is in the shop, and stays on sale"
 
 T = TypeVar("T")
 Outcome = Literal["created", "updated", "unchanged", "removed", "unsold", "invalid", "left out"]
@@ -90,6 +101,12 @@ class Planner:
         """The steps that create a product which the shop may have under another id."""
         self._new = Spool[int]()
         """The steps that create a product of which the shop has no trace."""
+        self._undescribed = Spool[tuple[int, str]]()
+        self._new_descriptions = SpooledDict[str]()
+        """Both refer to a description by its group and its stored text."""
+        self._twins = TwinFinder(contents.columns.platform)
+        self._variants = SpooledDict[tuple[int, bool]]()
+        """By what customers see of a variant, its step and whether the file changes that."""
         self._draft_risk = describe_draft_risk(contents.columns)
         self._count_risk = describe_count_risk(contents.columns)
 
@@ -104,7 +121,8 @@ class Planner:
             if step := await self._plan_withdrawal(origin):
                 steps.append(step)
         await self._remember_non_products()
-        await self._refuse_namesakes()
+        self._share_descriptions()
+        await self._refuse_copies()
         await self._warn_of_drafts()
         for name, indexes in contents.stock_pools.items():
             await self._check_pool(indexes, name not in self._split_pools)
@@ -131,12 +149,16 @@ class Planner:
         return "sku" in origin.row.cells or bool(origin.sku and not is_local)
 
     def _derive_draft_id(self, origin: Origin) -> str:
-        name = "" if self._is_keyed(origin) else self._contents.columns.read_name(origin.row)
+        """A spreadsheet may have changed a SKU that is a number."""
+        is_certain = self._is_keyed(origin) and not origin.sku.isdecimal()
+        name = "" if is_certain else self._contents.columns.read_name(origin.row)
         return derive_draft_id(name)
 
     async def _find_id(self, origin: Origin) -> str:
         """Return the id that the row's product has, or gets."""
         row, id = origin.row, origin.id
+        if await self._is_exact_id(origin.sku):
+            return origin.sku
         if origin.other_id:
             long, plain = (id, origin.other_id) if row.shares_sku else (origin.other_id, id)
             known, sold = await self._lookup.get(long), (await self._lookup.get(plain)).sold
@@ -151,6 +173,15 @@ class Planner:
         # An id that is more than a spelling of its SKU may be used as the SKU.
         is_own = owner in ("", origin.sku) or (origin.sku == id != cells.spell_id(owner))
         return id if is_own or not origin.sku else cells.distinguish_id(id, origin.sku)
+
+    async def _is_exact_id(self, sku: str) -> bool:
+        """The API accepts ids that an import would spell differently, such as `a:b`."""
+        is_unusual = is_id(sku) and cells.spell_id(sku) != sku and not is_offer(sku)
+        return is_unusual and bool((await self._lookup.get(sku)).stored)
+
+    async def _find_sibling(self, sku: str) -> Product | None:
+        id = sku if await self._is_exact_id(sku) else cells.spell_id(sku)
+        return (await self._lookup.get(id)).sold
 
     def _fits(self, row: Row, product: Product) -> bool:
         """Return whether the row's name and options, as far as it has any, are the product's."""
@@ -200,7 +231,7 @@ class Planner:
     def _check_draft(self, origin: Origin, known: Known) -> None:
         """A draft on Shopify may be a copy of a product, with its SKU but another handle."""
         row, sold = origin.row, known.sold
-        if sold is None:
+        if sold is None or self._contents.columns.is_export:
             return
         if not (self._contents.columns.platform == "shopify" and "group" in row.cells):
             if known.record.draft_cells and not hash_cells(row).isdisjoint(
@@ -227,22 +258,34 @@ class Planner:
         if stored is None and not record.left_out_by:
             needed = (await self._lookup.get(self._derive_draft_id(origin))).record.left_out_by
             record = record._replace(left_out_by=needed if "group" in row.cells else needed[:1])
+        if stored is None and record.left_out_by and not self._is_complete(row):
+            await self._check_not_parent(id)
         context = RowContext(self._contents, row, record, self._plan.notes)
         if not known.sold and not context.may_publish(is_removed=stored is not None):
             return Step(row.line, "unsold", product)
         if stored is None:
             update, only = self._create(product, origin, record), tuple[str, ...]()
         else:
-            first = (await self._lookup.get(cells.spell_id(row.first_sku))).sold
+            first = await self._find_sibling(row.first_sku)
             update = context.update(stored, product, first, await self._joins(row, product, stored))
             if only := _list_changed(stored, update):
                 check_row_product(update.product)
+            if "name" in only:
+                self._twins.add_renamed(len(self._plan.steps), update.product)
         if not known.sold or "price" in only:
             self._check_currency(update.product)
+        is_changed = not known.sold or bool({"name", "attributes", "group_id"} & {*only})
+        self._check_distinct(update.product, row, is_changed)
+        if known.sold:
+            self._track_description(row, known.sold, update.product)
         record = context.remember(product, update.product)
         record = record._replace(draft_cells=drafts or record.draft_cells)
+        if key := hash_platform_key(self._contents.columns.platform, row):
+            record = record._replace(platform_key=key)
         if "-" in id and not record.sku and (not known.sold or product.name):
             record = record._replace(sku=origin.sku)
+        if self._contents.columns.is_export and known.sold:  # the merchant's own files stay valid
+            record = known.record._replace(has_compare_price=record.has_compare_price)
         is_unrecorded = stored is not None and not known.record.is_complete
         if stock and is_unrecorded and self._count_risk:
             self._plan.unrecorded_counts.append(len(self._plan.steps))
@@ -269,9 +312,70 @@ class Planner:
         if not self._is_keyed(origin) or row.shares_sku or record.has_shared_sku:
             entry = fold_words(contents.columns.read_name(row)), len(self._plan.steps)
             self._unkeyed.execute("INSERT INTO unkeyed VALUES (?, ?)", entry)
+        if not contents.has_exact_ids:
+            name = contents.columns.read_name(row)
+            trusts_names = bool(contents.columns.platform) or not origin.sku
+            self._twins.add_unknown(
+                len(self._plan.steps), product.product_id, origin, name, trusts_names
+            )
         if self._draft_risk and not record.left_out_by:
             self._new.append(len(self._plan.steps))
         return Update(product, contents.prices.list_changes(row))
+
+    def _track_description(self, row: Row, old: Product, new: Product) -> None:
+        """An export has the variants' common description on one row, which need not stay first."""
+        if not (self._contents.columns.is_export and old.group_id and old.description):
+            return
+        key = f"{old.group_id} {old.description}"
+        if "description" not in row.cells or "description" in row.copied:
+            self._undescribed.append((len(self._plan.steps), key))
+        elif new.description != old.description:
+            self._new_descriptions.setdefault(key, new.description)
+
+    def _share_descriptions(self) -> None:
+        for at, key in self._undescribed:
+            text = self._new_descriptions.get(key)
+            if text and (step := self._plan.steps[at]).outcome in ("updated", "unchanged"):
+                step.product.description = text
+                only = tuple(sorted({*step.only, "description"}))
+                self._plan.steps[at] = step._replace(outcome="updated", only=only)
+
+    def _check_distinct(self, product: Product, row: Row, is_changed: bool) -> None:
+        """Refuse to make two variants that neither a customer nor a packer can tell apart."""
+        if not product.group_id:
+            return
+        steps = self._plan.steps
+        key = f"{product.group_id} {product.name} {fold_options(product.attributes)}"
+        at, was_changed = self._variants.setdefault(key, (len(steps), is_changed))
+        if at == len(steps):
+            return
+        if was_changed:
+            self._revoke(at, "group", _SAME_VARIANT.format(row.line))
+        if is_changed:
+            raise BadRow("group", _SAME_VARIANT.format(steps[at].line))
+
+    def _is_complete(self, row: Row) -> bool:
+        """Return whether the row describes a product, rather than a change to one."""
+        columns = self._contents.columns
+        return "price" in columns.titles and bool(columns.read_name(row))
+
+    async def _check_not_parent(self, id: str) -> None:
+        ids = await self._lookup.list_variant_ids(id)
+        if any(each not in self._taken and each not in self._contents.origins for each in ids):
+            raise BadRow("sku", f"{id!r} is a group of variants; add the row of each variant")
+
+    async def _check_unmatched(self, origin: Origin, id: str, known: Known) -> None:
+        """A row that takes a product off sale must not miss it. Raises BadRow."""
+        row, columns = origin.row, self._contents.columns
+        if known.record.has_shared_sku and not (origin.other_id or row.has_parent):
+            raise BadRow("sku", f"several products have the SKU {origin.sku!r}; use their ids")
+        if row.left_out == NO_VARIANTS or not self._is_complete(row):
+            await self._check_not_parent(id)
+        if known.stored or known.record.left_out_by:
+            return
+        if not self._is_complete(row):
+            raise BadRow("sku", f"the shop has no product {origin.sku or id!r} to take off sale")
+        self._twins.add_unknown(len(self._plan.steps), id, origin, columns.read_name(row), True)
 
     async def _joins(self, row: Row, parsed: Product, stored: StoredProduct) -> bool:
         """A single row makes a product a variant only if the shop has others of its group."""
@@ -313,6 +417,10 @@ class Planner:
                 left_out_with=row.first_sku * is_copied,
             )
         try:
+            if row.left_out == NO_VARIANTS and known.sold:
+                raise BadRow("sku", f"{id!r} is a product; add the rows of its new variants")
+            if row.left_out and not known.sold:
+                await self._check_unmatched(origin, id, known)
             self._check_owner(origin, known)
             await self._check_inherited_removal(row, known.sold)
         except BadRow as error:
@@ -346,28 +454,49 @@ class Planner:
                     step = Step(0, "left out", Product(product_id=id), record=record)
                     self._plan.steps.append(step)
 
-    async def _refuse_namesakes(self) -> None:
-        """A row that has lost its SKU must not create a copy of its product.
+    async def _refuse_copies(self) -> None:
+        """A row whose SKU is lost or changed must not create a copy of its product.
 
         If such a file has no SKU column, its other new products may be copies or drafts too.
         """
         columns, remedy = self._contents.columns, "give the row its SKU, or a new one"
-        if not self._unkeyed.execute("SELECT 1 FROM unkeyed").fetchone():
+        has_unkeyed = bool(self._unkeyed.execute("SELECT 1 FROM unkeyed").fetchone())
+        if not (has_unkeyed or self._twins.has_rows):
             return
         query = "SELECT at FROM unkeyed WHERE name BETWEEN ?1 AND ?1 || char(1114111)"
         has_namesakes = False
-        async for sold in self._lookup.scan():
-            if sold.product_id in self._taken or is_offer(sold.product_id):
-                continue
-            for name in self._list_names(sold):
+        async for sold, record in self._list_absent():
+            for name in self._list_names(sold) if has_unkeyed else ():
                 for (at,) in self._unkeyed.execute(query, (name,)):
                     id = self._contents.products[at].product.product_id
                     if self._fits(self._contents.origins[id].row, sold):
                         has_namesakes = True
-                        self._revoke(at, f"the product {sold.product_id!r} has this name; {remedy}")
+                        problem = f"the product {sold.product_id!r} has this name; {remedy}"
+                        self._revoke(at, columns.name_field, problem)
+            for at, refuses in self._twins.take_matches(sold, record.platform_key):
+                if refuses:
+                    self._revoke(at, "sku", _TWIN.format(sold.product_id))
+                else:
+                    self._plan.notes.add(_NAMESAKE, self._plan.steps[at].line)
         if has_namesakes and "sku" not in columns.titles:
             for (at,) in self._unkeyed.execute("SELECT at FROM unkeyed ORDER BY at"):
-                self._revoke(at, f"the file's other products have SKUs in the shop; {remedy}")
+                problem = f"the file's other products have SKUs in the shop; {remedy}"
+                self._revoke(at, columns.name_field, problem)
+
+    async def _list_absent(self) -> AsyncIterator[tuple[Product, ImportRecord]]:
+        """Yield the products on sale that the file lacks, with their records if rows need them."""
+        async for page in self._lookup.scan_pages():
+            absent = {
+                each.product_id: each
+                for each in page
+                if each.product_id not in self._taken and not is_offer(each.product_id)
+            }
+            recorded = {
+                id for id in absent if self._twins.needs_records and not absent[id].group_id
+            }
+            await self._lookup.prefetch(recorded)
+            for id, product in absent.items():
+                yield product, (await self._lookup.get(id) if id in recorded else Known()).record
 
     async def _warn_of_drafts(self) -> None:
         """Without records, a draft that was left out looks like a new product."""
@@ -376,10 +505,9 @@ class Planner:
                 if (step := self._plan.steps[at]).outcome == "created":
                     self._plan.notes.add(self._draft_risk, step.line)
 
-    def _revoke(self, at: int, problem: str) -> None:
-        if (step := self._plan.steps[at]).outcome == "created":
-            error = BadRow(self._contents.columns.name_field, problem)
-            self._plan.steps[at] = self._refuse(step.line, step.product, error)
+    def _revoke(self, at: int, field: str, problem: str) -> None:
+        if (step := self._plan.steps[at]).outcome != "invalid":
+            self._plan.steps[at] = self._refuse(step.line, step.product, BadRow(field, problem))
 
     async def _check_pool(self, indexes: list[int], is_whole: bool) -> None:
         """Shared units can be divided only among all the variants that share them."""

@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 from dynamo.toolkit.inputs.dates import detect_day_first, parse_datetime
 from dynamo.toolkit.inputs.numbers import parse_decimal
-from dynamo_shop.domain.money import Money
+from dynamo_protos.shop.catalog_pb2 import StoredProduct
+from dynamo_shop.domain.money import Money, from_message
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.columns import SOURCES, Columns
 from dynamo_shop.tools.importer.options import ReadOptions
@@ -36,6 +37,22 @@ class Prices(NamedTuple):
     @property
     def has_sale(self) -> bool:
         return bool(self.changes) or self.current != self.listed
+
+    def find_sale(self) -> tuple[Money | None, datetime | None, datetime | None]:
+        """Return the price, start and end of the running or next sale."""
+        steps = [(None, self.current), *((_to_datetime(ms), p) for ms, p in self.changes)]
+        at = next((at for at, (_, price) in enumerate(steps) if price < self.listed), len(steps))
+        (start, sale), (end, _) = [*steps[at:], (None, None), (None, None)][:2]
+        return sale, start, end
+
+
+def read_prices(stored: StoredProduct) -> Prices:
+    product = stored.product
+    return Prices(
+        from_message("price", product.price),
+        tuple((p.at_ms, from_message("price", p.price)) for p in stored.scheduled_prices),
+        from_message("price", product.regular_price) if product.HasField("regular_price") else None,
+    )
 
 
 class PriceParser:
@@ -77,7 +94,8 @@ class PriceParser:
             price = self._parse_own(row, "price" if is_filled else "sale price", old.current)
             if not is_filled:
                 return Prices(price)
-        if stated & {*_SALE, *PERIOD}:
+        only_compares = "compare price" in row.cells and not row.cells.keys() & _SALE
+        if stated & {*_SALE, *PERIOD} and not only_compares:
             return self._update_sale(row, old, price or old.listed, stated)
         if "compare price" in row.cells or ("compare price" in stated and not old.changes):
             price = price or old.current
@@ -102,9 +120,7 @@ class PriceParser:
 
     def _update_sale(self, row: Row, old: Prices, regular: Money, stated: Set[str]) -> Prices:
         """A sale's price, start and end each stay unless they are stated."""
-        steps = [(None, old.current), *((_to_datetime(ms), p) for ms, p in old.changes)]
-        at = next((at for at, (_, price) in enumerate(steps) if price < old.listed), len(steps))
-        (start, sale), (end, _) = [*steps[at:], (None, None), (None, None)][:2]
+        sale, start, end = old.find_sale()
         if stated & {*_SALE}:
             if not row.cells.keys() & _SALE:
                 return Prices(regular, regular=self._parse_compare_price(row, regular))

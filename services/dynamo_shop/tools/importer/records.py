@@ -32,6 +32,8 @@ class ImportRecord(NamedTuple):
     """Hashes of the cells in which drafts with the same SKU differ from the product's row."""
     is_complete: bool = False
     """Whether an import has seen the product's whole row. If not, an empty field means unknown."""
+    platform_key: int = 0
+    """A hash of the Shopify handle or WooCommerce ID, which stays when the SKU changes."""
 
     def encode(self) -> str:
         fields = {name: value for name, value in self._asdict().items() if value}

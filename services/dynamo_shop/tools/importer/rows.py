@@ -10,6 +10,7 @@ T = TypeVar("T")
 
 PARENT_ROW = "parent row"
 """Stands beside field names for what a row's meaning depends on."""
+NO_VARIANTS = "a parent without variants"
 
 
 class BadRow(Exception):

@@ -52,6 +52,8 @@ def describe_draft_risk(columns: Columns) -> str:
 
 def describe_count_risk(columns: Columns) -> str:
     """Return the warning for a product's first units, or nothing if the file has a stock status."""
+    if columns.is_export:
+        return ""
     usual = ("availability",) if "availability" in columns.titles else ("in stock",)
     return (missing := _name_missing(columns, _STOCK_STATUSES.get(columns.platform, usual))) and (
         "warning: this may stock a product that was marked as out of stock or untracked, because "

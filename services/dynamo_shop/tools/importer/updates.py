@@ -9,22 +9,30 @@ import zlib
 from typing import NamedTuple
 
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
-from dynamo_shop.domain.money import Money, as_message, from_message
+from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.products.categories import fold_category
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.columns import SOURCES, name_column
 from dynamo_shop.tools.importer.contents import FileContents
+from dynamo_shop.tools.importer.counts import COUNTS
+from dynamo_shop.tools.importer.exported import (
+    AMOUNTS,
+    is_unedited,
+    list_options,
+    render_cells,
+)
 from dynamo_shop.tools.importer.names import find_option, name_variant, strip_options
 from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.platforms import magento, woocommerce
-from dynamo_shop.tools.importer.prices import PERIOD, Prices
+from dynamo_shop.tools.importer.prices import PERIOD, Prices, read_prices
 from dynamo_shop.tools.importer.records import ImportRecord
 from dynamo_shop.tools.importer.rows import PARENT_ROW, BadRow, Row
+from dynamo_shop.tools.importer.statuses import FLAGS
 from dynamo_shop.tools.importer.unrecorded import SALE_WARNING, is_whole_row, list_fallback_risks
 
 _PLAIN_PARTS = ("description", "picture", "categories", "brand", "weight_grams", "featured")
 _MAGENTO_KINDS = ("simple", "configurable", "virtual", "downloadable")
-_FOREIGN_HIDDEN = ("none", "not visible individually", "1", "unlisted")
-"""Visibilities and statuses that hide a product only on a platform that has been recognized."""
+_STATUSES = {"status", "published", *FLAGS}
 
 
 class Update(NamedTuple):
@@ -48,9 +56,11 @@ class RowContext:
         if needed:
             missing = [each for each in needed if not self._has(each)]
         else:
-            missing = ["status"] * (is_removed and not row.cells.keys() & {"status", "published"})
+            missing = ["status"] * (is_removed and not row.cells.keys() & _STATUSES)
         if missing:
-            self._note(f"not sold, and stays so without the {_describe(missing[0])}")
+            is_empty = missing[0] in self._columns.titles
+            needs = f"{'a value in ' * is_empty}the {_describe(missing[0])}"
+            self._note(f"not sold, and stays so without {needs}")
         return not missing
 
     def states_stock(self) -> bool:
@@ -78,7 +88,9 @@ class RowContext:
         )
         if self._columns.attribute_fields and parsed.attributes == result.attributes:
             record = record._replace(attributes_key=self._hash_attribute_columns())
-        if row.overruled_stock or ("stock" in titles.keys() & row.cells and self.states_stock()):
+        if row.overruled_stock or (
+            "stock" in row.cells and titles.keys() & COUNTS and self.states_stock()
+        ):
             record = record._replace(overruled_stock=[each[:40] for each in row.overruled_stock])
         has_sales = titles.keys() & SOURCES["sale"] and not self._is_outranked("sale", False)
         if has_sales and titles.keys() & PERIOD[1:]:
@@ -101,20 +113,28 @@ class RowContext:
         new.removed = False
         if "store view" in self._row.cells:
             self._note("a store view's row changes only the stock; add the default row")
-            return Update(new, self._read_prices(stored).changes)
+            return Update(new, read_prices(stored).changes)
+        unedited = self._list_unedited(stored)
         for part in _PLAIN_PARTS:
+            if part in unedited and part in self._row.cells:
+                continue
             if getattr(parsed, part) != getattr(old, part) and self._states(part, old, first):
                 new.ClearField(part)  # type: ignore[arg-type]
                 new.MergeFrom(Product(**{part: getattr(parsed, part)}))
         if not self._record.is_complete:
             for warning in list_fallback_risks(self._columns, old, new):
                 self._note(warning)
-        new.group_id = self._choose_group(old, parsed, joins_group)
-        self._update_attributes(new, parsed)
-        new.name = self._choose_name(old, new, first)
+        if "group" not in unedited:
+            new.group_id = self._choose_group(old, parsed, joins_group)
+        if "options" not in unedited or self._row.list_unnamed_options():
+            self._update_attributes(new, parsed)
+        if not {"name", "group"} <= unedited or new.attributes != old.attributes:
+            new.name = self._choose_name(old, new, first)
         if parsed.media and self._states("picture", old, first):
             self._update_media(new, parsed)
-        prices = self._choose_prices(self._read_prices(stored))
+        prices = read_prices(stored)
+        if "price" not in unedited:
+            prices = self._choose_prices(prices)
         new.price.CopyFrom(as_message(prices.current))
         new.ClearField("regular_price")
         if prices.regular:
@@ -129,10 +149,25 @@ class RowContext:
             field = needed.removesuffix(" cell")
             is_from_other = field in row.copied and row.first_sku != self._record.left_out_with
             return (field in row.cells and not is_from_other) or row.has_parent
-        is_foreign = needed in ("visibility", "status") and not self._columns.platform
-        return needed in self._columns.titles and not (
-            is_foreign and row.read_word(needed) in _FOREIGN_HIDDEN
-        )
+        is_empty_on_sale = needed not in _STATUSES or FLAGS.get(needed) is False
+        return needed in (self._columns.titles if is_empty_on_sale else row.cells)
+
+    def _list_unedited(self, stored: StoredProduct) -> set[str]:
+        """Return the fields whose cells are as an export writes them; see exported.py."""
+        if self._columns.platform:
+            return set()
+        row, exported = self._row, render_cells(stored, self._record)
+        fields = {name for name in exported if is_unedited(name, row.cells, exported)}
+        prices = self._columns.titles.keys() & {*AMOUNTS, *PERIOD}
+        if not {"currency", *prices} <= fields:
+            fields.discard("price")
+        if self._contents.options.image_base:
+            fields.discard("picture")
+        if row.attributes | row.options == {
+            name: text for _, name, text in list_options(stored.product)
+        }:
+            fields.add("options")
+        return fields
 
     def _states(self, part: str, old: Product, first: Product | None) -> bool:
         row, platform = self._row, self._columns.platform
@@ -154,11 +189,17 @@ class RowContext:
             path = next(iter(self._row.pictures), "://")
             is_bare = "://" not in path and not self._contents.options.image_base
             return is_bare and old.picture.endswith(f"/{path.lstrip('/')}")
+        if part == "categories" and cells.parse_categories(text) == [
+            *map(fold_category, old.categories)
+        ]:
+            return True
         if self._columns.platform or not text:
             return False
         if part == "categories":
-            split = cells.parse_categories(magento.split_categories(text))
-            return text in _MAGENTO_KINDS or split == old.categories
+            readings = magento.split_categories(text), cells.escape_category_path(text)
+            return text in _MAGENTO_KINDS or [*old.categories] in map(
+                cells.parse_categories, readings
+            )
         return bool(cells.strip_markup(woocommerce.unescape(part, text)) == getattr(old, part))
 
     def _is_outranked(self, part: str, is_filled: bool) -> bool:
@@ -192,9 +233,15 @@ class RowContext:
         for field, value in self._row.list_unnamed_options().items():
             if new.group_id and value not in new.attributes.values():
                 raise BadRow(field, f"{value!r} is a new option; fill in its name too")
-        if self._record.attributes_key == self._hash_attribute_columns():
+        spellings = {name.lower(): name for name in new.attributes}
+        if self._columns.is_export:
+            for number, (key, _, _) in enumerate(list_options(new), 1):
+                if f"option {number} name" in self._columns.titles:
+                    del new.attributes[key]
+        elif self._record.attributes_key == self._hash_attribute_columns():
             new.attributes.clear()
-        new.attributes.update(parsed.attributes)
+        for name, text in parsed.attributes.items():
+            new.attributes[spellings.get(name, name)] = text
 
     def _choose_name(self, old: Product, new: Product, first: Product | None) -> str:
         row, field = self._row, self._columns.name_field
@@ -238,14 +285,6 @@ class RowContext:
             del new.media[:]
             for id in ids:
                 new.media.add(media_id=id, role="image", alt_text=new.name)
-
-    def _read_prices(self, stored: StoredProduct) -> Prices:
-        old = stored.product
-        return Prices(
-            from_message("price", old.price),
-            tuple((p.at_ms, from_message("price", p.price)) for p in stored.scheduled_prices),
-            from_message("price", old.regular_price) if old.HasField("regular_price") else None,
-        )
 
     def _list_sale_cells(self) -> list[str]:
         filled = self._row.cells

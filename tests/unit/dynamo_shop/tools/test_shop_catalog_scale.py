@@ -47,7 +47,7 @@ def count_requests(office: BackOffice, writes: bool) -> Counter[str]:
 
 async def load(office: BackOffice, folder: Path, rows: int, sale: str = ",") -> Counter[str]:
     """The first three products have 0, 1 and 2 units."""
-    lines = [f"p{n},Mug,9,{n if n < 3 else 50},g{n // 2},{sale}\n" for n in range(rows)]
+    lines = [f"p{n},Mug {n},9,{n if n < 3 else 50},g{n // 2},{sale}\n" for n in range(rows)]
     header = "sku,name,price,stock,group id,sale price,date sale price ends\n"
     (file := folder / "products.csv").write_text(header + "".join(lines))
     loader = ProductLoader(office.host.peers, default_stock=None, reset_stock=False)

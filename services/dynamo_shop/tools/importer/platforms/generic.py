@@ -2,14 +2,15 @@
 
 import re
 
-from dynamo_shop.tools.importer.rows import BadRow, Row
+from dynamo_shop.tools.importer.columns import OPTIONS
+from dynamo_shop.tools.importer.names import find_option
+from dynamo_shop.tools.importer.rows import Row
+from dynamo_shop.tools.importer.statuses import FLAGS, apply_availability, apply_status
 
 _INHERITED = re.compile(
-    r"name|description|categories|type|brand|published|status|featured|option \d+ name"
+    r"name|description|categories|type|brand|published|status|featured|option \d+ name|"
+    + "|".join(FLAGS)
 )
-_UNPUBLISHED = ("draft", "archived", "inactive", "disabled", "private", "staging", "0", "false")
-_AVAILABLE = ("instock", "limitedavailability", "availablefororder", "onlineonly")
-_UNAVAILABLE = ("outofstock", "soldout", "preorder", "backorder", "discontinued")
 
 
 def resolve_rows(rows: list[Row]) -> list[Row]:
@@ -26,24 +27,17 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
             row.copied = frozenset(inherited.keys() - row.cells.keys())
             row.first_sku = first.cells.get("sku") or first.cells.get("id", "")
             row.cells = inherited | row.cells
-        if row.read_word("status") in _UNPUBLISHED:
-            row.leave_out("unpublished", "status")
-        elif row.read_flag("published") is False:
-            row.leave_out("unpublished", "published")
-        elif row.read_word("visibility") == "hidden":
-            row.leave_out("hidden", "visibility")
+        apply_status(row)
         if "type" in row.cells and "categories" not in row.cells:
             row.cells["categories"] = row.cells["type"]
             row.copied |= {"categories"} if "type" in row.copied else set()
-        row.options = {
-            key: row.cells[key] for key in ("color", "size", "material") if key in row.cells
-        }
+        row.options = {key: row.cells[key] for key in OPTIONS if key in row.cells}
         row.options |= {
             name: value
             for name, value in row.read_options().items()
             if value not in ("", "Default Title")
         }
-        _apply_availability(row)
+        apply_availability(row, "availability", "in stock")
         resolved.append(row)
     for row in resolved:
         if not row.pictures:
@@ -52,13 +46,10 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
     return resolved
 
 
-def _apply_availability(row: Row) -> None:
-    """The shop sells only what it has, so a pre-order has no stock."""
-    availability = re.sub(r"[\s_-]", "", row.read_word("availability"))
-    if availability in _UNAVAILABLE:
-        row.overrule_stock("0", "availability")
-    elif row.read_word("in stock") in ("0", "false", "no"):
-        row.overrule_stock("0", "in stock")
-    elif availability not in ("", *_AVAILABLE) and "stock" not in row.cells:
-        problem = f"{row.cells['availability']!r} is unknown; write in_stock or out_of_stock"
-        row.problem = BadRow("availability", problem)
+def keep_names(rows: list[Row]) -> None:
+    """An export's names are complete: the attributes that one lacks are not appended to it."""
+    for row in rows:
+        name = row.cells.get("name", "")
+        named = {key: text for key, text in row.options.items() if find_option(name, text) >= 0}
+        if named and "name" not in row.copied:
+            row.attributes, row.options = row.options, named

@@ -1,8 +1,11 @@
 """Magento 2's export: a `configurable` row lists its variants, which are complete products."""
 
+import html
 import re
 
-from dynamo_shop.tools.importer.rows import PARENT_ROW, Row
+from dynamo_shop.domain.products.categories import join_categories
+from dynamo_shop.tools.importer.rows import NO_VARIANTS, PARENT_ROW, Row
+from dynamo_shop.tools.importer.statuses import apply_status
 
 _INHERITED = ("description", "categories", "brand")
 _UNSUPPORTED = {"bundle": "bundles", "grouped": "grouped", "giftcard": "gift cards"}
@@ -31,6 +34,10 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
                     {k: v for k, v in options.items() if k not in ("default", "display")},
                 )
     resolved = [row for row in rows if not _is_parent(row)]
+    if not resolved:
+        for row in rows:
+            row.leave_out(NO_VARIANTS, "kind")
+        return rows
     for row in resolved:
         parent, row.options = parents.get(row.cells.get("sku", ""), (None, {}))
         if parent and (row.left_out == "hidden" or not parent.left_out):
@@ -46,9 +53,11 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
 
 def split_categories(paths: str) -> str:
     """A path starts with the store's root category, which shoppers never see."""
-    names = [re.split(r"(?<!\\)/", path) for path in re.split(r"[,|]", paths)]
+    root = re.escape(paths.partition("/")[0][:100])
+    split = re.split(rf"\||,(?! )|, +(?={root}/)", paths)
+    names = [re.split(r"(?<!\\)/", path) for path in split]
     shown = [name for path in names for name in path[1:] or path if name != "Default Category"]
-    return ",".join(shown).replace("\\/", "/")
+    return join_categories(html.unescape(name).replace("\\/", "/") for name in shown)
 
 
 def _is_parent(row: Row) -> bool:
@@ -62,8 +71,7 @@ def _normalize(row: Row) -> None:
         row.leave_out(_UNSUPPORTED[row.read_word("kind")], "kind")
     elif "required=1" in row.cells.get("custom options", ""):
         row.leave_out("with required custom options", "custom options")
-    elif row.read_word("visibility") in ("not visible individually", "1"):
-        row.leave_out("hidden", "visibility")
+    apply_status(row, hidden=("not visible individually", "1"))
     if row.read_flag("manages stock") is False:
         row.overrule_stock(None, "manages stock")
     elif row.read_flag("in stock") is False:

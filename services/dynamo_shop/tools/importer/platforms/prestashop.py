@@ -1,6 +1,7 @@
 """PrestaShop's product list export and its import format."""
 
 from dynamo_shop.tools.importer.rows import Row
+from dynamo_shop.tools.importer.statuses import apply_status
 
 
 def resolve_rows(rows: list[Row]) -> list[Row]:
@@ -11,8 +12,7 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
             row.leave_out("unpublished", "status")
         elif row.read_flag("orderable") is False:
             row.leave_out("not available for order", "orderable")
-        elif row.read_word("visibility") == "none":
-            row.leave_out("hidden", "visibility")
+        apply_status(row, hidden=("none",))
         if "reference" in row.cells:
             row.cells.setdefault("id", row.cells["reference"])
         for feature in row.cells.get("features", "").split(","):

@@ -6,7 +6,8 @@ from dataclasses import replace
 from itertools import product
 from math import prod
 
-from dynamo_shop.tools.importer.rows import PARENT_ROW, BadRow, Row
+from dynamo_shop.tools.importer.rows import NO_VARIANTS, PARENT_ROW, BadRow, Row
+from dynamo_shop.tools.importer.statuses import apply_availability, apply_status
 
 TYPES = ("simple", "variable", "variation", "grouped", "external")
 COMBINATIONS_MAX = 250
@@ -43,6 +44,9 @@ def resolve_rows(rows: list[Row]) -> list[Row]:
     # Of the variations that match a choice, WooCommerce sells the first by position.
     for row in sorted(rows, key=_read_position):
         if "variable" in read_types(row):
+            if len(rows) == 1:
+                row.leave_out(NO_VARIANTS, "type")
+                resolved.append(row)
             continue
         parent = parents.get(row.cells.get("group", ""))
         row.options = {name: ", ".join(_split(text)) for name, text in row.read_options().items()}
@@ -95,6 +99,10 @@ def _find_obstacle(row: Row) -> None:
         row.leave_out("hidden", "visibility")
     elif kinds := sorted({"external", "grouped"}.intersection(read_types(row))):
         row.leave_out(kinds[0], "type")
+    elif "type" in row.cells and not {*TYPES, "virtual", "downloadable"} >= {*read_types(row)}:
+        problem = f"the shop cannot sell {row.cells['type']!r}; write simple, or remove the row"
+        row.problem = BadRow("type", problem)
+    apply_status(row)
 
 
 def _resolve_stock(row: Row, parent: Row | None) -> None:
@@ -104,8 +112,9 @@ def _resolve_stock(row: Row, parent: Row | None) -> None:
             row.cells["stock"], row.stock_pool = parent.cells["stock"], f"line {parent.line}"
         elif row.cells.pop("stock", None):
             row.problem = BadRow("stock", "no parent row has the stock; export the parent too")
-    if row.read_word("in stock") != "backorder" and row.read_flag("in stock") is False:
-        row.overrule_stock("0", "in stock")
+    is_backorder = row.read_word("in stock") == "backorder"
+    apply_availability(row, "availability", *["in stock"] * (not is_backorder))
+    if row.overruled_stock:
         row.stock_pool = ""
 
 

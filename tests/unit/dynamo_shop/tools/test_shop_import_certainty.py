@@ -1,0 +1,179 @@
+"""The import reads stock, identity and status correctly, or refuses the row with the cause."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from shop_imports import Merchant, running_merchant
+
+from dynamo_shop.domain.errors import InvalidArgument
+from dynamo_shop.tools.importer.files import read_product_file
+
+VARIANT = "Handle,Title,Option1 Name,Option1 Value"
+SHOPIFY = f"{VARIANT},Variant SKU,Variant Price,Status\n"
+WOO = "ID,Type,SKU,Name,Published,Regular price,Parent,Attribute 1 name,Attribute 1 value(s)\n"
+CAP = WOO + "1,variable,cap,Cap,1,,,Size,S\n2,variation,cap-s,Cap - S,1,5,cap,Size,S"
+SHEET = "sku,name,price\n"
+STATES = "Location,Incoming,Unavailable,Committed,Available,On hand"
+EDITABLE = (
+    "Location,Unavailable (not editable),Committed (not editable),Available (not editable),"
+    "On hand (current),On hand (new)"
+)
+
+
+@pytest.fixture
+async def merchant(tmp_path: Path) -> AsyncIterator[Merchant]:
+    async with running_merchant(tmp_path) as merchant:
+        yield merchant
+
+
+@pytest.mark.parametrize(
+    ("titles", "rows", "expected"),
+    [
+        (STATES, ["A,9,0,1,0,1"], 0),
+        (STATES, ["A,0,1,2,4,7", "B,0,0,0,4,4", "C" + ",not stocked" * 5], 8),
+        (STATES, ["A,0,0,2,-2,0", "B,0,0,0,5,5"], 3),
+        (STATES, ["A,0,0,1,0,9"], "0 is not 9 on hand"),
+        (STATES, ["A,0,0,0,1,1", "A,0,0,0,1,1"], "repeats a location"),
+        (STATES, ["A,0,0,0,1,1", "B,,,,,"], "has no count"),
+        (EDITABLE, ["A,1,2,4,7,"], 4),
+        (EDITABLE, ["A,1,2,4,7,10"], 7),
+        ("Available", ["6"], 6),
+        ("Qty,Reserved", ["6,2"], 4),
+        ("Qty,Available", ["6,no"], 0),
+        ("Qty,Available", ["6,1"], "1 is not 6"),
+        ("Qty,Stock status", ["6,outofstock"], 0),
+        ("Qty,Availability", ["6,ask us"], "'ask us' is unknown"),
+    ],
+)
+@pytest.mark.parametrize("key", [(f"{VARIANT},SKU", "ring,Ring,Size,7,R"), ("sku", "R")])
+async def test_only_unsold_units_are_stock(
+    merchant: Merchant, key: tuple[str, str], titles: str, rows: list[str], expected: int | str
+) -> None:
+    await merchant.load(SHOPIFY + "ring,Ring,Size,7,R,90,active")
+    await merchant.load("sku,stock", "R,50")
+    result = await merchant.load(f"{key[0]},{titles}", *(f"{key[1]},{r}" for r in rows), reset=True)
+    if isinstance(expected, str):
+        assert expected in result.problems.pop()
+        expected = 50
+    assert (result.problems, (await merchant.read())["R"].units) == ([], expected)
+
+
+async def test_counts_under_a_locations_name_are_not_ignored(merchant: Merchant) -> None:
+    with pytest.raises(InvalidArgument, match="Available"):
+        await merchant.load(f"{VARIANT},SKU,HS Code,COO,Workshop", "ring,Ring,Size,7,R,,,3")
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "cause"),
+    [
+        (SHEET + "00417,Knocker,4", SHEET + "417,Brass knocker,5", "'00417'"),
+        (SHEET + "00417,Knocker,4\n417,Bell,9", SHEET + "417,Knocker,5", "'00417'"),
+        (SHEET + "1.10,Bolt,4", SHEET + "1.1,Bolt,5", "'1.10'"),
+        (SHEET + "ab-1,Bolt,4", SHEET + "AB-1,Bolt,5", "'ab-1'"),
+        (SHEET + "3-4,Bolt,4", SHEET + "04-Mar,Bolt,5", "'3-4'"),
+        (SHEET + "12345678901234567,A,4", SHEET + "12345678901234500,A,5", "another SKU"),
+        (SHEET + ",Bolt,4", SHEET + "B1,Bolt,5", "'bolt'"),
+        (SHOPIFY + "bag,Bag,Color,Tan,,4,", SHOPIFY + "bag,Satchel,Color,Tan,B,5,", "'bag-tan'"),
+        (SHOPIFY + "bag,Bag,Color,Tan,A,4,", SHOPIFY + "bag,Satchel,Color,Tan,B,5,", "'A'"),
+        (SHOPIFY + "bag,Bag,,,A,4,", SHOPIFY + "bag,Bag,,,B,5,", "'A'"),
+        (SHOPIFY + "bag,Bag,,,A,4,", SHOPIFY + "bag,Satchel,,,B,5,", "'A'"),
+        (SHOPIFY + "bag,Bag,,,A,4,", SHOPIFY + "bag,Bag,Color,Tan,B,5,", "'A'"),
+        (SHOPIFY + "bag,Bag,,,,4,", SHOPIFY + "bag,Bag,,,B,4,archived", "'bag'"),
+        (WOO + "7,simple,,Jam,1,4,,,", WOO + "7,simple,J,Jam,1,5,,,", "'7'"),
+        (WOO + "7,simple,A,Jam,1,4,,,", WOO + "7,simple,B,Jelly,1,5,,,", "'A'"),
+        (CAP, CAP.replace("cap", "hat"), "'cap-s'"),
+        (CAP, WOO + "1,variable,cap,Cap,0,,,Size,S", "group of variants"),
+        (CAP, "sku,status\ncap,archived", "group of variants"),
+        (CAP, "sku,price\ncap,9", "group of variants"),
+        (CAP, "sku,status\ntypo,archived", "no product 'typo'"),
+        (CAP, "sku,status\n4E+12,archived", "rounded"),
+        (CAP, "sku,status\ncap-s,active\ncap-s,archived", "line 2 sells"),
+        (CAP, "sku,name,price,status\nx,X,1,seasonal", "'seasonal' is unknown"),
+        (CAP, "sku,name,price,visibility\nx,X,1,members", "'members' is unknown"),
+        (CAP, WOO + "9,subscription,box,Box,1,4,,,", "cannot sell"),
+        (CAP, "sku,name,price,group id,wick\na,C,1,c,Wood\nb,C,1,c,Cotton", "`option 1 name`"),
+    ],
+)
+async def test_an_unclear_row_is_refused(
+    merchant: Merchant, first: str, second: str, cause: str
+) -> None:
+    assert not (await merchant.load(first)).problems
+    before = await merchant.read()
+    assert cause in (await merchant.load(second)).problems[0]
+    assert await merchant.read() == before
+
+
+async def test_a_file_with_both_rows_tells_similar_products_apart(merchant: Merchant) -> None:
+    await merchant.load(SHEET + "00417,Knocker,4")
+    result = await merchant.load(SHEET + "417,Bell,9", "00417,Knocker,4")
+    assert result.counts == {"created": 1, "unchanged": 1}
+    result = await merchant.load(SHEET + "B2,Bell,7")
+    assert result.counts == {"created": 1}
+    assert "another SKU" in result.notes[0]
+
+
+@pytest.mark.parametrize(
+    ("title", "on", "off"),
+    [
+        *(("status", "Active", word) for word in ("Discontinued", "hidden", "deleted", "no")),
+        ("Active", "yes", "no"),
+        ("Discontinued?", "no", "x"),
+    ],
+)
+@pytest.mark.parametrize("other", ["note", "date sale price starts", "attribute set code"])
+async def test_a_status_applies(
+    merchant: Merchant, other: str, title: str, on: str, off: str
+) -> None:
+    for word, ids in ((on, ["007"]), (off, []), (on, ["007"])):
+        await merchant.load(f"sku,name,price,{title},{other}", f"007,Lamp,5,{word},")
+        assert list(await merchant.read()) == ids
+
+
+async def test_only_a_filled_status_publishes(merchant: Merchant) -> None:
+    await merchant.load("sku,name,price,status", "007,Lamp,5,draft")
+    for sku in ("007", "7"):
+        result = await merchant.load("sku,name,price,status", f"{sku},Lamp,5,")
+        assert result.counts == {"unsold": 1}
+
+
+async def test_a_scent_tells_variants_apart(merchant: Merchant) -> None:
+    await merchant.load("sku,name,price,group id,scent", "a,Candle,5,c,Rose", "b,Candle,5,c,Lime")
+    names = {each.product.name for each in (await merchant.read()).values()}
+    assert names == {"Candle (Rose)", "Candle (Lime)"}
+
+
+@pytest.mark.parametrize(
+    ("titles", "cells"),
+    [
+        ("Handle,Product Category", 'tea,"Food, Beverages & Tobacco > Tea"'),
+        ("google_product_category", '"Food, Beverages &amp; Tobacco > Tea"'),
+        ("availability,product_type", 'in stock,"Food, Beverages & Tobacco > Tea"'),
+        ("Type,Categories", r'simple,"Food\, Beverages &amp; Tobacco > Tea"'),
+        ("product_online,categories", '1,"Root/Food, Beverages & Tobacco,Root/Tea"'),
+    ],
+)
+async def test_a_comma_in_a_platforms_category(merchant: Merchant, titles: str, cells: str) -> None:
+    await merchant.load(f"sku,name,price,{titles}", f"t,Tea,5,{cells}")
+    assert (await merchant.read())["t"].product.categories == ["food, beverages & tobacco", "tea"]
+
+
+@pytest.mark.parametrize(
+    ("title", "harmless", "costly"),
+    [
+        ("Variant Taxable", "TRUE", "FALSE"),
+        ("Tax status", "taxable", "none"),
+        ("tax_class_name", "Taxable Goods", "None"),
+        ("Tax class", "parent", "reduced-rate"),
+        ("Tax exempt", "no", "yes"),
+        ("VAT rate", "", "0"),
+        ("Price / International", "", "12.00"),
+        ("Variant Requires Shipping", "true", "false"),
+    ],
+)
+def test_an_ignored_cell_about_money_gets_a_warning(
+    tmp_path: Path, title: str, harmless: str, costly: str
+) -> None:
+    (file := tmp_path / "in.csv").write_text(f"name,price,{title}\nA,1,{harmless}\nB,1,{costly}")
+    (warning,) = (note for note in read_product_file(file, None, None).notes if "warning" in note)
+    assert warning.startswith(f"line 3: warning: the column {title} ")
