@@ -1,0 +1,1 @@
+"""Delivers the first attempt of a request after its retry and a conflicting call."""
