@@ -78,9 +78,12 @@ class PlainWitness:
 
         await asyncio.gather(*(put(f"{shelf} {key}") for key in KEYS))
 
-    async def check_spared(self) -> None:
+    async def check_items(self) -> None:
         for key in self.written:
             assert (await insist(lambda key=key: self.table.get(key))).value == self.value
+
+    async def check_spared(self) -> None:
+        await self.check_items()
         changes, awaited = self._watch(self._cursor), set(self.written)
         while awaited:
             awaited.discard((await insist(lambda: anext(changes))).key.decode())
@@ -226,6 +229,9 @@ class RewindScenario:
                 # With several values of N, the new owners' copies are uncertain (`find_losses`).
                 assert witness.w <= count or way == SHORTENED_LEAVE, witness.name
                 await witness.check_rewound()
+            elif count >= witness.n and witness.rule == "lww":
+                # The loss of N members' logs ends a cursor by itself (`dynamo.model.cursors`).
+                await witness.check_items()
             else:
                 await witness.check_spared()
             verdict = "rewound" if effects[witness.name] else "spared"
