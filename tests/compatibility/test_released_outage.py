@@ -68,11 +68,12 @@ def stopped(
 def test_the_recording_has_each_state(release: Path, tmp_path: Path) -> None:
     extract(release / "outage", tmp_path)
     apart, merged = (read_records(tmp_path / each / "n1") for each in ("apart-data", "data"))
+    stripped_attempt = None if release.name == "6d57f05" else RETRIED  # later merges restore it
     for table in PLAIN_TABLES:
         for key in (EXPIRED, EXTENDED, RETRIED):
             assert list_payloads(apart[table, key]) == [None]
         assert list_payloads(merged[table, EXPIRED]) == [None]
-        assert list_payloads(merged[table, RETRIED]) == [None, RETRIED]
+        assert list_payloads(merged[table, RETRIED]) == [stripped_attempt, RETRIED]
     assert list_payloads(merged["cart", KEYED]) == [KEYED, KEYED]
     for key in (EXPIRED, EXTENDED, EMPTIED):
         assert {*map(is_marker, merged["document", key].values)} == {True, key == EMPTIED}
