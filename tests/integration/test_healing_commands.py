@@ -12,6 +12,7 @@ from dynamo_bench.chaos.gray.etcd.cluster import find_missing_etcd
 from dynamo_bench.chaos.gray.requests import INTERFACES
 from dynamo_bench.harness.sickness.disk import UNSUPPORTED, can_fault_disks
 from dynamo_bench.performance.retail.dataset import write_rows
+from dynamo_bench.performance.suites.paced_jobs import Job
 
 pytestmark = [
     pytest.mark.integration,
@@ -88,6 +89,16 @@ def test_returning_node_holds_the_strong_and_lww_writes_that_it_missed(tmp_path:
     report = json.loads(done.stdout)
     assert [each["held"] for each in report["catch_ups"].values()] == [1000] * 3
     assert all(each["messages"] > 0 for each in report["comparisons"])
+
+
+@pytest.mark.parametrize("job", list(Job))
+def test_a_background_job_is_timed_with_and_without_load(tmp_path: Path, job: Job) -> None:
+    done = run_bench(tmp_path, "behind", "--job", job, "--keys", "1000", "--json")
+    assert done.stdout, done.stderr
+    report = json.loads(done.stdout)
+    assert report["before"]["operations"] > 0
+    assert report["meanwhile"]["errors"] == {}
+    assert done.returncode == (not all(each["holds"] for each in report["checks"]))
 
 
 def test_nodes_serve_a_strong_table_that_was_filled_offline(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from dynamo_bench.chaos.regions.command import chaos_regions
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import Cluster
 from dynamo_bench.harness.connection import open_loads
-from dynamo_bench.harness.load import Load
+from dynamo_bench.harness.load import Load, Workload
 from dynamo_bench.harness.machine import load_average, machine_facts
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.options import (
@@ -54,6 +54,7 @@ from dynamo_bench.performance.suites import (
     bulk_jobs,
     catch_up,
     contention,
+    paced_jobs,
     release_load,
     scale,
     strong_catch_up,
@@ -401,6 +402,7 @@ def batches(
 
 @app.command()
 def behind(
+    context: typer.Context,
     keys: Annotated[
         int, typer.Option(min=1000, help="Keys written while the node is down.")
     ] = 100_000,
@@ -417,12 +419,34 @@ def behind(
             help="Compare a strong table with an lww table, and measure an idle comparison.",
         ),
     ] = False,
+    job: Annotated[
+        paced_jobs.Job | None,
+        typer.Option(
+            help="Instead, time this background job on --keys items: on idle nodes, and beside a "
+            "tenth of the peak load."
+        ),
+    ] = None,
+    has_only_gets: Annotated[
+        bool, typer.Option("--only-gets", help="Leave the puts out of the load beside --job.")
+    ] = False,
 ) -> None:
     """Measure how a node catches up after missing many writes."""
+    if job:
+        refuse_options(context, ("rate", "is_strong"), "does not apply to --job")
+    else:
+        refuse_options(context, ("has_only_gets",), "needs --job")
     facts, console = machine_facts(), output.create_console(stderr=as_json)
     plan = catch_up.CatchUpPlan(keys=keys, value_bytes=value_bytes, rate=rate)
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
-        if is_strong:
+        if job:
+            workload: Workload = "get" if has_only_gets else "mixed"
+            log = create_step_logger()
+            paced = uvloop.run(paced_jobs.measure(Path(scratch), job, workload, plan, log))
+            checks = paced_jobs.build_checks(paced)
+            document = {**paced.as_json(), "checks": [check._asdict() for check in checks]}
+            stats = {"before": paced.before, "meanwhile": paced.during}
+            console.print(f"{job}: {paced.idle_s:.1f} s idle, {paced.loaded_s:.1f} s under load")
+        elif is_strong:
             strong = uvloop.run(strong_catch_up.measure(Path(scratch), plan, create_step_logger()))
             checks = strong_catch_up.build_checks(strong, plan)
             document = {**strong.as_json(), "checks": [check._asdict() for check in checks]}

@@ -1,0 +1,171 @@
+"""Times background jobs on idle nodes, and beside a tenth of the peak load (`behind --job`).
+
+The load has a table of its own. Its p99 during a job is compared with its p99 just before.
+A job's time includes its fixed waits, so give it work for several seconds.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from enum import StrEnum
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
+from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.load import Load, Workload
+from dynamo_bench.harness.measure import LatencyStats
+from dynamo_bench.harness.network.addresses import assign_addresses
+from dynamo_bench.harness.nodes import STRICT, NodeGroup
+from dynamo_bench.harness.output import Check
+from dynamo_bench.performance.suites import catch_up
+from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan, Log
+from dynamo_bench.performance.suites.strong_catch_up import (
+    BATCH_KEYS,
+    BATCH_TIMEOUT_MS,
+    BATCHES_IN_FLIGHT,
+    REPAIRED,
+)
+from dynamo_client import Database, DynamoError, Index, backups, connect
+
+PEAK_SHARE, PEAK_IN_FLIGHT = 0.1, 64
+PEAK_S, REFERENCE_S = 3.0, 5.0
+TIME_RATIO_MAX = P99_RATIO_MAX = 3.0
+TABLE = "background"
+
+
+class Job(StrEnum):
+    NEW_INDEX = "new-index"
+    REBUILT_INDEX = "rebuilt-index"
+    REBUILT_NODE = "rebuilt-node"
+    CATCH_UP = "catch-up"
+    STRONG_CATCH_UP = "strong-catch-up"
+
+
+class JobResult(NamedTuple):
+    idle_s: float
+    loaded_s: float
+    before: LatencyStats
+    during: LatencyStats
+
+    def as_json(self) -> dict[str, object]:
+        return {
+            "idle_s": round(self.idle_s, 2),
+            "loaded_s": round(self.loaded_s, 2),
+            "before": self.before.as_json(),
+            "meanwhile": self.during.as_json(),
+        }
+
+
+def build_checks(result: JobResult) -> list[Check]:
+    ceilings = (
+        ("time under load to idle", result.loaded_s / result.idle_s, "×", TIME_RATIO_MAX),
+        (
+            "p99 meanwhile to before",
+            result.during.p99_ms / result.before.p99_ms,
+            "×",
+            P99_RATIO_MAX,
+        ),
+        ("operations that failed meanwhile", sum(result.during.errors.values()), "", 0),
+    )
+    return [Check(name, n, unit, f"≤ {most:g}", n <= most) for name, n, unit, most in ceilings]
+
+
+async def measure(
+    directory: Path, job: Job, workload: Workload, plan: CatchUpPlan, log: Log
+) -> JobResult:
+    """Run a job twice, on `plan.keys` items. Raises CannotMeasure."""
+    port = free_base_port()
+    async with (
+        NodeGroup(directory, assign_addresses(NAMES, port, port), {}) as nodes,
+        connect(*nodes.seeds, timeout_ms=10_000) as db,
+    ):
+        load, work = (
+            Load(db.table(STRICT), plan.base_keys, plan.value_bytes),
+            _Work(nodes, db, plan),
+        )
+        await load.fill()
+        peak = await load.measure(workload, concurrency=PEAK_IN_FLIGHT, seconds=PEAK_S)
+        plan, operate = plan._replace(rate=PEAK_SHARE * peak.ops_per_s), load.worker(workload)
+        log(f"{job} of {plan.keys:,} items, without load")
+        await work.create_table(job)
+        idle_s = await _time(await work.prepare(job))
+        log(f"the same beside {plan.rate:,.0f} operations per second")
+        before = await catch_up.run_open_loop(operate, plan, REFERENCE_S)
+        if not before.operations:
+            raise CannotMeasure(f"no operation of the load succeeded: {before.errors}")
+        run = await work.prepare(job)
+        loaded_s, during = await catch_up.wait_under_load(_time(run), operate, plan)
+    return JobResult(idle_s, loaded_s, before, during)
+
+
+async def _time(run: Callable[[], Awaitable[object]]) -> float:
+    began_s, limit_s = time.monotonic(), catch_up.SYNC_TIMEOUT_S
+    try:
+        await asyncio.wait_for(run(), limit_s)
+    except TimeoutError:
+        raise CannotMeasure(f"the job did not end within {limit_s:.0f} s; lower --keys") from None
+    return time.monotonic() - began_s
+
+
+async def _poll(is_done: Callable[[], Awaitable[bool]]) -> None:
+    began_s = time.monotonic()
+    while not await is_done():
+        backoff_s = (time.monotonic() - began_s) * catch_up.POLL_BACKOFF
+        await asyncio.sleep(max(catch_up.POLL_S, backoff_s))
+
+
+class _Work:
+    """Gives the nodes a job."""
+
+    def __init__(self, nodes: NodeGroup, db: Database, plan: CatchUpPlan) -> None:
+        self._nodes, self._db, self._plan, self._numbers = nodes, db, plan, count()
+        self._lagging = nodes.by_name[LAGGING_NODE]
+
+    async def create_table(self, job: Job) -> None:
+        db = self._db
+        if job in (Job.NEW_INDEX, Job.REBUILT_INDEX):
+            indexes = [Index("by-id", "id")] if job is Job.REBUILT_INDEX else []
+            await db.transactions.create_table(TABLE, indexes=indexes)
+            await self._write(db.transactions.table(TABLE).batch_put)
+        elif job is Job.STRONG_CATCH_UP:
+            await db.create_table(TABLE, conflict_rule="strong")
+        else:
+            await db.create_table(TABLE, conflict_rule="lww")
+            if job is Job.REBUILT_NODE:
+                await self._write(db.table(TABLE).batch_put)
+
+    async def prepare(self, job: Job) -> Callable[[], Awaitable[object]]:
+        """Return the part that is timed, which ends with the job."""
+        db, node = self._db, self._lagging
+        if job is Job.NEW_INDEX:
+            index = Index(f"by-id-{next(self._numbers)}", "id")
+            return partial(db.transactions.create_index, TABLE, index)
+        if job is Job.REBUILT_INDEX:
+            return partial(backups.mark_restored, db)
+        await node.stop()
+        if job is Job.REBUILT_NODE:
+            node.wipe()
+            await node.start()
+            return partial(_poll, node.is_healthy)
+        table = db.strong(TABLE) if job is Job.STRONG_CATCH_UP else db.table(TABLE)
+        await self._write(table.batch_put)
+        await node.start()
+        return partial(_poll, self._has_caught_up)
+
+    async def _has_caught_up(self) -> bool:
+        return (await self._lagging.metrics()).get(REPAIRED, 0) >= self._plan.keys
+
+    async def _write(self, batch_put: Callable[..., Awaitable[Sequence[Any]]]) -> None:
+        keys, value = self._plan.keys, b"v" * self._plan.value_bytes
+
+        async def write_batch(first: int) -> None:
+            ids = [str(next(self._numbers)) for _ in range(min(BATCH_KEYS, keys - first))]
+            writes = [(id, {"id": id, "value": value}) for id in ids]
+            for result in await batch_put(writes, timeout_ms=BATCH_TIMEOUT_MS):
+                if isinstance(result, DynamoError):
+                    raise result
+
+        await for_each(range(0, keys, BATCH_KEYS), write_batch, in_flight=BATCHES_IN_FLIGHT)
