@@ -6,6 +6,9 @@
 The baseline p99 falls quickly and rises slowly. Latency that stays high at the minimum share is not
 caused by background work, so it becomes the new baseline.
 
+Coordinated operations and the reads that clients send directly to replicas each have a baseline,
+because a delay that multiplies the latency of such reads can be lost in that of writes.
+
 Invariant: share_min <= share <= 1, and each kind of work gets at least its own minimum.
 """
 
@@ -41,6 +44,33 @@ class Paced(Protocol):
         """Run at this fraction of full pace (0 < share <= 1)."""
 
 
+class _LatencyWatch:
+    """Compares the p99 of one kind of operation with its baseline."""
+
+    def __init__(self, read_counts: Callable[[], list[int]]) -> None:
+        """`read_counts` returns the bucket counts since startup."""
+        self._read_counts, self._previous = read_counts, read_counts()
+        self.baseline_ms: float | None = None
+
+    def count_new(self) -> int:
+        return sum(self._read_counts()) - sum(self._previous)
+
+    def check(self, *, is_at_minimum: bool) -> bool:
+        """Consume the new samples, if there are enough, and return whether they are degraded."""
+        if self.count_new() < SAMPLES_MIN:
+            return False
+        before, self._previous = self._previous, self._read_counts()
+        p99_ms = quantile([new - old for new, old in zip(self._previous, before, strict=True)])
+        if self.baseline_ms is None:
+            self.baseline_ms = p99_ms
+        is_degraded = p99_ms > max(DEGRADED_RATIO * self.baseline_ms, NOISE_MS)
+        if p99_ms < self.baseline_ms:
+            self.baseline_ms += BETTER_WEIGHT * (p99_ms - self.baseline_ms)
+        elif not is_degraded or is_at_minimum:  # otherwise background work may be the cause
+            self.baseline_ms += WORSE_WEIGHT * (p99_ms - self.baseline_ms)
+        return is_degraded
+
+
 class BackgroundThrottle(Component):
     def __init__(
         self,
@@ -51,23 +81,29 @@ class BackgroundThrottle(Component):
         least: Mapping[str, float] | None = None,
         served: Sequence[Histogram] = (),
         distant: Histogram | None = None,
+        direct_reads: Histogram | None = None,
     ) -> None:
         """`latencies` are those of client operations. `works` and their minimum shares, `least`,
         are keyed by kind. `share_min` is `NodeLimits.background_share_min`. `served` count the
         operations that this node takes part in as a replica. `distant` repeats the `latencies` that
-        include a round trip to another region, which would hide a rise of the others."""
+        include a round trip to another region, which would hide a rise of the others.
+        `direct_reads` has the latencies of direct reads, including their wait for this node."""
         self._distant, self._distant_count = distant, distant.count if distant else 0
         self._latencies, self._in_flight, self._works = tuple(latencies), in_flight, dict(works)
         self._minimums = dict(least or {})
         self._share_min = share_min
-        self._previous_counts = self._counts()
+        self._coordinated = _LatencyWatch(self._counts)
+        self._direct = _LatencyWatch(lambda: [*direct_reads.counts] if direct_reads else [])
         self._due_ms = 0.0
         self._served, self._operations = (*latencies, *served), -1
         self.is_idle = False
         """Whether the last interval saw no operation at all."""
         self.share = 1.0
-        self.baseline_ms: float | None = None
-        """The normal p99; None until the first measurement."""
+
+    @property
+    def baseline_ms(self) -> float | None:
+        """The normal p99 of coordinated operations; None until the first measurement."""
+        return self._coordinated.baseline_ms
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Measure the p99 and adjust the share, once per interval."""
@@ -77,21 +113,12 @@ class BackgroundThrottle(Component):
         operations = sum(each.count for each in self._served)
         self.is_idle = operations == self._operations and not self._in_flight()
         self._operations = operations
-        counts = self._counts()
         distant_before = self._distant_count
         self._distant_count = self._distant.count if self._distant else 0
-        completed = sum(counts) - sum(self._previous_counts)
-        if completed >= SAMPLES_MIN:
-            p99_ms = quantile(
-                [new - old for new, old in zip(counts, self._previous_counts, strict=True)]
-            )
-            self._previous_counts = counts
-            degraded = self._is_degraded(p99_ms)
-            self._update_baseline(p99_ms)
-        else:
-            is_stalled = not completed and self._distant_count == distant_before
-            degraded = is_stalled and self._in_flight() > 0
-        self._adjust_share(degraded)
+        is_stalled = not self._coordinated.count_new() and self._distant_count == distant_before
+        is_at_minimum, watches = self.share == self._share_min, (self._coordinated, self._direct)
+        degraded = [each.check(is_at_minimum=is_at_minimum) for each in watches]
+        self._adjust_share(any(degraded) or (is_stalled and self._in_flight() > 0))
         return []
 
     def of(self, kind: str) -> float:
@@ -116,20 +143,6 @@ class BackgroundThrottle(Component):
         if self.share != before:
             for kind, work in self._works.items():
                 work.pace(self.of(kind))
-
-    def _is_degraded(self, p99_ms: float) -> bool:
-        return self.baseline_ms is not None and p99_ms > max(
-            DEGRADED_RATIO * self.baseline_ms, NOISE_MS
-        )
-
-    def _update_baseline(self, p99_ms: float) -> None:
-        """Ignore a degraded p99 while background work may be its cause."""
-        if self.baseline_ms is None:
-            self.baseline_ms = p99_ms
-        elif p99_ms < self.baseline_ms:
-            self.baseline_ms += BETTER_WEIGHT * (p99_ms - self.baseline_ms)
-        elif not self._is_degraded(p99_ms) or self.share == self._share_min:
-            self.baseline_ms += WORSE_WEIGHT * (p99_ms - self.baseline_ms)
 
     def _counts(self) -> list[int]:
         """Return the bucket counts since startup, summed over all histograms, less `distant`."""

@@ -17,7 +17,7 @@ from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import pack, unpack
 from dynamo.transactions.storage.port import Segment, Slot
 from dynamo.transactions.upkeep.lifecycle import BACKFILL_FAILURE, BACKFILL_PROGRESS
-from dynamo.transactions.upkeep.pacing import BACKFILL, Pacer
+from dynamo.transactions.upkeep.pacing import BACKFILL, DISTANT_BACKFILL, Pacer
 from dynamo.transactions.upkeep.replicas import LocalReplicas
 from dynamo.transactions.upkeep.sweep import record_filled, sweep_items
 
@@ -100,6 +100,7 @@ class SharedBackfill:
     def __init__(self, engine: Engine, replicas: LocalReplicas, ref: TableRef) -> None:
         self._engine, self._store, self._replicas, self._ref = engine, engine.store, replicas, ref
         self._pacer = Pacer(engine.store, BACKFILL, replicas.measure_share)
+        self._distant_pacer = Pacer(engine.store, DISTANT_BACKFILL, replicas.measure_share)
         self._generation = self._done = self._rank_max = 0
         self._fenced_ms = self.advanced_ms = engine.store.now_ms()
         """`advanced_ms` is when this node last swept a page, or learned of a finished partition."""
@@ -119,7 +120,6 @@ class SharedBackfill:
             return False
         if table.generation != self._generation:
             self._generation, self._done, self._cursors = table.generation, 0, {}
-            self._pacer = Pacer(store, BACKFILL, replicas.measure_share)
             self._fenced_ms = self.advanced_ms = store.now_ms() + FENCE_MS
         if store.now_ms() < self._fenced_ms:
             return False
@@ -128,13 +128,13 @@ class SharedBackfill:
         self._rank_max = max(self._rank_max, int((started_ms - self.advanced_ms) // STALL_MS))
 
         async def sweep(partition: int) -> None:
-            await self._sweep(table, Segment(partition, replicas.partitions))
+            await self._sweep(table, Segment(partition, replicas.partitions), pacer)
             self._done |= 1 << partition
             self.advanced_ms = store.now_ms()
 
-        partitions, width = self._choose_partitions(table), 1
+        partitions, width, pacer = self._choose_partitions(table), 1, self._pacer
         if any(each.id == table.items and len(each.regions) > 1 for each in store.list_tables()):
-            width = DISTANT_PARTITIONS
+            width, pacer = DISTANT_PARTITIONS, self._distant_pacer
         for at in range(0, len(partitions), width):
             await run_all(map(sweep, partitions[at : at + width]))
             if store.now_ms() >= started_ms + REPORT_MS:
@@ -146,7 +146,7 @@ class SharedBackfill:
             await record_filled(self._engine, table)
         return has_worked
 
-    async def _sweep(self, table: OpenTable, segment: Segment) -> None:
+    async def _sweep(self, table: OpenTable, segment: Segment, pacer: Pacer) -> None:
         """Sweep a partition, and tell those who wait about a failure that is unlikely to pass."""
         store, recorded_ms = self._store, self._failure_recorded_ms
         place = table.items, segment
@@ -156,7 +156,7 @@ class SharedBackfill:
 
         try:
             start = self._cursors.get(place)
-            await sweep_items(self._engine, table.ref, segment, self._pacer, start, record_page)
+            await sweep_items(self._engine, table.ref, segment, pacer, start, record_page)
         except Unavailable as error:
             is_lasting = is_disk_full(error) or store.now_ms() >= self.advanced_ms + STALL_MS
             if is_lasting and (recorded_ms is None or store.now_ms() >= recorded_ms + REPORT_MS):

@@ -1,8 +1,19 @@
-"""Slows upkeep down while clients use a node: fewer requests at once, and pauses between them."""
+"""Paces upkeep by its measured effect on requests.
+
+A job runs its steps in batches. Its requests wait in the same queues as those of clients, on every
+owner, so a batch that takes much longer than a single step also delays clients. Beside clients, a
+batch therefore grows only while it takes at most LATENCY_FACTOR times as long as a single step.
+If client latency rises all the same, the background throttle lowers its share. That shrinks the
+batches further, and adds pauses between them.
+
+Invariant: at the throttle's full share, a job pauses no more than on an idle node.
+"""
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
+from math import ceil
 from typing import NamedTuple
 
 from dynamo.transactions.engine.background import run_all
@@ -15,28 +26,39 @@ STEPS_MAX = 64
 TURN_ITEMS = 16
 """Items checked locally between two turns of the event loop, by a job that keeps up."""
 DOUBLING_MS, DOUBLINGS = 500.0, 6
+LATENCY_FACTOR = 2.0
+"""Raising it builds an index sooner beside clients, and raises their p99."""
+GROWTH = 1.2
+"""The factor by which one batch is larger or smaller than the previous one."""
+TIMES_KEPT = 16
+"""The samples from which the time of a single step is estimated."""
+PROBE_INTERVAL_MS, PROBE_MS = 2000, 150
+"""How often and for how long steps run singly. All nodes do so at the same cluster time, or each
+would take the delay from the others' batches for normal."""
+CLOCK_RESOLUTION_MS = 1.0
 
 
 class Pace(NamedTuple):
     """The share of the time for which a kind of work runs, and its items at once."""
 
-    idle_duty: float
-    idle_width: int
     duty: float
-    """Under client load. It is multiplied by the background throttle's share."""
     width: int
+    """Both apply while no client is delayed."""
     duty_min: float = 0.0
-    free_steps: int = 0
-    """The first steps are not followed by a pause, so that a small job ends at once."""
+    width_min: int = 1
+    pause_share: float = 1.0
+    """The throttle's share below which `duty` falls in proportion."""
 
 
-FULL_SPEED = Pace(1.0, 64, 1.0, 64, 1.0)
-DUE_ITEMS = Pace(1.0, 32, 1.0, 32, 0.5)
+FULL_SPEED = Pace(1.0, 64, duty_min=1.0, width_min=64)
+DUE_ITEMS = Pace(1.0, 32, duty_min=0.5, width_min=32)
 """Expiry and publishing must keep up with the clients' writes, so they slow down least."""
-BACKFILL = Pace(1.0, 32, 0.04, 1, free_steps=200)
-"""Raising `duty` or `width` builds an index sooner under load, and raises the clients' p99."""
-LOCAL_SCAN = Pace(0.5, 64, 0.2, 16, 0.05)
-GARBAGE = Pace(0.05, 16, 0.05, 1)
+BACKFILL = Pace(1.0, 32, pause_share=1 / 16)
+"""Queries wait for a backfill, so it pauses only if smaller batches have not helped."""
+DISTANT_BACKFILL = Pace(1.0, 32)
+"""A backfill across regions runs many batches at once, so it needs the pauses sooner."""
+LOCAL_SCAN = Pace(0.5, 64, duty_min=0.05, width_min=16)
+GARBAGE = Pace(0.05, 16)
 """The search for garbage. Where a sweep finds much of it, it goes on at the pace of DUE_ITEMS."""
 
 
@@ -66,28 +88,66 @@ class TurnLimit:
         await asyncio.sleep(pause_s)
 
 
+def compute_pause_ratio(pace: Pace, share: float | None) -> float:
+    """Return the pause after some work, as a multiple of the time that the work took."""
+    slowdown = 1.0 if share is None else min(share / pace.pause_share, 1.0)
+    return 1 / max(pace.duty * slowdown, pace.duty_min) - 1
+
+
+class _BatchSize:
+    """Finds how many steps at once take LATENCY_FACTOR times as long as one step."""
+
+    def __init__(self) -> None:
+        self.steps = 1.0
+        self._single_ms: deque[float] = deque(maxlen=TIMES_KEPT)
+
+    def needs_probe(self, wall_ms: int) -> bool:
+        return len(self._single_ms) < TIMES_KEPT // 2 or wall_ms % PROBE_INTERVAL_MS < PROBE_MS
+
+    def record_probe(self, took_ms: float) -> None:
+        self._single_ms.append(max(took_ms, CLOCK_RESOLUTION_MS))
+
+    def record_batch(self, steps: int, took_ms: float) -> None:
+        median_ms = sorted(self._single_ms)[len(self._single_ms) // 2]
+        if took_ms > LATENCY_FACTOR * median_ms:
+            self.steps = max(self.steps / GROWTH, 1.0)
+        elif steps >= int(self.steps):
+            self.steps *= GROWTH
+
+
 class Pacer:
     def __init__(
         self, store: Store, pace: Pace, measure_share: Callable[[], float | None] = lambda: None
     ) -> None:
         """`measure_share` is that of `LocalReplicas`."""
         self._store, self._pace, self._measure_share = store, pace, measure_share
-        self._free_steps, self._slots = pace.free_steps, asyncio.Semaphore(STEPS_MAX)
+        self._size, self._slots = _BatchSize(), asyncio.Semaphore(STEPS_MAX)
 
     @property
     def width(self) -> int:
         """How many items to handle at once."""
-        return self._pace.idle_width if self._measure_share() is None else self._pace.width
+        pace, share = self._pace, self._measure_share()
+        if share is None:
+            return pace.width
+        return max(min(int(self._size.steps), ceil(pace.width * share)), pace.width_min)
 
     def record_garbage(self, found: int, examined: int) -> None:
         """Report the result of a sweep's last page."""
 
     async def run(self, steps: Iterable[Callable[[], Awaitable[None]]]) -> None:
         """Run steps, some at a time. Raises the first error."""
-        steps = iter(steps)
-        while batch := [*islice(steps, self.width)]:
-            started_ms = self._store.now_ms()
+        steps, store, size = iter(steps), self._store, self._size
+        while True:
+            adapts = self._pace.width_min == 1 and self._measure_share() is not None
+            is_probe = adapts and size.needs_probe(store.wall_ms())
+            if not (batch := [*islice(steps, 1 if is_probe else self.width)]):
+                return
+            started_ms = store.now_ms()
             await run_all(self._run_step(step) for step in batch)
+            if is_probe:
+                size.record_probe(store.now_ms() - started_ms)
+            elif adapts:
+                size.record_batch(len(batch), store.now_ms() - started_ms)
             await self.rest(started_ms)
 
     async def _run_step(self, step: Callable[[], Awaitable[None]]) -> None:
@@ -96,12 +156,8 @@ class Pacer:
 
     async def rest(self, started_ms: float) -> None:
         """Pause in proportion to the work that began at `started_ms`."""
-        pace, share = self._pace, self._measure_share()
-        duty = pace.idle_duty if share is None else max(pace.duty * share, pace.duty_min)
-        if duty < 1 and self._free_steps:
-            self._free_steps -= 1
-        elif duty < 1:
-            pause_ms = (self._store.now_ms() - started_ms) * (1 / duty - 1)
+        if ratio := compute_pause_ratio(self._pace, self._measure_share()):
+            pause_ms = (self._store.now_ms() - started_ms) * ratio
             await asyncio.sleep(min(pause_ms, PAUSE_MS_MAX) / 1000)
 
 

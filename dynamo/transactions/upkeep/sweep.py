@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager
 from functools import partial
+from math import ceil
 from typing import Any
 
 from msgspec.structs import replace
@@ -144,7 +145,8 @@ async def _read_pages(
 ) -> AsyncIterator[Page]:
     store = engine.store
     while True:
-        started_ms, limit = store.now_ms(), max(pacer.width, PAGE_ITEMS // 4)
+        started_ms, width = store.now_ms(), pacer.width
+        limit = width * ceil(PAGE_ITEMS / 4 / width)  # whole batches
         page = await store.read_page(table, segment, cursor, limit, _deadline_ms(engine))
         await pacer.rest(started_ms)
         yield page

@@ -3,8 +3,8 @@
 Invariant: members that agree on who is up count disjoint partitions, each as its first owner.
 
 The work is paid from a budget that grows by CPU_SHARE of the time. Without credit, no table is
-counted again unless its partitions have moved, and a count in progress slows to that share while
-clients use the node.
+counted again unless its partitions have moved, and a count in progress is paced like other local
+scans while clients use the node.
 
 See design/security.md#load-figures.
 """
@@ -27,11 +27,13 @@ from dynamo.records.codec import decode_record, live_payloads
 from dynamo.strong.stored import read_register
 from dynamo.toolkit.process import real_time as time
 from dynamo.transactions.storage.envelope import decode_envelope
+from dynamo.transactions.upkeep.pacing import LOCAL_SCAN, compute_pause_ratio
 from dynamo_node.runtime.node import Node
 from dynamo_node.transactions.client_load import ClientLoad
+from dynamo_node.transactions.kernel_replicas import KernelReplicas
 
 CPU_SHARE = 0.01
-"""Raising it: large tables are counted sooner and more often, at that cost in throughput."""
+"""Raising it: large tables are counted more often, at that cost in throughput."""
 CREDIT_MAX_S = 1.0
 """The CPU time that may be spent at once, in which about 100,000 small items are counted."""
 STEP_S = 0.001
@@ -119,7 +121,8 @@ class Census:
     """Within its context, runs the counts in turn, so that a large table delays no other."""
 
     def __init__(self, node: Node) -> None:
-        self._node, self._clients = node, ClientLoad(node)
+        self._node = node
+        self._replicas = KernelReplicas(lambda: node.kernel, ClientLoad(node).is_present)
         self._running: dict[TableId, _Count] = {}
         self._finished: dict[TableId, _Count] = {}
         self._credit_s, self._credited_s = CREDIT_MAX_S, time.monotonic()
@@ -186,8 +189,8 @@ class Census:
             began_s = time.thread_time()
             is_blocked = self._step(time.monotonic() + STEP_S)
             spent_s = time.thread_time() - began_s
-            if self._charge(spent_s) <= 0 and self._clients.is_present():
-                await asyncio.sleep(spent_s / CPU_SHARE)
+            if self._charge(spent_s) <= 0 and (share := self._replicas.measure_share()):
+                await asyncio.sleep(spent_s * compute_pause_ratio(LOCAL_SCAN, share))
             else:
                 await asyncio.sleep(PREFETCH_RETRY_MS / 1000 if is_blocked else 0)
 

@@ -7,7 +7,8 @@ from dynamo.toolkit.process import real_time as time
 from dynamo_node.runtime.node import Node
 
 REQUESTS_PER_S = 20
-"""The rate from which upkeep slows down. Lowering it lets a polling client delay backfills."""
+"""The rate from which upkeep limits its effect on latency. Lowering it lets a polling client delay
+backfills."""
 WINDOW_S = 0.25
 
 

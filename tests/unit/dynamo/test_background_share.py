@@ -3,6 +3,9 @@
 import pytest
 from disk_cluster import DiskCluster
 
+from dynamo.messages.kv import REPLICA_GET
+from dynamo.model.load import Caller
+
 STEP_MS = 100
 
 
@@ -40,3 +43,13 @@ def test_the_share_falls_within_two_seconds_and_returns() -> None:
     assert set(shares(cluster, "n2").values()) == {1.0}, "n2 has no clients"
     load(cluster, 10_000, 0)
     assert set(shares(cluster).values()) == {1.0}
+
+
+def test_direct_reads_lower_the_share_only_once_they_wait() -> None:
+    cluster = DiskCluster()
+    state = cluster.kernel("n1").state
+    _, key = state.place(next(iter(state.tables)), b"key", b"")
+    for took_ms, share in ((0.2, 1.0), (0.2, 1.0), (20.0, 0.5)):
+        state.load.count(Caller(), [(REPLICA_GET, 1, key, None)] * 50, state.tables, took_ms, 0.0)
+        cluster.pass_ms(500)
+        assert shares(cluster)["exchange"] == share

@@ -172,3 +172,14 @@ def test_a_node_is_idle_only_after_an_interval_without_operations() -> None:
         throttle.advance(set(), number * SLICE_MS)
         found.append(throttle.is_idle)
     assert found == [False, True, False, True]
+
+
+@pytest.mark.parametrize(("read_ms", "share"), [(0.5, 1.0), (10.0, 0.5)])
+def test_direct_reads_have_their_own_baseline(read_ms: float, share: float) -> None:
+    puts, reads = LatencyHistogram(), LatencyHistogram()
+    throttle = BackgroundThrottle((puts,), lambda: 0, {}, SHARE_MIN, direct_reads=reads)
+    for number, took_ms in enumerate((0.5, read_ms)):
+        puts.observe(BUSY_MS, SAMPLES_MIN)
+        reads.observe(took_ms, SAMPLES_MIN)
+        throttle.advance(set(), number * SLICE_MS)
+    assert throttle.share == share

@@ -288,19 +288,23 @@ async def test_the_items_of_a_writer_that_died_after_its_commit_expire_on_time()
     assert [await reader.get(key) for key in "ab"] == [None, None]
 
 
-@virtually
-async def test_a_backfill_follows_the_throttle():
-    cluster, client, _ = await create(2000)
-    async with run_nodes(cluster) as nodes:
+async def time_backfill(share):
+    cluster, client, _ = await create(600)
+    async with run_nodes(cluster, 1, partitions=3) as nodes:
+        nodes.share, store = share, nodes.all[0].store
+        store.stalls_s = lambda kind, id: 0.05 * (kind == "put_row")
+        began_ms = store.now_ms()
         await add_index(client)
-        rows = []
-        for nodes.share in (1 / 4, 1 / 4, 1.0):  # a smaller share would reach PAUSE_MS_MAX
-            await passing(4)
-            rows.append(nodes.take_requests()["put_row"])
-        assert 0 < 3 * rows[1] < rows[2] < 200
-        nodes.share = None
-        await passing(3)
-        assert not (await client.describe_table("t")).building
+        while (await client.describe_table("t")).building:
+            await passing(0.25)
+        return store.now_ms() - began_ms
+
+
+@virtually
+async def test_a_backfill_slows_down_only_if_clients_are_delayed():
+    idle_ms, unharmed_ms, harmed_ms = [await time_backfill(each) for each in (None, 1.0, 1 / 32)]
+    assert unharmed_ms < 2 * idle_ms
+    assert harmed_ms > 10 * idle_ms
 
 
 @virtually
@@ -375,7 +379,7 @@ async def test_a_backfill_of_hours_resumes_within_a_partition_after_each_brief_o
     nodes = MemoryNodes(cluster, 5, 1)
     for node in nodes.all:
         await node.stop()
-    nodes.share, node = 1.0, nodes.all[0]
+    nodes.share, node = 1 / 32, nodes.all[0]
     store, items = node.store, cluster.ids["tx.t"]
     await add_index(client)
     backfill = SharedBackfill(Engine(store), node, TableRef("t"))
