@@ -15,18 +15,20 @@ WINDOW_S = 0.25
 class ClientLoad:
     def __init__(self, node: Node) -> None:
         self._node, self._position = node, FOREIGN_POSITION
-        self._requests, self._measured_s, self._is_present = 0, 0.0, False
+        self._requests, self._reads, self._measured_s, self._is_present = 0, 0, 0.0, False
 
     def is_present(self) -> bool:
         """Return whether clients send requests here, or to other owners of this node's data."""
         node, now_s = self._node, time.monotonic()
         if (elapsed_s := now_s - self._measured_s) >= WINDOW_S:
             links = [link for source, link in node.links().items() if isinstance(source, int)]
-            requests = sum(link.messages_in for link in links)
-            requests += node.api_requests + node.metrics.replica_get_ok.count
-            recent = abs(requests - self._requests) + self._sample_plain_writes()
+            requests = sum(link.messages_in for link in links) + node.api_requests
+            reads = node.metrics.replica_get_ok.count
+            # A direct read is in both counts.
+            recent = max(abs(requests - self._requests), reads - self._reads)
+            recent += self._sample_plain_writes()
             self._is_present = recent > REQUESTS_PER_S * elapsed_s
-            self._requests, self._measured_s = requests, now_s
+            self._requests, self._reads, self._measured_s = requests, reads, now_s
         return self._is_present
 
     def _sample_plain_writes(self) -> int:
