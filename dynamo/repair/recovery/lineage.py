@@ -6,6 +6,17 @@ have heard of. One that was started on copied directories has the same, but its 
 
 Nodes of release 0.3.0 send neither, and so contradict nothing.
 
+The members refuse connections from a clone's node. Any one of three signs identifies such a node:
+
+- The node's cluster was created separately.
+- The node has been in contact with a copy of one of the members, and the real member is still
+  running.
+- The node has run for a few seconds at the same time as the member from which it was copied.
+
+A clone cannot make a member believe that the member's disk was rolled back. A member accepts such a
+report only from a peer at that peer's last known address, or at the address in the member's
+`cluster.yml`.
+
 See design/backups.md#clones-and-shared-locations.
 """
 

@@ -1,6 +1,18 @@
 """Run jobs in processes that each have a connection of their own to the cluster.
 
 `multiprocessing` would run the caller's main module again, or fork a process that has threads.
+
+Some work is not divided:
+
+- Taking a snapshot uses one process. So do embedded stores, a gateway's on-demand backups, and
+  trial restores.
+- A snapshot is one file without an index, so a process cannot seek to its own partitions: to
+  restore it, every process reads the whole file.
+- One process reads the log of a continuous backup, and sorts it in `TMPDIR`. If you give both
+  `--at` and `--table`, that process also reads the backup.
+
+Each process of a restore holds in memory one 4 MiB file of each backup in the chain, and two
+batches of 2 MiB.
 """
 
 import asyncio

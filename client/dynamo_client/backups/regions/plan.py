@@ -3,6 +3,10 @@
 Invariants: a table is read only if a selected region stores it. Every write that a region had
 acknowledged when the snapshot began is included, unless the scope lists its table as skipped or
 has a watermark for that table and region.
+
+A backup normally reads a local table in one region, after waiting for the other regions' writes to
+arrive there. If a region's writes have not arrived within five seconds, the backup also reads that
+region's replicas, over the WAN.
 """
 
 from collections import defaultdict

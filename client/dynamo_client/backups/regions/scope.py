@@ -1,4 +1,13 @@
-"""The part of a manifest that says what a snapshot of a cluster with regions lacks."""
+"""The part of a manifest that says what a snapshot of a cluster with regions lacks.
+
+- `skipped` lists the tables that were left out, each with a reason. The reason is `unreachable`,
+  `elsewhere` (not stored in the client's region) or `excluded` (by `--from-regions`).
+  `backup list --max-age` fails if an `unreachable` or `elsewhere` table is in no recent backup.
+- `watermarks` says how current the backup is if a region could not be read. It has a time for each
+  such region and each local table. The backup includes the writes that the region made before that
+  time, and may lack later ones. The time is a Unix time in ms, or 0 if it is unknown.
+- `departed` lists any skipped tables that were moved out of the backup's regions.
+"""
 
 from collections import defaultdict
 from collections.abc import Collection

@@ -2,6 +2,9 @@
 
 Resolving them may prompt for an MFA code or run a `credential_process`. A worker has no terminal,
 so it asks its parent for the current keys before each request, and keeps none that could expire.
+
+A backup or restore renews temporary keys before they expire, and reloads other keys every five
+minutes.
 """
 
 import os

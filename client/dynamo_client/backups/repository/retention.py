@@ -6,6 +6,11 @@ backup keeps its ancestors and children are deleted before their parents. The la
 that was left out, or lost with its region, stays (design/backups.md#regions). Ages are measured in
 the cluster time, never by this machine's clock alone (design/records.md#cluster-time).
 
+A clone from machine images looks like a reboot of all machines. After either, pruning spares the
+earlier backups for two backup intervals, so that the original cluster, if there is one, has time to
+back up again. This delay is at least a day and at most 7 days. If there was only one earlier
+backup, it is 7 days. A rolling reboot, or a restart of the processes, causes no delay.
+
 See design/backups.md#verification.
 """
 

@@ -9,6 +9,9 @@ attempts.
 If the bucket can be listed, but reading one file keeps failing with status 500 or a broken
 download, the fault is in that file. After a second round of attempts, the file counts as
 unreadable, and work on the other backups continues.
+
+The statuses 429, 500, 502, 503 and 504, timeouts, and refused or broken connections are temporary
+failures. Any other error, such as `AccessDenied`, fails the request at once.
 """
 
 import os

@@ -1,4 +1,15 @@
-"""Read a backup's files back, and record any damage in the location for later commands."""
+"""Read a backup's files back, and record any damage in the location for later commands.
+
+Before it builds on a chain, a backup makes three checks of the earlier backups, its *ancestors*:
+
+- All files of the ancestors must exist with the right sizes, and none may have failed a
+  verification.
+- If the times or the ETag of an ancestor's file have changed since the previous backup, the file
+  may have been altered. The new backup then verifies all checksums of that ancestor.
+- The new backup verifies a sample of the remaining checksums, and each backup chooses a different
+  sample. The sample covers all of a chain of up to 8 MiB. In a larger chain, each checksum is
+  verified at least once in 21 backups.
+"""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

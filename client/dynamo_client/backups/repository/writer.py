@@ -1,6 +1,18 @@
 """Take a backup: compare a snapshot with the previous backup's index and store the difference.
 
 Invariant: overlaying a backup on its ancestors gives exactly the item versions of its snapshot.
+
+An incremental backup skips a partition whose Merkle roots are unchanged. Otherwise one replica for
+each distinct root scans the partition, and only the changed records are fetched. If over a quarter
+of the partition has changed, or the partition is being rebuilt, the backup reads every replica.
+
+After some events, the previous backup's hashes cannot show what has changed, so an incremental
+backup reads every partition in full:
+
+- The cluster was restored, or a disk was lost or reverted to an earlier state.
+- A table's N or regions have changed.
+- One of the two backups, this one or the previous one, is taken by the archiver of a continuous
+  backup, and the other is not.
 """
 
 import asyncio
