@@ -2,6 +2,18 @@
 
 The fields of `traffic` and `setup` and the totals are flattened into the top level of the file.
 Latencies are measured from each operation's scheduled start.
+
+- `ops_per_s`, `p50_ms`, `p99_ms`, `p999_ms`, `operations`, `seconds`, `errors`, `failed_share`:
+  Totals
+- `kinds`: Statistics per operation kind, with an encoded HdrHistogram in µs
+- `workload`, `table`, `keys`, `value_bytes`, `processes`, `concurrency`, `rate`, `speed_up`,
+  `distribution`, `file`, `reads`, `warm_up_s`, `duration_s`: Load
+- `nodes`, `n`, `r`, `w`, `sloppy`, `durability`, `fault`, `delays`: Cluster
+- `sibling_share`: Fraction of items read that had siblings
+- `drift`, `steady`: Median latency of the second half over the first, and whether it is near 1
+- `capacity_per_s`, `ladder`, `curve`: Sweeps only: the peak throughput, the closed-loop runs that
+  found it, and the measured and predicted staleness
+- `machine`: CPU, cores, load, date, version and commit
 """
 
 import json

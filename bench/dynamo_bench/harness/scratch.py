@@ -3,6 +3,9 @@
 A scratch table's name says which process owns it and when it expires, so a later run can remove
 what a killed one left without disturbing one that is still running.
 
+`replay` and `retail` may keep their scratch tables for `--verify-only`. The next run of either
+drops those tables, and so does any other benchmark after a day has passed.
+
 See design/performance.md#scratch-tables.
 """
 

@@ -12,6 +12,10 @@ A read is stale iff each of its R replicas responded before the write arrived:
 
 One set of samples therefore covers every R, W and t. Repair and later writes are ignored, so a real
 store is fresher. A dead replica has infinite delays, and trials that need it count as failed.
+
+The model reproduces the paper's latencies and probabilities. One figure differs: the paper's time
+until a write is visible is up to a seventh lower than `predict`'s. The paper searched for the first
+time at which enough reads were fresh, and sampling noise ended that search too early.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,15 @@
-"""`dynamo-bench sync --embedded`: the embedded store beside sqlite3 and diskcache."""
+"""`dynamo-bench sync --embedded`: the embedded store beside sqlite3 and diskcache.
+
+Each store runs in a fresh process, with one thread and 1 KiB values. All three sync every put or
+batch. For that, sqlite3 and diskcache use SQLite's WAL with `synchronous=FULL`.
+
+- import ms, open ms: importing the library; opening a store with one item, and reading it
+- empty MB, loaded MB: the disk space of the closed store, with that item and after the run
+- batched/s: items per second while 10,000 are loaded in batches of 100
+- puts/s, gets/s: overwrites and checked reads of those items, one at a time, for `--seconds` each
+- gets/s, busy: the same reads beside a thread that computes in Python; both rates of gets are also
+  shown as a ratio to sqlite3's
+"""
 
 import asyncio
 import json

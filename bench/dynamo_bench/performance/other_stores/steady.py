@@ -1,6 +1,18 @@
 """`peers --rate`: latency and costs at a fixed rate of gets and puts, at two sizes. Linux only.
 
 Each store and size runs alone on new servers, so that no background work overlaps another case.
+
+With `--rate`, each store receives a steady load of half get requests and half put requests, on
+random keys.
+
+- p50, p99, p99.9: from each operation's scheduled start, so a stall counts in full
+- server µs: CPU time of all servers per operation
+- written per byte: the kernel's `write_bytes` per server, divided by the bytes of the values put
+- disk reads: bytes per operation; above 0, the latencies include cold reads
+- anon. MB: the most anonymous memory of any server
+- failed: errors, and operations that took over a second
+- cold gets: dynamo-kv only: up to 10 s of gets at a tenth of the rate, after a restart with its
+  files out of the page cache
 """
 
 import gc

@@ -3,6 +3,8 @@
 The benchmark measures gets and puts of 1 KiB, and a shop's other calls on sessions, carts,
 counters, locks and Django's cache. The case `get lww, cached` compares hits in a warm read cache
 with Redis's uncached get.
+
+The processes run against three nodes, and then against a Redis primary with two replicas.
 """
 
 import asyncio

@@ -1,6 +1,7 @@
 """The points of a sweep and their estimated duration.
 
-The default grid (nine quorums, five faults, two delay matrices) has 90 points of 16 s each.
+The default grid (nine quorums, five faults, two delay matrices) has 90 points of 16 s each. That
+includes 1 s of warm-up and 6 s of load at a fixed rate.
 """
 
 from collections.abc import Sequence

@@ -7,6 +7,8 @@
 
 Clients are in the first zone. Delay and loss use the nodes' own shaping from startup; kills and
 partitions follow the fill. All precede the warm-up, so detection time is not measured.
+
+A slow node's traffic is delayed by 80 ms each way, and a lost transmission is resent after 200 ms.
 """
 
 from collections.abc import Mapping, Sequence

@@ -2,6 +2,14 @@
 
 The scheduled start determines both an operation's latency and its period: warm-up, first half or
 second half.
+
+An update is a put request with the latest context that the benchmark's client has for the item.
+That context may be outdated, so two clients can create siblings. If the client already has an
+update of that item in flight, it reads the item first to get a new context. The update's latency
+then includes that read.
+
+Every write has a new value. In a CRDT table, each item is a map with one field. In a transactional
+table, each item has the fields that the table's indexes use.
 """
 
 import os

@@ -1,6 +1,9 @@
 """Streams operation traces, and derives workloads from them in bounded memory.
 
 `formats` parses the rows. Invoice files (`dynamo_bench.performance.retail.dataset`) count too.
+
+The `trace` workload, which samples requests from the trace's statistics, records the popularity of
+each of the 100,000 most popular keys, and treats all other keys as one pool.
 """
 
 from collections import Counter

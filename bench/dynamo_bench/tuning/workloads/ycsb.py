@@ -1,4 +1,10 @@
-"""Reads the property files of YCSB's core workload."""
+"""Reads the property files of YCSB's core workload.
+
+These YCSB properties are used: the proportions of the operations, `recordcount`, `fieldcount`,
+`fieldlength`, `maxscanlength`, `threadcount`, `target`, `maxexecutiontime` and
+`requestdistribution`. The distribution may be `uniform`, `zipfian`, `latest`, `sequential`,
+`hotspot` (with its two fractions) or `exponential` (with `.frac` and `.percentile`).
+"""
 
 import re
 from itertools import islice

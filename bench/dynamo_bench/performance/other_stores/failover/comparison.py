@@ -2,6 +2,9 @@
 
 Each store and fault gets new servers. As root, every host is a network namespace behind a private
 bridge. Otherwise the hosts share the loopback interface, and cannot be partitioned.
+
+A partition needs iproute2. It drops all packets between the servers, while clients still reach
+them.
 """
 
 import asyncio

@@ -1,4 +1,16 @@
-"""Measures the CPU time of an import and of a test, each in new processes and in paired rounds."""
+"""Measures the CPU time of an import and of a test, each in new processes and in paired rounds.
+
+The column *Target* gives the project's goal: dynamo-kv should take at most that multiple of the
+other program's CPU time.
+
+Importing either client is compared with `import redis`, which is kept from loading OpenTelemetry.
+The target is 1. A boto3 test on a shared cluster is compared with the same test on a moto server
+that is reset each time. The target is 2. The test creates a table, and makes five puts and gets and
+a scan. It also runs under xdist, and with a stream and a transaction.
+
+The CPU time of a test includes its fixtures and the server's threads, but not the start of pytest
+or of the server.
+"""
 
 import os
 import resource
