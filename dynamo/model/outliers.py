@@ -11,6 +11,9 @@ node, and a pause of the caller, therefore eject nobody.
 Invariants: an ejection leaves fewer than half of the members ejected, or only workers of one node.
 It only orders the members, so no guarantee depends on it. A trusted member is not probed.
 
+The client stops avoiding a slow node once the node has passed 40 probes, or up to 160 if it has
+been slow several times. That takes 2 to 32 s, because a busy client probes more often.
+
 See design/requests.md#slow-nodes.
 """
 

@@ -6,6 +6,9 @@ An increment never conflicts, so a stream of them would defeat every read-modify
 
 Invariant: a pause only delays requests, as the network may, and delays each attempt at most once.
 
+The pause lasts at most 100 ms, plus three round trips if the table spans regions. It ends early
+when 200 increments are waiting, and no increment is held for more than half of its timeout.
+
 See design/strong-tables.md#contention.
 """
 

@@ -6,6 +6,18 @@ is likely to succeed, so a queue that is lost, duplicated or ignored costs only 
 The first ticket of each queue has the turn. It ends when its client leaves, disconnects or lets the
 time run out. A waiter that has sent no heartbeat is skipped.
 
+A turn has a time limit, so that a stopped or slow client cannot block the queue. The limit is about
+100 ms, or up to 400 ms for a client whose previous attempt was slow. Slow nodes and distant regions
+raise the limit, to at most 2 s.
+
+- A client that has had no conflict in the last second sends its first attempt without queueing.
+  That attempt may overtake the clients in the queue.
+- If the coordinator fails or the ring changes, the waiting clients lose their places and queue
+  again.
+- A transaction waits in the queue of only one of the items that it writes, even if several are
+  contended. After a conflict on an item that it only reads, the transaction does not queue, but
+  retries with backoff.
+
 See design/strong-tables.md#contention.
 """
 

@@ -6,6 +6,8 @@ Meanwhile `Calls` holds new requests, each for at most half of its time. A reque
 a dead connection would time out, or end with an unknown outcome. Links are tested rather than
 replaced, because a busy event loop or a step of the wall clock looks like a pause too.
 
+If connections were silently dropped during the pause, detecting that takes 150 to 300 ms.
+
 See design/retries.md#late-requests.
 """
 

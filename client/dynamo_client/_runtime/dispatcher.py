@@ -10,6 +10,10 @@ A borrower hands its request over when it is slow, a link fails or another threa
 A signal handler can raise anywhere in the main thread, so an unexpected exception resets the
 request state and the links. A task could not be reset, so the main thread never runs or wakes one.
 
+If the program has a signal handler, and the main thread shares a client with a worker thread, all
+calls of the main thread run in the loop's thread. Otherwise the handler could interrupt a call that
+occupies the connection, and then wait for a worker that needs the connection.
+
 See design/clients.md#the-blocking-client.
 """
 

@@ -10,6 +10,15 @@ keys (`saved_history`), and replay adds the rest.
 Every put pays for the index, so it is two flat lists that give the garbage collector no work, and
 groups are indexed in batches. Strong registers also keep their records (`register_writes`).
 A watched table has a second history, which reaches further back (`table_history`).
+
+A node retains less history than usual in three cases:
+
+- If the keys of its last 100,000 writes together exceed `watch_bytes_max`, the node retains fewer
+  writes.
+- The node also retains fewer writes while most commits to its write-ahead log change no item, as
+  during a rebuild.
+- If the node restarts with a nearly full disk, it shortens each history. It retains its last 16,384
+  writes, 4 MiB of recent versions of strong items, and 16 KiB of each watched table's own history.
 """
 
 from bisect import bisect_left, bisect_right
