@@ -3,6 +3,24 @@
 Invariant: an answer is read from the store when it is published, and is durable then. Every change
 of a record passes `LogEngine.on_write`. A new epoch, policy or restore fence empties the memory.
 
+These reads still go to the node:
+
+- the first read of an item after a write or a table change;
+- reads of items over 64 KiB;
+- reads of a strong item in the last second before it expires;
+- queries and scans.
+
+All reads go to the node in these cases:
+
+- The connection uses `reads="server"` or tracing.
+- Any table has a rate limit, or a restore is running.
+- The system is not Linux.
+- The node and your process run different releases of dynamo-kv.
+
+The node does not see reads from shared memory, so each process reports them to the node: four times
+a second while it reads, and when it closes the store. These reads then appear in the metrics, the
+load report and the list of hot keys, with a latency of zero.
+
 See design/clients.md#the-embedded-store.
 """
 

@@ -1,6 +1,10 @@
 """The Unix sockets of a shared store, which the directory's mode keeps from other users.
 
 Invariant: only the holder of the directory's lock creates or removes a socket.
+
+If a cleanup job deletes the socket files, the node creates them again within a second, and a
+process that is opening the store waits for them. If the node's lock file, `up.lock`, is deleted
+too, the node restarts.
 """
 
 import os
