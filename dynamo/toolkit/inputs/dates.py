@@ -1,4 +1,10 @@
-"""Parse dates and times as spreadsheets and databases write them."""
+"""Parse dates and times as spreadsheets and databases write them.
+
+In retail data sets, a date may be in ISO 8601 or a local notation, or be a spreadsheet serial
+number or a Unix time. For an ambiguous date such as `1/2/2011`, the file's other dates decide the
+order of day and month. If those are ambiguous too, the period that the data set covers decides the
+order. If that does not settle it either, the date is refused.
+"""
 
 import re
 from collections.abc import Iterable

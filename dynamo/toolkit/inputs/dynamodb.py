@@ -1,6 +1,11 @@
 """Find the items in DynamoDB's exports to S3 and in the output of `aws dynamodb scan`.
 
 Every importer lists an export with `Export`, and reads its files with `DataFile.read`.
+
+Import checks an export's directory against its manifests. It verifies each data file's checksum
+before it imports that file's first row. If you have decompressed a file, its checksum no longer
+applies and is not checked. After the last row, import compares the number of items with the
+manifest's.
 """
 
 import io

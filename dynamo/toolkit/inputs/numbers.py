@@ -1,4 +1,9 @@
-"""Parse numbers as spreadsheets write them, refusing those with two readings."""
+"""Parse numbers as spreadsheets write them, refusing those with two readings.
+
+In the workload traces that `dynamo-bench` reads and the retail data sets that `dynamo-shop learn`
+reads, numbers may have decimal commas, thousands separators and currency signs. An ambiguous number
+is refused.
+"""
 
 import re
 import unicodedata

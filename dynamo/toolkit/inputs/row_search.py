@@ -2,6 +2,12 @@
 
 Invariant: an array inside a row of an object that is keyed by id is never chosen. The search keeps
 a bounded number of places, and none of the document's values.
+
+An object is keyed by id if most of its members are objects, and one of these signs is present:
+
+- The members' names look like ids, such as `c1` or an email address, but not `data` or `meta`.
+- Two of the members have a field in common.
+- The object is the value of a field with a plural name, such as `customers`.
 """
 
 import re

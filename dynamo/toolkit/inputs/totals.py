@@ -1,4 +1,8 @@
-"""Find the rows of a report that add up the rows above them."""
+"""Find the rows of a report that add up the rows above them.
+
+A row with a label such as `Total` but no matching sum may be real data, so it only causes a
+warning.
+"""
 
 import re
 from collections.abc import Iterator
