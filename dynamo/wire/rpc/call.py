@@ -1,6 +1,17 @@
 """One call: runs its handler, and is the handler's context.
 
 The statuses of malformed calls are those of grpc/doc/statuscodes.md.
+
+- The content type is not `application/grpc`: HTTP 415 (through grpcio: served, unless it comes from
+  a web page)
+- The method is not POST: HTTP 405 (through grpcio: the stream is reset)
+- An unknown method; no request or two where one is expected: `UNIMPLEMENTED`
+- An unknown compression: `UNIMPLEMENTED` (through grpcio: `INTERNAL`)
+- A message that cannot be decompressed or parsed; an invalid `grpc-timeout`: `INTERNAL`; the shop
+  reports a message that it cannot parse as `INVALID_ARGUMENT`
+- A truncated message: `INTERNAL` (through grpcio: as if it had not been sent)
+- A compressed flag above 1: `INTERNAL` (through grpcio: not checked)
+- A message that is too large: `RESOURCE_EXHAUSTED`
 """
 
 from abc import ABC, abstractmethod

@@ -1,4 +1,10 @@
-"""What every client connection has, whichever library serves its HTTP/2."""
+"""What every client connection has, whichever library serves its HTTP/2.
+
+A server sends an HTTP/2 GOAWAY frame when it stops, and when it closes an old or idle connection. A
+proxy may send more calls before that frame reaches it. So that none of them is lost, the server
+still answers the calls that arrive within one round trip (at most 1 s). If a node is stopping, its
+answer is `UNAVAILABLE` with the outcome "not applied".
+"""
 
 import asyncio
 from abc import ABC, abstractmethod
