@@ -4,6 +4,9 @@ A field is unknown if it is stored, but absent when the decoded value is dumped 
 the object that had it: the same object, wherever the update has moved it; or else the one in the
 same field or under the same key; or, in a list or set, an equal one. A position proves nothing,
 because the update may have removed one element and added another.
+
+A field is dropped if it would change the value that is read back. For example, a validator that
+copies a former field `cost` into `price` would overwrite each new price with the old one.
 """
 
 from collections import defaultdict, deque
