@@ -8,6 +8,9 @@ Requests are counted exactly. Keys and value sizes are sampled, at a distance th
 near SAMPLES_PER_PERIOD and shares them evenly among the busy tables. Periods end at the next
 request or report, so there is no timer. A few of the sampled reads are also checked for staleness.
 
+The nodes estimate each key's request rate from a sample of the requests. A key is left out until
+the sample is large enough for that estimate to be accurate to within 10 %, at 95 % confidence.
+
 See design/security.md#load-figures.
 """
 

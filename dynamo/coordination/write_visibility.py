@@ -7,6 +7,16 @@ until then is an upper bound for every reader. It needs one clock and no further
 without a link does not count, since it is down or reports that it is catching up
 (design/security.md#catching-up).
 
+The bound is pessimistic in three ways:
+
+- The bound assumes that the reader asks the owners that are the last to receive the write.
+- The bound counts a write as present on an owner only once the owner has synced it to disk and the
+  confirmation has travelled back.
+- The bound assumes that an owner that refused the write never receives it later.
+
+The "stale after a write" figure leaves out owners that are down or cut off, and partitions that are
+moving to other nodes.
+
 See design/security.md#measured-staleness.
 """
 

@@ -4,6 +4,9 @@
 
 Each link carries several shipments, up to `WINDOW_BYTES_MAX`. A write leaves its backlog only after
 such a response, or when its table has left that region. Sending it twice is harmless.
+
+Once a backlog has grown by 4 MiB, the node delays each put request by up to a quarter of its
+timeout, and at most a second.
 """
 
 from collections import Counter

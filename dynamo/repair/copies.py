@@ -8,6 +8,8 @@ Constant writes thus leave a partition confirmed. It is *unequal* if its hashes 
 comparison, and *diverged* if repair has failed to change that. This module only observes: it sends
 nothing and schedules nothing.
 
+Owners in different regions are compared a third as often as those in one.
+
 See design/security.md#safe-stops.
 """
 

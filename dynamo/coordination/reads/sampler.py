@@ -6,6 +6,11 @@
 The result is rebuilt by the rules of a read: the local record, then the owners in the order of
 their answers, until they suffice. Nothing is repaired, because that would bias the sample.
 
+A node samples about 15 get requests a second, and at most one in ten.
+
+A missed write counts only if at least W owners have stored it. A write's age is calculated from its
+timestamp, so a wrong clock on the writer makes the age inaccurate.
+
 See design/security.md#measured-staleness.
 """
 

@@ -3,6 +3,26 @@
 A job reports it as `NAME_lag_ms` in its component's status, or as `NAME_lag_seconds` in
 `UpkeepLag`. That alone brings it to `doctor`, the console, the metrics and the alerts. An entry in
 `JOBS` adds its title, limit and remedy.
+
+A background scan removes the rows of dropped indexes, and the index rows that crashed writers left
+behind. While rows of a dropped index remain, an embedded store spends half a second removing them
+each time it closes.
+
+A later write of a transaction's primary normally removes its mark. In some cases, such as when the
+transaction deleted the item, the process that ran the transaction removes the mark itself.
+
+A mark is left over if that process fails to remove it. The background scan for dead index rows also
+finds such marks, so leftover marks on a deleted item count towards the lag of the job
+`index_garbage`.
+
+The lag of compaction is the time for which garbage has been above 40 %.
+
+The cleanup of a dropped table is throttled, and removes up to 1,600 rows a second. To keep pace
+with the writers, it also removes two rows for each write that the node stores.
+
+After a ring change, a node that no longer owns a partition has two jobs. It sends its remaining
+records to the new owners, at up to 3,200 a second, and more slowly while client latency is
+degraded. It also removes its copies of the strong items that have moved, at up to 800 a second.
 """
 
 from typing import Literal, NamedTuple

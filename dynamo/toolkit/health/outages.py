@@ -2,6 +2,18 @@
 
 A member that responds may still be missing from quorums. Each `Obstacle` mirrors a reason for which
 a replica refuses requests, and the lifecycle test compares the result with what clients see.
+
+A replica does not count towards a quorum while its node is down, cut off from the others or unable
+to write. Three kinds of node count for only some requests:
+
+- A node whose disk is full counts for reads, but not for writes.
+- A node that is rebuilding its data still lacks some partitions. In those partitions, it counts
+  neither for reads nor for any request to a strong table.
+- A node with `durability: interval` acknowledges writes before it syncs them to disk. It does not
+  count for strong tables.
+
+Table and ring changes stop when a majority of the voters no longer remains, because too many are
+down or have lost their disks.
 """
 
 from collections.abc import Collection, Iterator, Sequence
