@@ -17,6 +17,22 @@ bound of a correct clock. Each host has one vote, however many members it runs.
 All clocks are kept as offsets from the monotonic clock, so a step of one changes no other. A peer's
 offset is bounded by the round trip that measured it (Cristian, 1989). No system clock is adjusted.
 
+Each feature uses this clock:
+
+- setting and checking TTLs in all table kinds; locks; DynamoDB expiry attributes: cluster time
+- `lww` timestamps, operation ids and their deduplication window: cluster time
+- tombstone GC, and the collection of deleted strong items and of index rows: cluster time; paused
+  while `unchecked`
+- transaction intents and idempotency tokens; change logs and DynamoDB streams: cluster time
+- audit entries; how long a user's earlier idempotency tokens are recognized after a change of
+  grants; region watermarks: cluster time
+- backup dates, restore points, `--at "5m ago"`, retention after a backup: cluster time
+- `dynamo backup prune`, which needs no cluster: the newest backup's date, or the local clock if
+  that is earlier
+- gateway jobs, their tokens, system backups, request signatures: cluster time
+- timeouts; leases of jobs, archivers and consumer groups: monotonic clocks
+- hints, audit log retention: none
+
 See design/records.md#cluster-time.
 """
 
