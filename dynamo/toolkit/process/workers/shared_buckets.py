@@ -1,6 +1,9 @@
 """Token buckets in memory that a server's workers share, so that a rate limit covers them all.
 
 Dividing a limit among the workers would not do: one connection, or one hot key, uses one worker.
+
+If a worker freezes while it holds the buckets' lock, each of the other workers counts only its own
+requests. Together they can then admit more than a limit allows.
 """
 
 import fcntl
