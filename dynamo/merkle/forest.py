@@ -10,6 +10,12 @@ Invariant: each tree is the XOR of the hashes of the records in its tables. What
 that clears the partition, which is then scanned again. Replay may restore fewer tables than were
 hashed before a crash, but never a wrong hash. A sketch may be wrong until the next audit.
 
+A node must scan the affected partitions once, to compute their Merkle trees, after these events:
+
+- You ran `dynamo-node recover`.
+- A table's N changed.
+- The node was rolled back to a release that does not save the trees, and then upgraded again.
+
 See design/storage.md#saved-merkle-trees.
 """
 

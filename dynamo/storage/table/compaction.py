@@ -10,6 +10,23 @@ and segments to lose more of their values (design/storage.md#write-amplification
 
 A store that has just been opened may be closed again at once. It starts with repacking, which
 resumes after a restart, and postpones a long rewrite, which does not.
+
+Repacking normally starts before garbage reaches a fifth of the file. Punching holes starts when the
+unused pages exceed both 16 MiB and a tenth of the data, or 1 MiB on a nearly full disk. A rewrite
+starts if half of the file is unused, and the copy fits without using the reserve. A replaced value
+counts as garbage after the next checkpoint, which comes within five minutes.
+
+Compaction itself writes to the disk, so a node postpones it while clients write a sustained 32 KiB
+a second or more. The node then leaves free pages in the LMDB file for reuse, and repacks only when
+a third of the file is garbage. If garbage reaches 40 %, the node slows client writes so that
+repacking can catch up.
+
+The node postpones compaction only while the LMDB file has room to grow by half. It starts to return
+the extra space within a minute after the writes stop.
+
+While clients are active, a node limits checkpoints and compaction to an eighth of the elapsed time.
+The node lowers that share while client requests are slower than usual, and raises it if checkpoints
+and compaction could not otherwise keep up with the writes.
 """
 
 from collections.abc import Callable, Iterator

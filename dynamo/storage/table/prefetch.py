@@ -5,6 +5,9 @@ run only while the event loop's thread reads from the disk, through page faults 
 themselves. Gets and scans are switched on separately, because tombstone GC scans data that clients
 never read. The limits below are for a slow disk; a faster disk's pages count for less.
 
+Nothing is prefetched for hints, keys longer than 510 bytes, change streams, read repair and the
+later rounds of a query.
+
 See design/storage.md#cold-reads.
 """
 

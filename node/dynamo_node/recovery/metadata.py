@@ -3,6 +3,10 @@
 Invariant: the node regains a vote, or counts in read quorums again, only if the merged store holds
 everything that both incarnations promised and acknowledged.
 
+Besides the records, `recover` brings back the protocol version that the cluster was using. It never
+brings back the audit log, the log positions that continuous backups had reached, or the record of
+how far replication from each region had got.
+
 See design/storage.md#quarantine.
 """
 
