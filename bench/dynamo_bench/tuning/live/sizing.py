@@ -1,6 +1,12 @@
 """Chooses a trial's length and rates, so that it can confirm a staleness limit.
 
 A *probe* writes a new item and reads it after the limit's age, which makes two requests.
+
+Confirming a limit of 0.1 % takes 5,700 reads of new items for each choice.
+
+A trial sends 100 to 500 requests per second (`--rate`), and at most 5 MB per second. Within that
+range it sends as many requests per second as the real table gets, or 200 if the table's rate is
+unknown. It raises the rate if your limit needs more reads.
 """
 
 from math import ceil

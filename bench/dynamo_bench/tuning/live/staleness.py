@@ -2,6 +2,9 @@
 
 The client writes through the first live owner, and reads its nearest owners. A model in which any
 owner is read alike is far too pessimistic if one is distant: that owner lags, but nobody asks it.
+
+If there are more than 12 possible losses, `tune` models the 12 nearest to the machine on which it
+runs.
 """
 
 from collections import defaultdict

@@ -1,6 +1,9 @@
 """Measures candidates on scratch tables.
 
 One open loop deals its operations to the tables in turn, so that a disturbance hits all alike.
+
+If about half of the requests have a distant coordinator, the median can fall among either the near
+or the distant requests, so the trial reports a range.
 """
 
 import asyncio
