@@ -7,6 +7,10 @@ dropped / TABLE     why a job dropped the table that it had created
 retention / SUFFIX  how long a continuous backup is kept
 archives            by region, the suffix of its continuous backup's job and folder
 
+The number of unfinished jobs is limited. While there are fewer than 50, the gateways accept any new
+job. With 50 to 99, they accept a job only if its table has no other unfinished job. With 100, they
+refuse every new job.
+
 See design/transactions.md#gateway-jobs.
 """
 
