@@ -1,4 +1,5 @@
 # make run         starts the cluster of cluster.yml
+# make shop        starts the shop on that cluster, or on its own store if the cluster is not running
 #
 # make test        after each edit: lint, the quick tests, and a sample of each guarantee and interface
 # .ci/run          for each change: that, mypy, the docs, and every other test function that is not `long`
@@ -19,6 +20,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
 RUNNABLE := $(VENV)/.runnable
+SHOP_INSTALLED := $(VENV)/.shop
 LOWEST := build/lowest
 # The newest supported Python, which production is advised to use, has an environment of its own.
 NEWEST_PYTHON ?= python3.14
@@ -68,13 +70,21 @@ unexport PYTHONDONTWRITEBYTECODE
 # tests/support/stages.py assigns each test to one of these.
 STAGES := short-virtual short-real virtual real newest processes operations long-virtual long-real exclusive
 
-.PHONY: $(STAGES) run wheel portable-wheel test test-ci test-rest test-all test-system test-operations test-long static upgrade new-seeds drills essential foreground peers-extra test-external test-fast test-upgrade test-lowest test-newest test-newest-compiled quick compiled-client generate docs background check tidy types on-newest compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: $(STAGES) run shop wheel portable-wheel test test-ci test-rest test-all test-system test-operations test-long static upgrade new-seeds drills essential foreground peers-extra test-external test-fast test-upgrade test-lowest test-newest test-newest-compiled quick compiled-client generate docs background check tidy types on-newest compiled test-compiled test-compiled-if-possible compiler fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
 # ARGS takes further options of `dynamo-node up`. With --no-restart, `up` exits with 1 if a node has ended early.
 # That option is for killing nodes on purpose, so make then reports no error after Ctrl-C.
 run: $(RUNNABLE)
 	@$(if $(filter --no-restart,$(ARGS)),trap 'exit 0' INT;) \
 	    $(BIN)/dynamo-node up --config cluster.yml --data data $(if $(filter --verbose,$(ARGS)),,--quiet) $(ARGS)
+
+# ARGS takes further options of `dynamo-shop up`. On the cluster, the shop's keys are kept beside the nodes' data.
+shop: CLUSTER = $(or $(DYNAMO_SEEDS),$(LOCAL_SEEDS))
+shop: LOCAL_SEEDS := 127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403
+shop: $(SHOP_INSTALLED)
+	@if $(BIN)/dynamo --seeds '$(CLUSTER)' ring >/dev/null 2>&1; then set -- --seeds '$(CLUSTER)' --data data/shop; \
+	    else echo "No cluster answers at $(CLUSTER), so this is a separate shop with its own store."; fi; \
+	    exec $(BIN)/dynamo-shop up "$$@" $(ARGS)
 
 # The wheel for production, in dist/. Compiling takes about six minutes; without a compiler the wheel
 # is pure Python.
@@ -311,15 +321,16 @@ LOCKED = --only-binary :all: --no-binary localstripe -c requirements.lock -e '.[
 
 # CI tries uv first, which saves a minute. It ignores pip's configuration, so users get pip.
 $(RUNNABLE): EXTRA := node
+$(SHOP_INSTALLED): EXTRA := shop
 $(INSTALLED): EXTRA := dev
-$(RUNNABLE) $(INSTALLED): pyproject.toml requirements.lock | $(BIN)/pip
+$(RUNNABLE) $(SHOP_INSTALLED) $(INSTALLED): pyproject.toml requirements.lock | $(BIN)/pip
 	@echo "Installing into $(VENV); the first time takes a minute or two."
 	@{ [ -n "$$CI" ] && $(PIP_INSTALL) uv && $(BIN)/uv pip install --quiet --python $(VENV) $(LOCKED); } || \
 	    $(PIP_INSTALL) $(LOCKED) 2>$(VENV)/locked.log || { \
 	    if [ -n "$$CI" ]; then cat $(VENV)/locked.log; exit 1; fi; \
 	    echo "The locked versions did not install from wheels ($(VENV)/locked.log); trying others."; \
 	    $(PIP_INSTALL) --prefer-binary -e '.[$(EXTRA)]'; }
-	@touch $(RUNNABLE) $@
+	@touch $(RUNNABLE) $(if $(filter dev,$(EXTRA)),$(SHOP_INSTALLED)) $@
 
 $(BIN)/pip:
 	@$(PYTHON) -c '$(CHECK_VERSION)' || { \

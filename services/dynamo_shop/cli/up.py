@@ -86,6 +86,14 @@ def up(
         float | None,
         typer.Option(min=0, metavar="RTT", help="Add this round-trip time between regions, in ms."),
     ] = None,
+    seeds: Annotated[
+        str | None,
+        typer.Option(
+            metavar="HOST:PORT[,…]",
+            help="Use this running cluster instead of starting a store. The data directory keeps "
+            "its seeds.",
+        ),
+    ] = None,
 ) -> None:
     """Run a complete shop on this machine.
 
@@ -107,7 +115,26 @@ def up(
         raise typer.BadParameter("--wan-ms needs --regions")
     plan = plan._replace(regions=parse_regions(regions))
     plan = plan._replace(secure=secure or plan.credentials.exists())
+    if seeds is None and plan.seeds_file.exists():
+        seeds = plan.seeds_file.read_text()
+    if seeds is not None:
+        plan = _use_cluster(plan, seeds)
     raise typer.Exit(run_shop(UpOptions(plan, stock, ready_file, verbose)))
+
+
+def _use_cluster(plan: ShopLayout, seeds: str) -> ShopLayout:
+    addresses = tuple(each.strip() for each in seeds.split(","))
+    for address in addresses:
+        check_address(address, "--seeds")
+    if plan.store.exists():
+        raise typer.BadParameter(
+            f"the shop in {plan.directory} has its own store; omit --seeds, or change --data"
+        )
+    if plan.secure or plan.regions:
+        raise typer.BadParameter(
+            "--secure and --regions need the shop's own store; omit --seeds, or use `serve`"
+        )
+    return plan._replace(seeds=addresses)
 
 
 def sink(

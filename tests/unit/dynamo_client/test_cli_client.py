@@ -220,6 +220,9 @@ def test_status_and_ring_as_text(dynamo: Dynamo) -> None:
     assert "table cart: N/R/W 3/2/2, siblings, sloppy" in status.stdout
     assert "\x1b" not in status.stdout
     assert "256 partitions" in dynamo("ring").stdout
+    located = json_output(dynamo("--json", "ring", "cart", "alice"))
+    assert located["owners"] == json_output(dynamo("--json", "ring"))["preference_lists"][157][:3]
+    assert [dynamo("ring", *words).exit_code for words in (["cart"], ["typo", "alice"])] == [2, 2]
 
 
 def test_not_applied_exits_1_with_quorum_details(dynamo: Dynamo, cluster: ClusterThread) -> None:

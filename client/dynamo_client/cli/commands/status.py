@@ -1,15 +1,18 @@
 """`dynamo status`, `hints` and `ring`."""
 
+import os
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 import typer
 
 from dynamo.config import format_regions
+from dynamo.errors import InvalidRequest
 from dynamo.model.placements import build_placement
 from dynamo.model.system_tables import map_visible_names
 from dynamo.model.types import NodeId, PartitionId
+from dynamo.ring import partition_of, token_of
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import slots_of
 from dynamo.ring.workers import count_workers, merge_ring
@@ -22,6 +25,7 @@ from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
 from dynamo_client.cli.worker_status import merge_statuses
 from dynamo_client.database import Database
+from dynamo_client.table_kinds import find_model
 
 SKEW_REPORTED_MS = 100
 """Smaller clock differences are not shown, because network delay can cause them."""
@@ -40,9 +44,29 @@ def hints(context: typer.Context) -> None:
 
 
 @app.command()
-def ring(context: typer.Context) -> None:
-    """Show how many partitions each node owns."""
-    run(context, _report_ring)
+def ring(
+    context: typer.Context,
+    table: Annotated[str | None, typer.Argument(help="The table of KEY.")] = None,
+    key: Annotated[str | None, typer.Argument(help="Show this partition key's owners.")] = None,
+) -> None:
+    """Show how many partitions each node owns, or the owners of one key."""
+    if table is None:
+        run(context, _report_ring)
+    elif not key:
+        raise typer.BadParameter("give a KEY after the table")
+    else:
+        run(context, lambda db: _report_owners(db, table, key))
+
+
+async def _report_owners(db: Database, name: str, key: str) -> CommandResult:
+    """While a partition moves, both its old and its new owners are listed."""
+    if await find_model(db, name):
+        raise InvalidRequest(f"{name!r} is a transactional table; the console shows its owners")
+    table, rings = db.view().table(name), db.view().rings
+    partition = partition_of(token_of(table.id, os.fsencode(key)), rings.ring.partitions)
+    owners = list(rings.owners(partition, table.placement))
+    report = {"table": name, "key": key, "partition": partition, "owners": owners}
+    return CommandResult(DONE, report, [f"partition {partition}, on {', '.join(owners)}"])
 
 
 async def _report_status(db: Database) -> CommandResult:

@@ -10,6 +10,8 @@ PORT-100 … metrics of the above, except the sink
 PORT-97    SMS and push sink             DIR/webhooks, DIR/webhook.key
 PORT-500 … store nodes                   DIR/store
 PORT-400 … their gRPC ports; PORT-300 … their metrics
+
+A shop on a running cluster has no store nodes. DIR/seeds names that cluster.
 """
 
 import os
@@ -50,6 +52,8 @@ class ShopLayout(NamedTuple):
     regions: tuple[str, ...] = ()
     """The store's regions, in the services' failover order."""
     wan_ms: float | None = None
+    seeds: tuple[str, ...] = ()
+    """The nodes of a running cluster, which replaces the shop's own store."""
 
     @property
     def shop(self) -> str:
@@ -95,17 +99,28 @@ class ShopLayout(NamedTuple):
 
     @property
     def nodes(self) -> Sequence[str]:
-        return [self._address(_FIRST_NODE + node) for node in range(len(self.node_names))]
+        own = [self._address(_FIRST_NODE + node) for node in range(len(self.node_names))]
+        return self.seeds or own
 
     @property
     def node_names(self) -> Sequence[str]:
-        """As `dynamo-node up` names them."""
+        """The shop's own nodes, as `dynamo-node up` names them."""
+        if self.seeds:
+            return []
         stems = [f"{name}-" if name[-1].isdigit() else name for name in self.regions] or ["n"]
         return [f"{stem}{node + 1}" for stem in stems for node in range(NODES)]
 
     @property
     def regions_file(self) -> Path:
         return self.directory / "regions"
+
+    @property
+    def seeds_file(self) -> Path:
+        return self.directory / "seeds"
+
+    @property
+    def vault_key(self) -> Path:
+        return self.directory / "vault.key"
 
     @property
     def mails(self) -> Path:
@@ -156,14 +171,14 @@ class ShopLayout(NamedTuple):
             yield from range(first, first + 4 + len(self.apart))
             yield first + _GATEWAY
         for group in _GROUPS:
-            yield from range(first := self.port + _FIRST_NODE + group, first + len(self.nodes))
+            yield from range(first := self.port + _FIRST_NODE + group, first + len(self.node_names))
 
     def stages(self) -> list[list[Program]]:
         """Return the processes in startup stages; each depends on the previous one."""
         notify = self.apart_at("payment") if "payment" in self.apart else self.shop
         return [
             [
-                self.build_store(),
+                *([] if self.seeds else [self.build_store()]),
                 self._program("provider", self.provider, *self._ledger(), "--notify", notify),
                 self._program(
                     "sink", self.smtp, "--directory", str(self.mails), *self._webhook_sink()
@@ -187,7 +202,7 @@ class ShopLayout(NamedTuple):
         return ("--regions", ",".join(self.regions)) if self.regions else ()
 
     def _key(self) -> Sequence[str]:
-        return "--key-file", str(self.directory / "vault.key")
+        return "--key-file", str(self.vault_key)
 
     def _webhook_key(self) -> Sequence[str]:
         return "--webhook-key", str(self.directory / "webhook.key")

@@ -60,7 +60,9 @@ class ShopReporter(Reporter):
             lines.append((layout.smtp, f"mail sink, saving to {mails}; --smtp sends emails"))
         saved = shorten_path(layout.webhooks)
         lines.append((layout.webhook_sink, f"SMS and push sink, saving to {saved}"))
-        if layout.regions:
+        if layout.seeds:
+            lines.append((f"{first} ", "store: the running cluster, which Ctrl-C does not stop"))
+        elif layout.regions:
             lines.append(
                 (first, f"store, with {len(layout.nodes)} nodes in {', '.join(layout.regions)}")
             )
@@ -86,7 +88,11 @@ class ShopReporter(Reporter):
             self._out.print(f"  payments  Stripe, {mode} mode; webhook at /api/webhooks/stripe")
         else:
             self._out.print(Text.assemble("try  ", (f"{command} demo{flags}", "bold")))
-        seeds = "" if layout.port == DEFAULT_PORT else f" --seeds {first}"
+        seeds = (
+            ""
+            if first == ShopLayout(DEFAULT_PORT, layout.directory).nodes[0]
+            else f" --seeds {first}"
+        )
         if layout.secure:
             ca, cert = (
                 shorten_path(Path(str(each)))

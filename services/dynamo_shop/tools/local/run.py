@@ -21,6 +21,7 @@ from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.security.credentials import VARIABLE, Credentials
 from dynamo_shop.security.provisioning import create_store_users, issue_certificates
 from dynamo_shop.services.payment.stripe.api import import_library
+from dynamo_shop.tools.local.cluster import prepare_cluster
 from dynamo_shop.tools.local.plan import HOST, ShopLayout
 from dynamo_shop.tools.local.provider_choice import check_provider
 from dynamo_shop.tools.local.reporter import ShopReporter
@@ -54,7 +55,7 @@ def up(options: UpOptions) -> int:
         lock_directory(layout.directory / "up.lock", "`dynamo-shop up`", CannotServe),
     ):
         for port in layout.ports():
-            _require_free(port)
+            _require_free(port, layout)
         check_provider(layout.directory, stripe.account if stripe else None)
         layout.run.mkdir(exist_ok=True)
         for old in layout.run.iterdir():
@@ -63,6 +64,8 @@ def up(options: UpOptions) -> int:
         if layout.secure:
             os.environ[VARIABLE] = str(layout.credentials)  # the child processes inherit it
             issue_certificates(Credentials(layout.credentials))
+        if layout.seeds:
+            asyncio.run(prepare_cluster(layout))
         return asyncio.run(_run(options))
 
 
@@ -119,10 +122,13 @@ def _describe(layout: ShopLayout) -> dict[str, object]:
     }
 
 
-def _require_free(port: int) -> None:
+def _require_free(port: int, layout: ShopLayout) -> None:
     try:
         probe_port(HOST, port)
     except OSError as error:
         in_use = error.errno == errno.EADDRINUSE
         problem = "is in use" if in_use else f"cannot be used: {error.strerror}"
-        raise CannotServe(f"port {port} {problem}; choose other ports with --port") from None
+        remedy = "choose other ports with --port"
+        if in_use and port == layout.store_port and not layout.store.exists():
+            remedy += f", or use the cluster that runs there with --seeds {HOST}:{port}"
+        raise CannotServe(f"port {port} {problem}; {remedy}") from None

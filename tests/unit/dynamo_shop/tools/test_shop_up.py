@@ -64,6 +64,31 @@ def test_a_mail_server_replaces_the_sink(tmp_path: Path) -> None:
         assert CliRunner().invoke(app, words, env={"DYNAMO_MAIL_FROM": sender}).exit_code == 2
 
 
+def test_a_shop_on_a_cluster_starts_no_store() -> None:
+    plan = ShopLayout(7900, Path("/shop"), seeds=("127.0.0.1:1", "127.0.0.1:2"))
+    commands = {each.name: each.command for stage in plan.stages() for each in stage}
+    assert "store" not in commands
+    assert all("127.0.0.1:1,127.0.0.1:2" in commands[name] for name in ("shop", "vault"))
+    assert min(plan.ports()) == 7800
+
+
+def test_a_directory_keeps_its_store_or_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started: list[Any] = []
+    monkeypatch.setattr("dynamo_shop.cli.up.run_shop", lambda options: started.append(options) or 0)
+
+    def start(*words: str) -> int:
+        return CliRunner().invoke(app, ["up", "--data", str(tmp_path), *words]).exit_code
+
+    (tmp_path / "seeds").write_text("127.0.0.1:1\n")
+    assert start() == 0
+    assert start("--secure") == start("--regions", "eu,us") == start("--seeds", "") == 2
+    (tmp_path / "store").mkdir()
+    assert start("--seeds", "127.0.0.1:1") == 2
+    assert [each.layout.seeds for each in started] == [("127.0.0.1:1",)]
+
+
 class ShopClient:
     """A client for a simulated shop's catalog and stock."""
 
