@@ -7,7 +7,7 @@ from functools import partial
 import httpx
 import pytest
 from shop_gateway import PASSWORD
-from shop_pages import Shopper, draw_png
+from shop_pages import Shopper, draw_png, enter_quantities
 from shop_regions import SHAPE, shop_on
 from simulated_loop import ClientProcess, Simulation
 
@@ -130,7 +130,9 @@ def test_pages_do_not_wait_for_the_missing_nodes(tmp_path, fault):
         async with fault(simulation):
             await simulation.passing(12_000)
             started_ms = simulation.world.now
-            assert CLOSED in (await ann.submit("/remove", 503)).text, "the hat would return"
+            assert CLOSED in (await ann.submit("/cart", 503, remove="hat")).text, (
+                "the hat would return"
+            )
             assert "as a guest" in (await ann.add_to_cart("mug")).text
             assert "Featured" in (await ann.open("/")).text
             for url in ("/checkout", "/account", "/orders"):
@@ -320,8 +322,8 @@ def test_logins_and_logouts_on_the_other_side(tmp_path):
             assert await read_cart(ann.client) == {"mug": 1}
             await ann.open("/account", 503)
 
-            await guest.submit("/hat/remove")
-            await guest.submit("/cart/mug", quantity="1")
+            await guest.submit("/cart", remove="hat")
+            await guest.submit("/cart", **enter_quantities(mug="1"))
             bob = move(guest, majority)
             await bob.open("/login")
             await bob.submit("/login", email="bob@example.com", password=PASSWORD)

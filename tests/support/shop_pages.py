@@ -15,6 +15,7 @@ from shop_catalog import eventually
 from shop_gateway import PASSWORD, RECIPIENT, Web, running_gateway
 
 from dynamo_protos.shop import user_pb2
+from dynamo_shop.gateway.storefront.pages.cart import name_quantity_field
 from dynamo_shop.gateway.visit import Gateway
 from dynamo_shop.runtime.peers import Peers
 
@@ -31,6 +32,11 @@ def draw_png(side: int = 1) -> bytes:
 def enter_card(number: str = "4242 4242 4242 4242", prefix: str = "") -> dict[str, str]:
     fields = {"card": "new", "number": number, "expiry": "01/39", "security_code": "123"}
     return {prefix + name: text for name, text in fields.items()}
+
+
+def enter_quantities(**texts: str) -> dict[str, str]:
+    """Return the cart's fields for these quantities by product id."""
+    return {name_quantity_field(id): text for id, text in texts.items()}
 
 
 class Document(HTMLParser):

@@ -7,7 +7,14 @@ from typing import Any
 import pytest
 from shop_catalog import background_work, eventually
 from shop_gateway import PASSWORD, RECIPIENT, Web
-from shop_pages import PATIENT, Shopper, enter_card, running_storefront, without_services
+from shop_pages import (
+    PATIENT,
+    Shopper,
+    enter_card,
+    enter_quantities,
+    running_storefront,
+    without_services,
+)
 
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.money import Money, as_message
@@ -167,11 +174,13 @@ async def test_cart_and_currency_follow_a_guest_into_an_account(tmp_path: Path) 
             page = await ann.post(action, values | {"quantity": "2"})
         assert "$17.98" in page.text
         for bad in ("many", "-1", "10001"):
-            page = await ann.submit("/cart/mug", 422, quantity=bad)
-            assert page.invalid_fields == ["quantity"]
-            assert page.find_form("/cart/mug")[1]["quantity"] == bad
-        assert "not enough in stock" in (await ann.submit("/cart/mug", quantity="101")).text
-        await ann.submit("/cart/mug", quantity="1")
+            page = await ann.submit("/cart", 422, **enter_quantities(mug=bad))
+            assert page.invalid_fields == [*enter_quantities(mug=bad)]
+            assert page.find_form("/cart")[1][page.invalid_fields[0]] == bad
+        assert (
+            "not enough in stock" in (await ann.submit("/cart", **enter_quantities(mug="101"))).text
+        )
+        await ann.submit("/cart", **enter_quantities(mug="1"))
         price = as_message(Money.of("USD", "8.99"))
         yen = format_money(await web.call("currency.Convert", amount=price, to_currency_code="JPY"))
         assert f"{yen} each" in (await ann.submit("/currency", currency_code="JPY")).text
@@ -200,9 +209,9 @@ async def test_cart_and_currency_follow_a_guest_into_an_account(tmp_path: Path) 
 
         await web.call("catalog.DeleteProduct", product_id="mug")
         assert "not sold any more" in (await again.open("/cart")).text
-        await again.submit("/remove", 403, csrf_token="stale")
+        await again.submit("/cart", 403, remove="mug", csrf_token="stale")
         await again.open("/cart")
-        assert "Your cart is empty" in (await again.submit("/remove")).text
+        assert "Your cart is empty" in (await again.submit("/cart", remove="mug")).text
 
 
 async def test_account_pages(tmp_path: Path) -> None:

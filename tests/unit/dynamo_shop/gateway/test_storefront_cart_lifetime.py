@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from shop_documents import MemoryDocuments
 from shop_gateway import PASSWORD, Web
-from shop_pages import Shopper, enter_card, running_storefront
+from shop_pages import Shopper, enter_card, enter_quantities, running_storefront
 
 from dynamo.errors import Code, Failure
 from dynamo_shop.gateway.cookies import ACCESS, GUEST, RETIRED, RETIRED_MAX
@@ -131,12 +131,12 @@ async def test_failed_merge_does_not_undo_a_change(
 
     async with running_storefront(tmp_path) as web:
         ann = Shopper(web)
-        action, form = (await ann.add_to_cart("mug", "2")).find_form("/cart/mug")
+        action, form = (await ann.add_to_cart("mug", "2")).find_form("/cart")
         with monkeypatch.context() as patch:
             for read in ("read_quorum", "read_all"):
                 patch.setattr(CartTable, read, fail)
             await become(ann, "account")
-            await ann.post(action, form | {"quantity": str(quantity)})
+            await ann.post(action, form | enter_quantities(mug=str(quantity)))
         assert await count_mugs(ann) == quantity
 
 
@@ -154,7 +154,7 @@ async def test_removal_covers_an_addition_that_a_quorum_misses(
             return open_map(key, **options)
 
         monkeypatch.setattr(web.shop.cart_table, "map", choose_replicas)
-        await ann.submit("/remove")
+        await ann.submit("/cart", remove="mug")
         quorum.sync_from(lone)
         assert await count_mugs(ann) == 0
 
@@ -190,7 +190,7 @@ async def test_retired_carts_are_bounded_and_dropped_once_drained(
         assert len(ann.client.cookies[RETIRED].split("|")) == RETIRED_MAX
         assert await count_mugs(ann) == 3
         await ann.open("/cart")
-        await ann.submit("/remove")
+        await ann.submit("/cart", remove="mug")
         assert RETIRED not in ann.client.cookies
         assert await count_mugs(ann) == 0
 

@@ -282,7 +282,7 @@ async def test_an_item_without_an_exchange_rate_is_named(web: Web, sam: Shopper)
     await sam.submit("/staff/currencies", shop_currency_code="EUR")
     await sam.open("/cart")
     await sam.reload_until("(mug) cannot be bought now")
-    assert not sam.page.find_links("/checkout")
+    assert "Check out" not in sam.page.text
 
 
 async def test_only_programs_may_set_a_price_before_its_exchange_rate(

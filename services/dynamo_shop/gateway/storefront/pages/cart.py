@@ -1,20 +1,27 @@
 """The cart."""
 
 import asyncio
+import hashlib
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from dynamo_shop.gateway.errors import HttpError
+from dynamo_protos.shop import common_pb2
+from dynamo_shop.domain.money import as_message, from_message, total
+from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.routes.cart import ADD_ITEM, GET_CART, REMOVE_ITEM, SET_QUANTITY
 from dynamo_shop.gateway.routes.checkout import CREATE_QUOTE
 from dynamo_shop.gateway.routes.recommendation import FOR_YOU
+from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
+from dynamo_shop.gateway.storefront.editing import parse_fields
 from dynamo_shop.gateway.storefront.page import Page, build_action
 from dynamo_shop.gateway.storefront.pages.product import show_product
 from dynamo_shop.gateway.storefront.tiles import (
     ROW_LENGTH,
+    Tile,
     build_exact_tiles,
     build_row,
     fetch_products,
@@ -23,6 +30,7 @@ from dynamo_shop.gateway.storefront.tiles import (
 from dynamo_shop.gateway.storefront.view import View
 from dynamo_shop.gateway.visit import SHOPPING_WAIT_S
 from dynamo_shop.runtime.traffic import Traffic
+from dynamo_shop.util.concurrency import split_batches
 
 
 async def show_cart(view: View) -> Response:
@@ -31,7 +39,7 @@ async def show_cart(view: View) -> Response:
     view.cart_units, ids = sum(line.quantity for line in lines), [line.product_id for line in lines]
     if not lines:
         return await view.render("cart.html", lines=lines)
-    products, (quote, obstacle), row = await asyncio.gather(
+    products, (quote, refusal), row = await asyncio.gather(
         view.attempt(fetch_products(view, ids)),
         _quote_cart(view),
         build_row(
@@ -43,20 +51,57 @@ async def show_cart(view: View) -> Response:
     }
     row = omit_groups(row, products or [])
     gone = [] if products is None else [id for id in ids if id not in tiles]
+    short = quote.short_product_ids if quote else None
+    if refusal:  # a shop that ships only to some countries cannot quote without an address
+        short = await view.optional(_find_short(view, lines))
     return await view.render(
-        "cart.html", lines=lines, tiles=tiles, gone=gone, quote=quote, obstacle=obstacle, row=row
+        "cart.html",
+        lines=lines,
+        fields={id: name_quantity_field(id) for id in ids},
+        shown=" ".join(f"{line.quantity}:{line.product_id}" for line in lines),
+        tiles=tiles,
+        gone=gone,
+        short=short or (),
+        quote=quote,
+        subtotal=None if quote else _add_prices(lines, tiles),
+        obstacle=refusal if refusal and "lines" in refusal.fields else None,
+        row=row,
     )
 
 
+def name_quantity_field(product_id: str) -> str:
+    """An id may have characters that are special in a field's name."""
+    return f"quantity_{hashlib.sha256(product_id.encode()).hexdigest()[:12]}"
+
+
+def _add_prices(
+    lines: Sequence[common_pb2.Line], tiles: Mapping[str, Tile]
+) -> common_pb2.Money | None:
+    """Return None unless every line has a price in the same currency."""
+    currencies = {tile.price.currency_code for tile in tiles.values()}
+    if len(currencies) != 1 or any(line.product_id not in tiles for line in lines):
+        return None
+    amounts = (from_message("price", tiles[e.product_id].price).times(e.quantity) for e in lines)
+    return as_message(total(currencies.pop(), amounts))
+
+
+async def _find_short(view: View, lines: Sequence[common_pb2.Line]) -> list[str]:
+    wanted, short = {line.product_id: line.quantity for line in lines}, []
+    for batch in split_batches(list(wanted), CATALOG_BATCH_SIZE):
+        stocks = (await view.visit.call("inventory.GetAvailability", product_ids=batch)).stocks
+        short += [each.product_id for each in stocks if each.available < wanted[each.product_id]]
+    return short
+
+
 async def _quote_cart(view: View) -> tuple[Any, HttpError | None]:
-    """Return the quote if there is one, and the error if an item prevents it."""
+    """Return the quote if there is one, and the error if checkout refuses to give one."""
     try:
         async with asyncio.timeout(SHOPPING_WAIT_S):
             return await view.run(CREATE_QUOTE, currency_code=view.currency), None
     except TimeoutError:
         return None, None
     except HttpError as error:
-        return None, error if "lines" in error.fields else None
+        return None, error if error.status < 500 else None
 
 
 async def add_item(view: View) -> Response:
@@ -67,17 +112,51 @@ async def add_item(view: View) -> Response:
     return view.redirect(f"/cart?{urlencode({'added': id})}", "added")
 
 
+async def save_cart(view: View) -> Response:
+    """Every button of the cart saves all typed quantities.
+
+    A field that the customer left alone does not undo a change from another tab, except that
+    "Check out" buys the page's quantity of each line that is still in the cart.
+    """
+    form = view.form
+    shown = {id: units for units, _, id in (each.partition(":") for each in form["shown"].split())}
+    if form["remove"]:
+        form[name_quantity_field(form["remove"])] = "0"
+    typed = parse_fields({name_quantity_field(id): form.parse_integer for id in shown})
+    lines = (await view.run(GET_CART)).lines if form["checkout"] else ()
+    stored = {line.product_id: line.quantity for line in lines}
+    view.visit.idempotency_key = None  # a key covers one change, and these are safe to repeat
+    for id, units in shown.items():
+        quantity = typed[name := name_quantity_field(id)]
+        if str(quantity) != units or quantity != stored.get(id, quantity):
+            await _set_line(view, id, quantity, name)
+    if form["checkout"] and any(typed.values()):
+        return view.redirect("/checkout")
+    return view.redirect("/cart", "removed" if form["remove"] else "")
+
+
 async def set_quantity(view: View) -> Response:
-    if quantity := view.form.parse_integer("quantity"):
-        await view.run(SET_QUANTITY, **view.params, quantity=quantity)
-    else:
-        await view.run(REMOVE_ITEM, **view.params)
+    quantity = view.form.parse_integer("quantity")
+    await _set_line(view, view.params["product_id"], quantity, "quantity")
     return view.redirect("/cart")
+
+
+async def _set_line(view: View, product_id: str, quantity: int, field: str) -> None:
+    try:
+        if quantity:
+            await view.run(SET_QUANTITY, product_id=product_id, quantity=quantity)
+        else:
+            await view.run(REMOVE_ITEM, product_id=product_id)
+    except HttpError as error:
+        if "quantity" in error.fields:
+            raise invalid({field: error.fields["quantity"]}) from None
+        raise
 
 
 _CartPage = partial(Page, traffic=Traffic.CHECKOUT)
 PAGES = (
     _CartPage("GET /cart", "use_cart", show_cart),
+    _CartPage("POST /cart", "use_cart", save_cart, show_cart),
     _CartPage("POST /product/{product_id}/cart", "use_cart", add_item, show_product),
     _CartPage("POST /cart/{product_id}", "use_cart", set_quantity, show_cart),
     _CartPage(
