@@ -1,6 +1,7 @@
 """Simulated customers of a simulated shop, and the invariants to check after recovery."""
 
 import asyncio
+import re
 from collections import Counter
 from copy import copy
 from typing import Any
@@ -28,6 +29,7 @@ from dynamo_shop.domain.orders import is_paid, is_shipped, payments_of, refunded
 from dynamo_shop.services.checkout.purchase import order_id_of
 from dynamo_shop.services.checkout.saga import FINAL_STAGES, Stage
 from dynamo_shop.services.order.logic import from_value
+from dynamo_shop.services.order.sales_sums import add_sums, decode_parts, sum_order
 
 RELEASED_PATH = (
     *("cart", "catalog", "currency", "inventory", "payment"),
@@ -145,7 +147,7 @@ class ShopScenario:
                 self.shop.start()
 
     async def recover(self, closed_s: float = CLOSED_S) -> None:
-        """Stop injecting faults and let recovery and expiry finish."""
+        """Stop injecting faults and let recovery and expiry finish. Checks the daily sales."""
         self.shop.faults = self.shop.crash_rate = 0.0
         for process in self.shop.processes:
             process.kill()
@@ -155,6 +157,9 @@ class ShopScenario:
         await passing(closed_s)
         self.shop.start()
         await passing(LAST_S)
+        if "events" in self.shop.services:
+            store = self.shop.store
+            _check_sales(store.dump(), self.shop.flags.restore_id or store.get_restore_id())
 
     def check(self, has_released_orders: bool = False) -> list[Any]:
         """Check stock, money, emails, events and responses; return the uncancelled orders."""
@@ -216,6 +221,18 @@ def _check_events(dump: dict[str, Any], placed: list[Any]) -> None:
         for order in placed
     }
     assert not dump.get("shop_dead_letter")
+
+
+def _check_sales(dump: dict[str, Any], restore_id: str) -> None:
+    """The stored months add up to the orders."""
+    placed = [from_value(value) for (value,) in dump["shop_order"].values()]
+    days = [
+        day
+        for (key, _), (value,) in dump["shop_sales"].items()
+        if re.fullmatch(rf"{restore_id}/\d+-\d+", key.decode())
+        for day in decode_parts(value).values()
+    ]
+    assert add_sums(days) == add_sums(sum_order(order, len(order.history)) for order in placed)
 
 
 def _count_units(holders: list[Any]) -> int:

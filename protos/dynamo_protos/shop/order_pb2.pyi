@@ -915,6 +915,123 @@ class SearchOrdersResponse(_message.Message):
 Global___SearchOrdersResponse: _TypeAlias = SearchOrdersResponse  # noqa: Y015
 
 @_typing.final
+class GetDailySalesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetDailySalesRequest: _TypeAlias = GetDailySalesRequest  # noqa: Y015
+
+@_typing.final
+class DailySales(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DAYS_FIELD_NUMBER: _builtins.int
+    TOTALS_FIELD_NUMBER: _builtins.int
+    IS_COUNTING_FIELD_NUMBER: _builtins.int
+    is_counting: _builtins.bool
+    """The stored orders are still being counted after an upgrade or a restore, so some may be missing."""
+    @_builtins.property
+    def days(self) -> _containers.RepeatedCompositeFieldContainer[Global___SalesDay]:
+        """Oldest first, ending today. Includes days without orders."""
+
+    @_builtins.property
+    def totals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Sales]:
+        """The sum of `days`, for each currency."""
+
+    def __init__(
+        self,
+        *,
+        days: _abc.Iterable[Global___SalesDay] | None = ...,
+        totals: _abc.Iterable[Global___Sales] | None = ...,
+        is_counting: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["days", b"days", "is_counting", b"is_counting", "totals", b"totals"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DailySales: _TypeAlias = DailySales  # noqa: Y015
+
+@_typing.final
+class SalesDay(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DATE_FIELD_NUMBER: _builtins.int
+    SALES_FIELD_NUMBER: _builtins.int
+    date: _builtins.str
+    """YYYY-MM-DD in UTC. An order and its refunds belong to the day on which it was placed."""
+    @_builtins.property
+    def sales(self) -> _containers.RepeatedCompositeFieldContainer[Global___Sales]:
+        """One for each currency that has orders."""
+
+    def __init__(
+        self,
+        *,
+        date: _builtins.str = ...,
+        sales: _abc.Iterable[Global___Sales] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["date", b"date", "sales", b"sales"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SalesDay: _TypeAlias = SalesDay  # noqa: Y015
+
+@_typing.final
+class Sales(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORDERS_FIELD_NUMBER: _builtins.int
+    REVENUE_FIELD_NUMBER: _builtins.int
+    REFUNDS_FIELD_NUMBER: _builtins.int
+    CHARGEBACKS_FIELD_NUMBER: _builtins.int
+    NET_FIELD_NUMBER: _builtins.int
+    orders: _builtins.int
+    """Includes cancelled ones."""
+    @_builtins.property
+    def revenue(self) -> _common_pb2.Money:
+        """What was captured, with tax and shipping."""
+
+    @_builtins.property
+    def refunds(self) -> _common_pb2.Money:
+        """What customers have got back, from the provider or by hand."""
+
+    @_builtins.property
+    def chargebacks(self) -> _common_pb2.Money:
+        """Without the disputes that the shop has won."""
+
+    @_builtins.property
+    def net(self) -> _common_pb2.Money:
+        """Revenue less refunds and chargebacks."""
+
+    def __init__(
+        self,
+        *,
+        orders: _builtins.int = ...,
+        revenue: _common_pb2.Money | None = ...,
+        refunds: _common_pb2.Money | None = ...,
+        chargebacks: _common_pb2.Money | None = ...,
+        net: _common_pb2.Money | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["chargebacks", b"chargebacks", "net", b"net", "refunds", b"refunds", "revenue", b"revenue"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chargebacks", b"chargebacks", "net", b"net", "orders", b"orders", "refunds", b"refunds", "revenue", b"revenue"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Sales: _TypeAlias = Sales  # noqa: Y015
+
+@_typing.final
 class ShipOrderRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

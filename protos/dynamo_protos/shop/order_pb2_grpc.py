@@ -60,6 +60,11 @@ class OrderServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_order__pb2.SearchOrdersRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.SearchOrdersResponse.FromString,
                 _registered_method=True)
+        self.GetDailySales = channel.unary_unary(
+                '/shop.v1.OrderService/GetDailySales',
+                request_serializer=dynamo__protos_dot_shop_dot_order__pb2.GetDailySalesRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.DailySales.FromString,
+                _registered_method=True)
         self.Advance = channel.unary_unary(
                 '/shop.v1.OrderService/Advance',
                 request_serializer=dynamo__protos_dot_shop_dot_order__pb2.AdvanceRequest.SerializeToString,
@@ -176,6 +181,13 @@ class OrderServiceServicer(object):
     def SearchOrders(self, request, context):
         """Lists all customers' orders that match the filters, newest first. An order appears within
         seconds. A filtered page may be short or empty and still have a successor.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetDailySales(self, request, context):
+        """Sums the orders of each of the last 90 days. A change appears within seconds.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -336,6 +348,11 @@ def add_OrderServiceServicer_to_server(servicer, server):
                     servicer.SearchOrders,
                     request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.SearchOrdersRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_order__pb2.SearchOrdersResponse.SerializeToString,
+            ),
+            'GetDailySales': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetDailySales,
+                    request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.GetDailySalesRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_order__pb2.DailySales.SerializeToString,
             ),
             'Advance': grpc.unary_unary_rpc_method_handler(
                     servicer.Advance,
@@ -553,6 +570,33 @@ class OrderService(object):
             '/shop.v1.OrderService/SearchOrders',
             dynamo__protos_dot_shop_dot_order__pb2.SearchOrdersRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_order__pb2.SearchOrdersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetDailySales(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.OrderService/GetDailySales',
+            dynamo__protos_dot_shop_dot_order__pb2.GetDailySalesRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_order__pb2.DailySales.FromString,
             options,
             channel_credentials,
             insecure,

@@ -45,6 +45,8 @@ class OrderServiceStub:
     """Lists all customers' orders that match the filters, newest first. An order appears within
     seconds. A filtered page may be short or empty and still have a successor.
     """
+    GetDailySales: _grpc.UnaryUnaryMultiCallable[_order_pb2.GetDailySalesRequest, _order_pb2.DailySales]
+    """Sums the orders of each of the last 90 days. A change appears within seconds."""
     Advance: _grpc.UnaryUnaryMultiCallable[_order_pb2.AdvanceRequest, _order_pb2.Order]
     """Applies state transitions. Idempotent. A forbidden one is FAILED_PRECONDITION with reason
     ILLEGAL_TRANSITION.
@@ -122,6 +124,8 @@ class OrderServiceAsyncStub(OrderServiceStub):
     """Lists all customers' orders that match the filters, newest first. An order appears within
     seconds. A filtered page may be short or empty and still have a successor.
     """
+    GetDailySales: _aio.UnaryUnaryMultiCallable[_order_pb2.GetDailySalesRequest, _order_pb2.DailySales]  # type: ignore[assignment]
+    """Sums the orders of each of the last 90 days. A change appears within seconds."""
     Advance: _aio.UnaryUnaryMultiCallable[_order_pb2.AdvanceRequest, _order_pb2.Order]  # type: ignore[assignment]
     """Applies state transitions. Idempotent. A forbidden one is FAILED_PRECONDITION with reason
     ILLEGAL_TRANSITION.
@@ -226,6 +230,14 @@ class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
         """Lists all customers' orders that match the filters, newest first. An order appears within
         seconds. A filtered page may be short or empty and still have a successor.
         """
+
+    @_abc_1.abstractmethod
+    def GetDailySales(
+        self,
+        request: _order_pb2.GetDailySalesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_order_pb2.DailySales, _abc.Awaitable[_order_pb2.DailySales]]:
+        """Sums the orders of each of the last 90 days. A change appears within seconds."""
 
     @_abc_1.abstractmethod
     def Advance(

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n dynamo_protos/shop/pricing.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"j\n\nBasketLine\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\"\n\nlist_price\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x12\n\ncategories\x18\x04 \x03(\t\"6\n\x10GetPricesRequest\x12\"\n\x05lines\x18\x01 \x03(\x0b\x32\x13.shop.v1.BasketLine\"3\n\x11GetPricesResponse\x12\x1e\n\x06prices\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Money\"\xc8\x01\n\x12PriceBasketRequest\x12\"\n\x05lines\x18\x01 \x03(\x0b\x32\x13.shop.v1.BasketLine\x12%\n\rshipping_cost\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\x12!\n\x07\x61\x64\x64ress\x18\x03 \x01(\x0b\x32\x10.shop.v1.Address\x12\x0f\n\x07user_id\x18\x04 \x01(\t\x12\x17\n\x0fpromotion_codes\x18\x05 \x03(\t\x12\x1a\n\x12replaced_order_ids\x18\x06 \x03(\t\"\xe3\x02\n\tBreakdown\x12\x1e\n\x05lines\x18\x01 \x03(\x0b\x32\x0f.shop.v1.Charge\x12!\n\x08shipping\x18\x02 \x01(\x0b\x32\x0f.shop.v1.Charge\x12 \n\x08subtotal\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12 \n\x08\x64iscount\x18\x04 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1b\n\x03tax\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x14\n\x0ctax_included\x18\x06 \x01(\x08\x12\x1d\n\x05total\x18\x07 \x01(\x0b\x32\x0e.shop.v1.Money\x12-\n\npromotions\x18\x08 \x03(\x0b\x32\x19.shop.v1.AppliedPromotion\x12-\n\x0erejected_codes\x18\t \x03(\x0b\x32\x15.shop.v1.RejectedCode\x12\x1f\n\x17has_exhausted_promotion\x18\n \x01(\x08\"\xec\x01\n\x06\x43harge\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\"\n\nunit_price\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12 \n\x08\x64iscount\x18\x04 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1b\n\x03tax\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1d\n\x05total\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x13\n\x0btax_percent\x18\x07 \x01(\t\x12%\n\ntax_shares\x18\x08 \x03(\x0b\x32\x11.shop.v1.TaxShare\"[\n\x08TaxShare\x12\x13\n\x0btax_percent\x18\x01 \x01(\t\x12\x1d\n\x05total\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1b\n\x03tax\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\"h\n\x10\x41ppliedPromotion\x12\x14\n\x0cpromotion_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12 \n\x08\x64iscount\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x0e\n\x06\x63\x61pped\x18\x04 \x01(\x08\",\n\x0cRejectedCode\x12\x0c\n\x04\x63ode\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\"M\n\x11RedemptionRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x15\n\rpromotion_ids\x18\x03 \x03(\t\"\x14\n\x12RedemptionResponse\"\xb0\x03\n\tPromotion\x12\x14\n\x0cpromotion_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04\x63ode\x18\x03 \x01(\t\x12$\n\x04kind\x18\x04 \x01(\x0e\x32\x16.shop.v1.PromotionKind\x12\x0f\n\x07percent\x18\x05 \x01(\t\x12\x1e\n\x06\x61mount\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x14\n\x0c\x62uy_quantity\x18\x07 \x01(\x05\x12\x15\n\rfree_quantity\x18\x08 \x01(\x05\x12\x13\n\x0bproduct_ids\x18\t \x03(\t\x12\x12\n\ncategories\x18\n \x03(\t\x12$\n\x0cmin_subtotal\x18\x0b \x01(\x0b\x32\x0e.shop.v1.Money\x12\x11\n\tcountries\x18\x0c \x03(\t\x12\x11\n\tstarts_ms\x18\r \x01(\x03\x12\x0f\n\x07\x65nds_ms\x18\x0e \x01(\x03\x12\x10\n\x08priority\x18\x0f \x01(\x05\x12\x11\n\texclusive\x18\x10 \x01(\x08\x12\x17\n\x0fmax_redemptions\x18\x11 \x01(\x05\x12\x14\n\x0cmax_per_user\x18\x12 \x01(\x05\x12\x13\n\x0bredemptions\x18\x13 \x01(\x05\".\n\x16\x44\x65letePromotionRequest\x12\x14\n\x0cpromotion_id\x18\x01 \x01(\t\"\x19\n\x17\x44\x65letePromotionResponse\"\x17\n\x15ListPromotionsRequest\"7\n\rPromotionList\x12&\n\npromotions\x18\x01 \x03(\x0b\x32\x12.shop.v1.Promotion\"\x14\n\x12GetTaxTableRequest\"D\n\x08TaxTable\x12\x1f\n\x05rates\x18\x01 \x03(\x0b\x32\x10.shop.v1.TaxRate\x12\x17\n\x0f\x65xpected_sha256\x18\x02 \x01(\t\"\x8d\x01\n\x07TaxRate\x12\x0f\n\x07\x63ountry\x18\x01 \x01(\t\x12\r\n\x05state\x18\x02 \x01(\t\x12\x15\n\rpostal_prefix\x18\x03 \x01(\t\x12\x10\n\x08\x63\x61tegory\x18\x04 \x01(\t\x12\x0f\n\x07percent\x18\x05 \x01(\t\x12\x10\n\x08included\x18\x06 \x01(\x08\x12\x16\n\x0etaxes_shipping\x18\x07 \x01(\x08\"\xa5\x01\n\x0c\x44\x65mandPolicy\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07\x65nabled\x18\x02 \x01(\x08\x12\x17\n\x0ftarget_per_hour\x18\x03 \x01(\x03\x12\x13\n\x0bsensitivity\x18\x04 \x01(\t\x12\x16\n\x0emin_multiplier\x18\x05 \x01(\t\x12\x16\n\x0emax_multiplier\x18\x06 \x01(\t\x12\x12\n\nmultiplier\x18\x07 \x01(\t\"\x1b\n\x19ListDemandPoliciesRequest\";\n\x10\x44\x65mandPolicyList\x12\'\n\x08policies\x18\x01 \x03(\x0b\x32\x15.shop.v1.DemandPolicy\",\n\x16GetPriceHistoryRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\"5\n\x0cPriceHistory\x12%\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x14.shop.v1.PriceChange\"s\n\x0bPriceChange\x12\r\n\x05\x61t_ms\x18\x01 \x01(\x03\x12\"\n\nlist_price\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x12\n\nmultiplier\x18\x03 \x01(\t\x12\x1d\n\x05price\x18\x04 \x01(\x0b\x32\x0e.shop.v1.Money*\xab\x01\n\rPromotionKind\x12\x1e\n\x1aPROMOTION_KIND_UNSPECIFIED\x10\x00\x12\x1d\n\x19PROMOTION_KIND_PERCENTAGE\x10\x01\x12\x19\n\x15PROMOTION_KIND_AMOUNT\x10\x02\x12 \n\x1cPROMOTION_KIND_FREE_SHIPPING\x10\x03\x12\x1e\n\x1aPROMOTION_KIND_BUY_X_GET_Y\x10\x04\x32\xdc\x06\n\x0ePricingService\x12\x42\n\tGetPrices\x12\x19.shop.v1.GetPricesRequest\x1a\x1a.shop.v1.GetPricesResponse\x12>\n\x0bPriceBasket\x12\x1b.shop.v1.PriceBasketRequest\x1a\x12.shop.v1.Breakdown\x12K\n\x10RedeemPromotions\x12\x1a.shop.v1.RedemptionRequest\x1a\x1b.shop.v1.RedemptionResponse\x12L\n\x11ReleasePromotions\x12\x1a.shop.v1.RedemptionRequest\x1a\x1b.shop.v1.RedemptionResponse\x12\x36\n\x0cPutPromotion\x12\x12.shop.v1.Promotion\x1a\x12.shop.v1.Promotion\x12T\n\x0f\x44\x65letePromotion\x12\x1f.shop.v1.DeletePromotionRequest\x1a .shop.v1.DeletePromotionResponse\x12H\n\x0eListPromotions\x12\x1e.shop.v1.ListPromotionsRequest\x1a\x16.shop.v1.PromotionList\x12\x33\n\x0bPutTaxTable\x12\x11.shop.v1.TaxTable\x1a\x11.shop.v1.TaxTable\x12=\n\x0bGetTaxTable\x12\x1b.shop.v1.GetTaxTableRequest\x1a\x11.shop.v1.TaxTable\x12?\n\x0fPutDemandPolicy\x12\x15.shop.v1.DemandPolicy\x1a\x15.shop.v1.DemandPolicy\x12S\n\x12ListDemandPolicies\x12\".shop.v1.ListDemandPoliciesRequest\x1a\x19.shop.v1.DemandPolicyList\x12I\n\x0fGetPriceHistory\x12\x1f.shop.v1.GetPriceHistoryRequest\x1a\x15.shop.v1.PriceHistoryB$\n\x07shop.v1B\x07PricingZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n dynamo_protos/shop/pricing.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"j\n\nBasketLine\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\"\n\nlist_price\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x12\n\ncategories\x18\x04 \x03(\t\"6\n\x10GetPricesRequest\x12\"\n\x05lines\x18\x01 \x03(\x0b\x32\x13.shop.v1.BasketLine\"3\n\x11GetPricesResponse\x12\x1e\n\x06prices\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Money\"\x91\x02\n\x12PriceBasketRequest\x12\"\n\x05lines\x18\x01 \x03(\x0b\x32\x13.shop.v1.BasketLine\x12%\n\rshipping_cost\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\x12!\n\x07\x61\x64\x64ress\x18\x03 \x01(\x0b\x32\x10.shop.v1.Address\x12\x0f\n\x07user_id\x18\x04 \x01(\t\x12\x17\n\x0fpromotion_codes\x18\x05 \x03(\t\x12\x1a\n\x12replaced_order_ids\x18\x06 \x03(\t\x12\x17\n\x0fshipping_option\x18\x07 \x01(\t\x12.\n\x16standard_shipping_cost\x18\x08 \x01(\x0b\x32\x0e.shop.v1.Money\"\xe3\x02\n\tBreakdown\x12\x1e\n\x05lines\x18\x01 \x03(\x0b\x32\x0f.shop.v1.Charge\x12!\n\x08shipping\x18\x02 \x01(\x0b\x32\x0f.shop.v1.Charge\x12 \n\x08subtotal\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12 \n\x08\x64iscount\x18\x04 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1b\n\x03tax\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x14\n\x0ctax_included\x18\x06 \x01(\x08\x12\x1d\n\x05total\x18\x07 \x01(\x0b\x32\x0e.shop.v1.Money\x12-\n\npromotions\x18\x08 \x03(\x0b\x32\x19.shop.v1.AppliedPromotion\x12-\n\x0erejected_codes\x18\t \x03(\x0b\x32\x15.shop.v1.RejectedCode\x12\x1f\n\x17has_exhausted_promotion\x18\n \x01(\x08\"\xec\x01\n\x06\x43harge\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\"\n\nunit_price\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12 \n\x08\x64iscount\x18\x04 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1b\n\x03tax\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1d\n\x05total\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x13\n\x0btax_percent\x18\x07 \x01(\t\x12%\n\ntax_shares\x18\x08 \x03(\x0b\x32\x11.shop.v1.TaxShare\"[\n\x08TaxShare\x12\x13\n\x0btax_percent\x18\x01 \x01(\t\x12\x1d\n\x05total\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1b\n\x03tax\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\"h\n\x10\x41ppliedPromotion\x12\x14\n\x0cpromotion_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12 \n\x08\x64iscount\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x0e\n\x06\x63\x61pped\x18\x04 \x01(\x08\",\n\x0cRejectedCode\x12\x0c\n\x04\x63ode\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\"M\n\x11RedemptionRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x15\n\rpromotion_ids\x18\x03 \x03(\t\"\x14\n\x12RedemptionResponse\"\x9c\x04\n\tPromotion\x12\x14\n\x0cpromotion_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04\x63ode\x18\x03 \x01(\t\x12$\n\x04kind\x18\x04 \x01(\x0e\x32\x16.shop.v1.PromotionKind\x12\x0f\n\x07percent\x18\x05 \x01(\t\x12\x1e\n\x06\x61mount\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x14\n\x0c\x62uy_quantity\x18\x07 \x01(\x05\x12\x15\n\rfree_quantity\x18\x08 \x01(\x05\x12\x13\n\x0bproduct_ids\x18\t \x03(\t\x12\x12\n\ncategories\x18\n \x03(\t\x12$\n\x0cmin_subtotal\x18\x0b \x01(\x0b\x32\x0e.shop.v1.Money\x12\x11\n\tcountries\x18\x0c \x03(\t\x12\x11\n\tstarts_ms\x18\r \x01(\x03\x12\x0f\n\x07\x65nds_ms\x18\x0e \x01(\x03\x12\x10\n\x08priority\x18\x0f \x01(\x05\x12\x11\n\texclusive\x18\x10 \x01(\x08\x12\x17\n\x0fmax_redemptions\x18\x11 \x01(\x05\x12\x14\n\x0cmax_per_user\x18\x12 \x01(\x05\x12\x13\n\x0bredemptions\x18\x13 \x01(\x05\x12\x18\n\x10shipping_options\x18\x14 \x03(\t\x12\x1b\n\x13up_to_standard_rate\x18\x15 \x01(\x08\x12\x1a\n\x12ordered_by_benefit\x18\x16 \x01(\x08\x12\x17\n\x0f\x65xpected_sha256\x18\x17 \x01(\t\".\n\x16\x44\x65letePromotionRequest\x12\x14\n\x0cpromotion_id\x18\x01 \x01(\t\"\x19\n\x17\x44\x65letePromotionResponse\"\x17\n\x15ListPromotionsRequest\"7\n\rPromotionList\x12&\n\npromotions\x18\x01 \x03(\x0b\x32\x12.shop.v1.Promotion\"\x14\n\x12GetTaxTableRequest\"D\n\x08TaxTable\x12\x1f\n\x05rates\x18\x01 \x03(\x0b\x32\x10.shop.v1.TaxRate\x12\x17\n\x0f\x65xpected_sha256\x18\x02 \x01(\t\"\x8d\x01\n\x07TaxRate\x12\x0f\n\x07\x63ountry\x18\x01 \x01(\t\x12\r\n\x05state\x18\x02 \x01(\t\x12\x15\n\rpostal_prefix\x18\x03 \x01(\t\x12\x10\n\x08\x63\x61tegory\x18\x04 \x01(\t\x12\x0f\n\x07percent\x18\x05 \x01(\t\x12\x10\n\x08included\x18\x06 \x01(\x08\x12\x16\n\x0etaxes_shipping\x18\x07 \x01(\x08\"\xa5\x01\n\x0c\x44\x65mandPolicy\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0f\n\x07\x65nabled\x18\x02 \x01(\x08\x12\x17\n\x0ftarget_per_hour\x18\x03 \x01(\x03\x12\x13\n\x0bsensitivity\x18\x04 \x01(\t\x12\x16\n\x0emin_multiplier\x18\x05 \x01(\t\x12\x16\n\x0emax_multiplier\x18\x06 \x01(\t\x12\x12\n\nmultiplier\x18\x07 \x01(\t\"\x1b\n\x19ListDemandPoliciesRequest\";\n\x10\x44\x65mandPolicyList\x12\'\n\x08policies\x18\x01 \x03(\x0b\x32\x15.shop.v1.DemandPolicy\",\n\x16GetPriceHistoryRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\"5\n\x0cPriceHistory\x12%\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x14.shop.v1.PriceChange\"s\n\x0bPriceChange\x12\r\n\x05\x61t_ms\x18\x01 \x01(\x03\x12\"\n\nlist_price\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x12\n\nmultiplier\x18\x03 \x01(\t\x12\x1d\n\x05price\x18\x04 \x01(\x0b\x32\x0e.shop.v1.Money*\xab\x01\n\rPromotionKind\x12\x1e\n\x1aPROMOTION_KIND_UNSPECIFIED\x10\x00\x12\x1d\n\x19PROMOTION_KIND_PERCENTAGE\x10\x01\x12\x19\n\x15PROMOTION_KIND_AMOUNT\x10\x02\x12 \n\x1cPROMOTION_KIND_FREE_SHIPPING\x10\x03\x12\x1e\n\x1aPROMOTION_KIND_BUY_X_GET_Y\x10\x04\x32\xdc\x06\n\x0ePricingService\x12\x42\n\tGetPrices\x12\x19.shop.v1.GetPricesRequest\x1a\x1a.shop.v1.GetPricesResponse\x12>\n\x0bPriceBasket\x12\x1b.shop.v1.PriceBasketRequest\x1a\x12.shop.v1.Breakdown\x12K\n\x10RedeemPromotions\x12\x1a.shop.v1.RedemptionRequest\x1a\x1b.shop.v1.RedemptionResponse\x12L\n\x11ReleasePromotions\x12\x1a.shop.v1.RedemptionRequest\x1a\x1b.shop.v1.RedemptionResponse\x12\x36\n\x0cPutPromotion\x12\x12.shop.v1.Promotion\x1a\x12.shop.v1.Promotion\x12T\n\x0f\x44\x65letePromotion\x12\x1f.shop.v1.DeletePromotionRequest\x1a .shop.v1.DeletePromotionResponse\x12H\n\x0eListPromotions\x12\x1e.shop.v1.ListPromotionsRequest\x1a\x16.shop.v1.PromotionList\x12\x33\n\x0bPutTaxTable\x12\x11.shop.v1.TaxTable\x1a\x11.shop.v1.TaxTable\x12=\n\x0bGetTaxTable\x12\x1b.shop.v1.GetTaxTableRequest\x1a\x11.shop.v1.TaxTable\x12?\n\x0fPutDemandPolicy\x12\x15.shop.v1.DemandPolicy\x1a\x15.shop.v1.DemandPolicy\x12S\n\x12ListDemandPolicies\x12\".shop.v1.ListDemandPoliciesRequest\x1a\x19.shop.v1.DemandPolicyList\x12I\n\x0fGetPriceHistory\x12\x1f.shop.v1.GetPriceHistoryRequest\x1a\x15.shop.v1.PriceHistoryB$\n\x07shop.v1B\x07PricingZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,8 +33,8 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.pricing_
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\007PricingZ\020dynamo-kv/shopv1'
-  _globals['_PROMOTIONKIND']._serialized_start=2746
-  _globals['_PROMOTIONKIND']._serialized_end=2917
+  _globals['_PROMOTIONKIND']._serialized_start=2927
+  _globals['_PROMOTIONKIND']._serialized_end=3098
   _globals['_BASKETLINE']._serialized_start=78
   _globals['_BASKETLINE']._serialized_end=184
   _globals['_GETPRICESREQUEST']._serialized_start=186
@@ -42,49 +42,49 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETPRICESRESPONSE']._serialized_start=242
   _globals['_GETPRICESRESPONSE']._serialized_end=293
   _globals['_PRICEBASKETREQUEST']._serialized_start=296
-  _globals['_PRICEBASKETREQUEST']._serialized_end=496
-  _globals['_BREAKDOWN']._serialized_start=499
-  _globals['_BREAKDOWN']._serialized_end=854
-  _globals['_CHARGE']._serialized_start=857
-  _globals['_CHARGE']._serialized_end=1093
-  _globals['_TAXSHARE']._serialized_start=1095
-  _globals['_TAXSHARE']._serialized_end=1186
-  _globals['_APPLIEDPROMOTION']._serialized_start=1188
-  _globals['_APPLIEDPROMOTION']._serialized_end=1292
-  _globals['_REJECTEDCODE']._serialized_start=1294
-  _globals['_REJECTEDCODE']._serialized_end=1338
-  _globals['_REDEMPTIONREQUEST']._serialized_start=1340
-  _globals['_REDEMPTIONREQUEST']._serialized_end=1417
-  _globals['_REDEMPTIONRESPONSE']._serialized_start=1419
-  _globals['_REDEMPTIONRESPONSE']._serialized_end=1439
-  _globals['_PROMOTION']._serialized_start=1442
-  _globals['_PROMOTION']._serialized_end=1874
-  _globals['_DELETEPROMOTIONREQUEST']._serialized_start=1876
-  _globals['_DELETEPROMOTIONREQUEST']._serialized_end=1922
-  _globals['_DELETEPROMOTIONRESPONSE']._serialized_start=1924
-  _globals['_DELETEPROMOTIONRESPONSE']._serialized_end=1949
-  _globals['_LISTPROMOTIONSREQUEST']._serialized_start=1951
-  _globals['_LISTPROMOTIONSREQUEST']._serialized_end=1974
-  _globals['_PROMOTIONLIST']._serialized_start=1976
-  _globals['_PROMOTIONLIST']._serialized_end=2031
-  _globals['_GETTAXTABLEREQUEST']._serialized_start=2033
-  _globals['_GETTAXTABLEREQUEST']._serialized_end=2053
-  _globals['_TAXTABLE']._serialized_start=2055
-  _globals['_TAXTABLE']._serialized_end=2123
-  _globals['_TAXRATE']._serialized_start=2126
-  _globals['_TAXRATE']._serialized_end=2267
-  _globals['_DEMANDPOLICY']._serialized_start=2270
-  _globals['_DEMANDPOLICY']._serialized_end=2435
-  _globals['_LISTDEMANDPOLICIESREQUEST']._serialized_start=2437
-  _globals['_LISTDEMANDPOLICIESREQUEST']._serialized_end=2464
-  _globals['_DEMANDPOLICYLIST']._serialized_start=2466
-  _globals['_DEMANDPOLICYLIST']._serialized_end=2525
-  _globals['_GETPRICEHISTORYREQUEST']._serialized_start=2527
-  _globals['_GETPRICEHISTORYREQUEST']._serialized_end=2571
-  _globals['_PRICEHISTORY']._serialized_start=2573
-  _globals['_PRICEHISTORY']._serialized_end=2626
-  _globals['_PRICECHANGE']._serialized_start=2628
-  _globals['_PRICECHANGE']._serialized_end=2743
-  _globals['_PRICINGSERVICE']._serialized_start=2920
-  _globals['_PRICINGSERVICE']._serialized_end=3780
+  _globals['_PRICEBASKETREQUEST']._serialized_end=569
+  _globals['_BREAKDOWN']._serialized_start=572
+  _globals['_BREAKDOWN']._serialized_end=927
+  _globals['_CHARGE']._serialized_start=930
+  _globals['_CHARGE']._serialized_end=1166
+  _globals['_TAXSHARE']._serialized_start=1168
+  _globals['_TAXSHARE']._serialized_end=1259
+  _globals['_APPLIEDPROMOTION']._serialized_start=1261
+  _globals['_APPLIEDPROMOTION']._serialized_end=1365
+  _globals['_REJECTEDCODE']._serialized_start=1367
+  _globals['_REJECTEDCODE']._serialized_end=1411
+  _globals['_REDEMPTIONREQUEST']._serialized_start=1413
+  _globals['_REDEMPTIONREQUEST']._serialized_end=1490
+  _globals['_REDEMPTIONRESPONSE']._serialized_start=1492
+  _globals['_REDEMPTIONRESPONSE']._serialized_end=1512
+  _globals['_PROMOTION']._serialized_start=1515
+  _globals['_PROMOTION']._serialized_end=2055
+  _globals['_DELETEPROMOTIONREQUEST']._serialized_start=2057
+  _globals['_DELETEPROMOTIONREQUEST']._serialized_end=2103
+  _globals['_DELETEPROMOTIONRESPONSE']._serialized_start=2105
+  _globals['_DELETEPROMOTIONRESPONSE']._serialized_end=2130
+  _globals['_LISTPROMOTIONSREQUEST']._serialized_start=2132
+  _globals['_LISTPROMOTIONSREQUEST']._serialized_end=2155
+  _globals['_PROMOTIONLIST']._serialized_start=2157
+  _globals['_PROMOTIONLIST']._serialized_end=2212
+  _globals['_GETTAXTABLEREQUEST']._serialized_start=2214
+  _globals['_GETTAXTABLEREQUEST']._serialized_end=2234
+  _globals['_TAXTABLE']._serialized_start=2236
+  _globals['_TAXTABLE']._serialized_end=2304
+  _globals['_TAXRATE']._serialized_start=2307
+  _globals['_TAXRATE']._serialized_end=2448
+  _globals['_DEMANDPOLICY']._serialized_start=2451
+  _globals['_DEMANDPOLICY']._serialized_end=2616
+  _globals['_LISTDEMANDPOLICIESREQUEST']._serialized_start=2618
+  _globals['_LISTDEMANDPOLICIESREQUEST']._serialized_end=2645
+  _globals['_DEMANDPOLICYLIST']._serialized_start=2647
+  _globals['_DEMANDPOLICYLIST']._serialized_end=2706
+  _globals['_GETPRICEHISTORYREQUEST']._serialized_start=2708
+  _globals['_GETPRICEHISTORYREQUEST']._serialized_end=2752
+  _globals['_PRICEHISTORY']._serialized_start=2754
+  _globals['_PRICEHISTORY']._serialized_end=2807
+  _globals['_PRICECHANGE']._serialized_start=2809
+  _globals['_PRICECHANGE']._serialized_end=2924
+  _globals['_PRICINGSERVICE']._serialized_start=3101
+  _globals['_PRICINGSERVICE']._serialized_end=3961
 # @@protoc_insertion_point(module_scope)

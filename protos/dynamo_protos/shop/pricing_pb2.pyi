@@ -130,8 +130,12 @@ class PriceBasketRequest(_message.Message):
     USER_ID_FIELD_NUMBER: _builtins.int
     PROMOTION_CODES_FIELD_NUMBER: _builtins.int
     REPLACED_ORDER_IDS_FIELD_NUMBER: _builtins.int
+    SHIPPING_OPTION_FIELD_NUMBER: _builtins.int
+    STANDARD_SHIPPING_COST_FIELD_NUMBER: _builtins.int
     user_id: _builtins.str
     """Promotions with a per-user cap need it."""
+    shipping_option: _builtins.str
+    """The option that `shipping_cost` is for. Empty means "standard"."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[Global___BasketLine]:
         """1 to 500, in the currency of `shipping_cost`."""
@@ -148,6 +152,10 @@ class PriceBasketRequest(_message.Message):
     def replaced_order_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Orders that this one would replace. Their redemptions do not count against caps."""
 
+    @_builtins.property
+    def standard_shipping_cost(self) -> _common_pb2.Money:
+        """With another option: what "standard" would cost. Unset if it is not offered for this basket."""
+
     def __init__(
         self,
         *,
@@ -157,10 +165,12 @@ class PriceBasketRequest(_message.Message):
         user_id: _builtins.str = ...,
         promotion_codes: _abc.Iterable[_builtins.str] | None = ...,
         replaced_order_ids: _abc.Iterable[_builtins.str] | None = ...,
+        shipping_option: _builtins.str = ...,
+        standard_shipping_cost: _common_pb2.Money | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "shipping_cost", b"shipping_cost"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "shipping_cost", b"shipping_cost", "standard_shipping_cost", b"standard_shipping_cost"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "lines", b"lines", "promotion_codes", b"promotion_codes", "replaced_order_ids", b"replaced_order_ids", "shipping_cost", b"shipping_cost", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "lines", b"lines", "promotion_codes", b"promotion_codes", "replaced_order_ids", b"replaced_order_ids", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "standard_shipping_cost", b"standard_shipping_cost", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -433,6 +443,10 @@ class Promotion(_message.Message):
     MAX_REDEMPTIONS_FIELD_NUMBER: _builtins.int
     MAX_PER_USER_FIELD_NUMBER: _builtins.int
     REDEMPTIONS_FIELD_NUMBER: _builtins.int
+    SHIPPING_OPTIONS_FIELD_NUMBER: _builtins.int
+    UP_TO_STANDARD_RATE_FIELD_NUMBER: _builtins.int
+    ORDERED_BY_BENEFIT_FIELD_NUMBER: _builtins.int
+    EXPECTED_SHA256_FIELD_NUMBER: _builtins.int
     promotion_id: _builtins.str
     name: _builtins.str
     code: _builtins.str
@@ -453,6 +467,18 @@ class Promotion(_message.Message):
     max_per_user: _builtins.int
     redemptions: _builtins.int
     """Output only; counted while max_redemptions is set."""
+    up_to_standard_rate: _builtins.bool
+    """For FREE_SHIPPING: waive at most what standard shipping would cost, and nothing if that is not
+    offered. Otherwise the whole cost of any option is waived.
+    """
+    ordered_by_benefit: _builtins.bool
+    """Makes the total independent of the id. Within a priority, such promotions follow the others:
+    free units first, then percentages, amounts and free shipping.
+    """
+    expected_sha256: _builtins.str
+    """Optional, input only: fail with FAILED_PRECONDITION (VERSION_CHANGED) unless the stored
+    promotion, serialized without `redemptions`, has this SHA-256 in hexadecimal.
+    """
     @_builtins.property
     def amount(self) -> _common_pb2.Money:
         """Converted to the basket's currency, as is `min_subtotal`."""
@@ -469,6 +495,10 @@ class Promotion(_message.Message):
 
     @_builtins.property
     def countries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def shipping_options(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The promotion applies only with one of these options. Empty means any."""
+
     def __init__(
         self,
         *,
@@ -491,10 +521,14 @@ class Promotion(_message.Message):
         max_redemptions: _builtins.int = ...,
         max_per_user: _builtins.int = ...,
         redemptions: _builtins.int = ...,
+        shipping_options: _abc.Iterable[_builtins.str] | None = ...,
+        up_to_standard_rate: _builtins.bool = ...,
+        ordered_by_benefit: _builtins.bool = ...,
+        expected_sha256: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "min_subtotal", b"min_subtotal"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "buy_quantity", b"buy_quantity", "categories", b"categories", "code", b"code", "countries", b"countries", "ends_ms", b"ends_ms", "exclusive", b"exclusive", "free_quantity", b"free_quantity", "kind", b"kind", "max_per_user", b"max_per_user", "max_redemptions", b"max_redemptions", "min_subtotal", b"min_subtotal", "name", b"name", "percent", b"percent", "priority", b"priority", "product_ids", b"product_ids", "promotion_id", b"promotion_id", "redemptions", b"redemptions", "starts_ms", b"starts_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "buy_quantity", b"buy_quantity", "categories", b"categories", "code", b"code", "countries", b"countries", "ends_ms", b"ends_ms", "exclusive", b"exclusive", "expected_sha256", b"expected_sha256", "free_quantity", b"free_quantity", "kind", b"kind", "max_per_user", b"max_per_user", "max_redemptions", b"max_redemptions", "min_subtotal", b"min_subtotal", "name", b"name", "ordered_by_benefit", b"ordered_by_benefit", "percent", b"percent", "priority", b"priority", "product_ids", b"product_ids", "promotion_id", b"promotion_id", "redemptions", b"redemptions", "shipping_options", b"shipping_options", "starts_ms", b"starts_ms", "up_to_standard_rate", b"up_to_standard_rate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

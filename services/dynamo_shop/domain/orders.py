@@ -9,6 +9,9 @@ from dynamo_protos.shop.pricing_pb2 import Charge
 from dynamo_protos.shop.warehouse_pb2 import JOB_STATE_PACKED, Pick
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 
+STANDARD_SHIPPING = "standard"
+"""The default shipping option, which every rate table has."""
+
 
 def payments_of(order: Order) -> list[PaymentShare]:
     """Return the order's payments. A free order has none."""

@@ -9,4 +9,10 @@ GET_KPIS = Route(
     "Get orders, revenue, conversion, cart abandonment and oversold units.",
     accept=ALL,
 )
-ROUTES = (GET_KPIS,)
+GET_SALES = Route(
+    "GET /api/admin/sales",
+    "order.GetDailySales",
+    "administer",
+    "Get orders, revenue and refunds for each of the last 90 days.",
+)
+ROUTES = (GET_KPIS, GET_SALES)

@@ -95,8 +95,8 @@ def _read_prices(stored: StoredProduct) -> dict[str, str]:
         "currency_code": regular.currency_code,
         "price": format_amount(regular) if regular.currency_code else "",
         "sale_price": format_amount(sale) if is_sale else "",
-        "sale_start": _format_moment(start_ms if is_sale else 0),
-        "sale_end": _format_moment(pending[0].at_ms if is_sale and pending else 0),
+        "sale_start": format_moment(start_ms if is_sale else 0),
+        "sale_end": format_moment(pending[0].at_ms if is_sale and pending else 0),
     }
 
 
@@ -106,8 +106,8 @@ def _parse_prices(form: Form, now_ms: int) -> tuple[dict[str, Any], list[dict[st
         {
             "price": partial(require_money, form, code),
             "sale_price": partial(form.parse_money, currency_code=code),
-            "sale_start": partial(_parse_moment, form),
-            "sale_end": partial(_parse_moment, form),
+            "sale_start": partial(parse_moment, form),
+            "sale_end": partial(parse_moment, form),
         }
     ).values()
     regular, sale = _pad(regular), sale and _pad(sale)
@@ -130,7 +130,7 @@ def _pad(money: dict[str, str]) -> dict[str, str]:
     return to_json(as_message(Money.of(money["currency_code"], money["amount"])))
 
 
-def _parse_moment(form: Form, name: str) -> int | None:
+def parse_moment(form: Form, name: str) -> int | None:
     if not form[name]:
         return None
     try:
@@ -140,7 +140,7 @@ def _parse_moment(form: Form, name: str) -> int | None:
     return round(moment.replace(tzinfo=UTC).timestamp() * 1000)
 
 
-def _format_moment(at_ms: int) -> str:
+def format_moment(at_ms: int) -> str:
     last = datetime.max.replace(microsecond=0, tzinfo=UTC).timestamp()
     return (
         f"{datetime.fromtimestamp(min(at_ms // 1000, last), UTC):%Y-%m-%dT%H:%M}" if at_ms else ""

@@ -13,6 +13,7 @@ import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from typing import NamedTuple
 
@@ -35,10 +36,10 @@ from dynamo_protos.shop import (
 )
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, PeerFailed, ShopError
 from dynamo_shop.domain.money import Money, as_message, from_message, total
-from dynamo_shop.domain.orders import count_units, lines_of
+from dynamo_shop.domain.orders import STANDARD_SHIPPING, count_units, lines_of
 from dynamo_shop.domain.places import find_country
 from dynamo_shop.runtime.clients.currencies import MAX_AGE_S, check_on_sale, list_currencies
-from dynamo_shop.runtime.peers import Peers, call_peer, missing_peers_error
+from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons, missing_peers_error
 from dynamo_shop.util.cache import LastingCopy
 from dynamo_shop.util.concurrency import for_each, split_batches
 from dynamo_shop.util.deadline import Deadline
@@ -233,7 +234,7 @@ class QuoteBuilder:
         list_total = as_message(total(currency_code, [*amounts, cost]))
         quote = Quote(priced, as_message(cost), list_total, b"", None, delivery)
         if not self._peers.missing("pricing"):
-            return await self._apply_pricing(quote, products, address, terms, deadline)
+            return await self._apply_pricing(quote, products, parcel, terms, deadline)
         if terms.promotion_codes:
             raise missing_peers_error(["pricing"])
         return quote
@@ -261,7 +262,7 @@ class QuoteBuilder:
         self,
         quote: Quote,
         products: dict[str, catalog_pb2.Product],
-        address: common_pb2.Address,
+        parcel: shipping_pb2.GetQuoteRequest,
         terms: Terms,
         deadline: Deadline,
     ) -> Quote:
@@ -277,7 +278,11 @@ class QuoteBuilder:
                 for line in quote.lines
             ],
             shipping_cost=quote.shipping_cost,
-            address=address,
+            shipping_option=parcel.option,
+            standard_shipping_cost=await self._price_standard_shipping(
+                parcel, quote.total.currency_code, deadline
+            ),
+            address=parcel.address,
             user_id=terms.user_id,
             promotion_codes=terms.promotion_codes,
         )
@@ -293,6 +298,19 @@ class QuoteBuilder:
         is_taxed = breakdown.tax.units or breakdown.tax.nanos
         is_needed = is_taxed or breakdown.promotions or breakdown.rejected_codes
         return quote._replace(total=breakdown.total, breakdown=breakdown if is_needed else None)
+
+    async def _price_standard_shipping(
+        self, parcel: shipping_pb2.GetQuoteRequest, currency_code: str, deadline: Deadline
+    ) -> common_pb2.Money | None:
+        """Return the standard rate of a parcel that has another option, if it is offered."""
+        if parcel.option not in ("", STANDARD_SHIPPING):
+            shipping = self._peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
+            standard = copy(parcel)
+            standard.option = STANDARD_SHIPPING
+            with ignore_reasons("SHIPPING_UNAVAILABLE"):
+                offer = await call_peer(shipping.GetQuote, standard, deadline.left_ms())
+                return as_message(await self._convert(offer.cost, currency_code, deadline))
+        return None
 
     async def _fetch_products(
         self, product_ids: Sequence[str], market: str, deadline: Deadline

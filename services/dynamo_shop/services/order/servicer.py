@@ -54,6 +54,7 @@ from dynamo_shop.services.order.returns import (
     retry_refund,
     settle_refund,
 )
+from dynamo_shop.services.order.sales import SALES, SalesReport
 from dynamo_shop.services.order.settlement import ReturnSettlement
 from dynamo_shop.store.read_models import ReadModel, Row
 from dynamo_shop.store.tables import Tables, TableSpec
@@ -77,6 +78,7 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         self._returns = ReturnSettlement(host.peers, self._orders)
         self._invoices = Invoices(host, self._orders)
         self._directory = OrderDirectory(host, self._orders)
+        self._sales = SalesReport(host, self._orders)
         self._fulfilment = Fulfilment(
             host, self._orders, self._dispatcher, self._directory, self._invoices
         )
@@ -142,6 +144,12 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         self, request: order_pb2.SearchOrdersRequest, timeout_ms: float
     ) -> order_pb2.SearchOrdersResponse:
         return await self._directory.search(request, Deadline(timeout_ms))
+
+    @read_rpc
+    async def GetDailySales(
+        self, request: order_pb2.GetDailySalesRequest, timeout_ms: float
+    ) -> order_pb2.DailySales:
+        return await self._sales.read(Deadline(timeout_ms))
 
     @write_rpc
     async def Advance(
@@ -304,7 +312,8 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         backfills = self._open_returns.backfill(), self._directory.backfill()
         publisher = self._orders.publish_deferred()
         series = self._invoices.follow_restores()
-        await run_together(timers, publisher, series, self._fulfilment.run(), *backfills)
+        consumers = self._fulfilment.run(), self._sales.run()
+        await run_together(timers, publisher, series, *consumers, *backfills)
 
     async def _on_timer(self, id: str, _: int) -> None:
         deadline = Deadline(TIMER_TIMEOUT_MS)
@@ -394,7 +403,15 @@ SERVICE = Service(
     make=OrderService,
     register=order_pb2_grpc.add_OrderServiceServicer_to_server,
     uses=("config", "events", "inventory", "payment", "shipping", "warehouse"),
-    tables=(ORDERS, USER_INDEX, RETURN_INDEX, ORDER_INDEX, INVOICES, declare_timers("order")),
+    tables=(
+        ORDERS,
+        USER_INDEX,
+        RETURN_INDEX,
+        ORDER_INDEX,
+        INVOICES,
+        SALES,
+        declare_timers("order"),
+    ),
     work=OrderService.work,
     read_models=(
         ReadModel(USER_INDEX, _derive_index_rows),

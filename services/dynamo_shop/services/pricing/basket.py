@@ -9,6 +9,7 @@ from dynamo_protos.shop import common_pb2, pricing_pb2
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, as_message, from_message, total
+from dynamo_shop.domain.orders import STANDARD_SHIPPING
 
 LINES_MAX = 500
 """Matches the cart limit."""
@@ -35,6 +36,15 @@ class TaxedPart(NamedTuple):
     percent: str
     total: Money
     tax: Money
+
+
+class Delivery(NamedTuple):
+    """Where and how a basket is shipped."""
+
+    country: str
+    option: str
+    standard_cost: Money
+    """Zero if standard shipping is not offered."""
 
 
 def parse_decimal(field: str, text: str, low: str, high: str) -> Decimal:
@@ -85,6 +95,21 @@ def parse_items(request: pricing_pb2.PriceBasketRequest) -> list[BasketItem]:
         categories = frozenset(each.casefold() for each in line.categories)
         items.append(BasketItem(line.product_id, line.quantity, price, categories))
     return [*items, BasketItem("", 1, shipping)]
+
+
+def parse_delivery(request: pricing_pb2.PriceBasketRequest) -> Delivery:
+    option, field = request.shipping_option or STANDARD_SHIPPING, "standard_shipping_cost"
+    cost = parse_price("shipping_cost", request.shipping_cost)
+    if option == STANDARD_SHIPPING:
+        standard = cost
+    elif request.HasField("standard_shipping_cost"):
+        standard = parse_price(field, request.standard_shipping_cost)
+    else:
+        standard = cost.times(0)
+    if standard.currency_code != cost.currency_code:
+        problem = f"{field} is in {standard.currency_code}; convert it to {cost.currency_code}"
+        raise InvalidArgument(field, problem)
+    return Delivery(request.address.country, option, standard)
 
 
 def build_breakdown(

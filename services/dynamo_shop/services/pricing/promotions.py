@@ -13,7 +13,13 @@ from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import check_id, is_guest
 from dynamo_shop.domain.money import Money, allocate, share_of_units, total
 from dynamo_shop.domain.places import find_country, parse_country
-from dynamo_shop.services.pricing.basket import BasketItem, parse_decimal, parse_price, scale
+from dynamo_shop.services.pricing.basket import (
+    BasketItem,
+    Delivery,
+    parse_decimal,
+    parse_price,
+    scale,
+)
 
 PROMOTIONS_MAX = 500
 """Every quote checks the automatic ones, so raising it slows checkout."""
@@ -24,11 +30,12 @@ NAME_CHARS_MAX = 200
 
 _CODE = re.compile(r"[A-Z0-9_-]{0,32}")
 _KIND_FIELDS = {
+    pricing_pb2.PROMOTION_KIND_BUY_X_GET_Y: {"buy_quantity", "free_quantity"},
     pricing_pb2.PROMOTION_KIND_PERCENTAGE: {"percent"},
     pricing_pb2.PROMOTION_KIND_AMOUNT: {"amount"},
     pricing_pb2.PROMOTION_KIND_FREE_SHIPPING: set(),
-    pricing_pb2.PROMOTION_KIND_BUY_X_GET_Y: {"buy_quantity", "free_quantity"},
 }
+"""In the order of `ordered_by_benefit`."""
 
 
 class Promotion(NamedTuple):
@@ -73,7 +80,21 @@ def parse_promotions(stored: pricing_pb2.PromotionList) -> list[Promotion]:
                 "code", f"another promotion has the code {promotion.code!r}; choose another"
             )
         codes.add(promotion.code)
-    return sorted(promotions, key=lambda p: (p.definition.priority, p.definition.promotion_id))
+    return sorted(promotions, key=_rank)
+
+
+def _rank(promotion: Promotion) -> tuple[int, tuple[object, ...], str]:
+    """`benefit` has every term that a discount depends on, so equal ones are interchangeable."""
+    given = promotion.definition
+    benefit = (
+        list(_KIND_FIELDS).index(given.kind),
+        promotion.percent,
+        tuple(promotion.amount or ()),
+        (given.buy_quantity, given.free_quantity, given.up_to_standard_rate, given.exclusive),
+        sorted(promotion.product_ids),
+        sorted(promotion.categories),
+    )
+    return given.priority, benefit if given.ordered_by_benefit else (), given.promotion_id
 
 
 def parse_promotion(given: pricing_pb2.Promotion) -> Promotion:
@@ -92,6 +113,8 @@ def parse_promotion(given: pricing_pb2.Promotion) -> Promotion:
         raise InvalidArgument("ends_ms", f"ends_ms {given.ends_ms} must be after starts_ms")
     for product_id in given.product_ids:
         check_id("product_ids", product_id)
+    for option in given.shipping_options:
+        check_id("shipping_options", option)
     amount, min_subtotal = (
         parse_price(field, getattr(given, field)) if given.HasField(field) else None
         for field in ("amount", "min_subtotal")
@@ -119,10 +142,12 @@ def _check_kind(given: pricing_pb2.Promotion) -> None:
             problem = "does not take" if field in present else "needs"
             kind = pricing_pb2.PromotionKind.Name(given.kind)
             raise InvalidArgument(field, f"{kind} {problem} {field}")
+    if given.up_to_standard_rate and given.kind != pricing_pb2.PROMOTION_KIND_FREE_SHIPPING:
+        raise InvalidArgument("up_to_standard_rate", "only FREE_SHIPPING takes up_to_standard_rate")
 
 
 def find_obstacle(
-    promotion: Promotion, items: Sequence[BasketItem], country: str, user_id: str, now_ms: int
+    promotion: Promotion, items: Sequence[BasketItem], delivery: Delivery, user_id: str, now_ms: int
 ) -> str | None:
     """Return why a promotion does not apply. Its amounts must be in the basket's currency."""
     definition = promotion.definition
@@ -132,7 +157,8 @@ def find_obstacle(
     if (
         not eligible
         or (promotion.min_subtotal and sum(eligible) < promotion.min_subtotal.nanos)
-        or (promotion.countries and find_country(country) not in promotion.countries)
+        or (promotion.countries and find_country(delivery.country) not in promotion.countries)
+        or (definition.shipping_options and delivery.option not in definition.shipping_options)
         or (definition.max_per_user and (not user_id or is_guest(user_id)))
     ):
         return "CONDITIONS_NOT_MET"
@@ -148,7 +174,7 @@ class StackedDiscounts(NamedTuple):
 
 
 def stack_promotions(
-    promotions: Sequence[Promotion], items: Sequence[BasketItem]
+    promotions: Sequence[Promotion], items: Sequence[BasketItem], delivery: Delivery
 ) -> StackedDiscounts:
     """Apply promotions that have no obstacle, in the given order."""
     net, applied, skipped = stacked = StackedDiscounts([item.amount for item in items], [], {})
@@ -156,7 +182,7 @@ def stack_promotions(
         if applied and (promotion.definition.exclusive or applied[0][0].definition.exclusive):
             skipped[promotion.code] = "NOT_COMBINABLE"
             continue
-        discounts = _compute_discounts(promotion, items, net)
+        discounts = _compute_discounts(promotion, items, net, delivery)
         discount = total(net[0].currency_code, discounts)
         if not discount.nanos:
             skipped[promotion.code] = "CONDITIONS_NOT_MET"
@@ -167,12 +193,16 @@ def stack_promotions(
 
 
 def _compute_discounts(
-    promotion: Promotion, items: Sequence[BasketItem], net: Sequence[Money]
+    promotion: Promotion, items: Sequence[BasketItem], net: Sequence[Money], delivery: Delivery
 ) -> list[Money]:
     currency, definition = net[0].currency_code, promotion.definition
     discount = Money(currency, 0)
     if definition.kind == pricing_pb2.PROMOTION_KIND_FREE_SHIPPING:
-        return [*[discount] * (len(items) - 1), net[-1]]
+        waived = net[-1]
+        if definition.up_to_standard_rate:  # the surcharge stays, however many promotions apply
+            surcharge_nanos = max(0, items[-1].amount.nanos - delivery.standard_cost.nanos)
+            waived = Money(currency, max(0, waived.nanos - surcharge_nanos))
+        return [*[discount] * (len(items) - 1), waived]
     weights = [net[at].nanos if promotion.covers(item) else 0 for at, item in enumerate(items)]
     if definition.kind == pricing_pb2.PROMOTION_KIND_BUY_X_GET_Y:
         eligible = [at for at, item in enumerate(items) if promotion.covers(item)]

@@ -10,8 +10,8 @@ from dynamo_protos.shop import (
     pricing_pb2,
     pricing_pb2_grpc,
 )
-from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
-from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, PeerFailed
+from dynamo_shop.domain.ids import check_id, hash_message
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.currencies import check_known, list_currencies
@@ -20,8 +20,10 @@ from dynamo_shop.runtime.peers import call_peer, ignore_reasons
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.pricing.basket import (
     BasketItem,
+    Delivery,
     build_breakdown,
     check_line_count,
+    parse_delivery,
     parse_items,
 )
 from dynamo_shop.services.pricing.demand import SALES, apply_demand, parse_policies
@@ -77,15 +79,17 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         self, request: pricing_pb2.PriceBasketRequest, timeout_ms: float
     ) -> pricing_pb2.Breakdown:
         items, codes = parse_items(request), parse_codes(request.promotion_codes)
-        deadline = Deadline(timeout_ms)
+        delivery, deadline = parse_delivery(request), Deadline(timeout_ms)
         await refresh_together((self._demands, self._promotions, self._tax), timeout_ms)
         if demands := await self._demands.get(timeout_ms):
             items = [
                 item._replace(unit_price=apply_demand(demands, item.product_id, item.unit_price))
                 for item in items
             ]
-        promotions, obstacles = await self._select_promotions(request, items, codes, deadline)
-        net, applied, skipped = stack_promotions(promotions, items)
+        promotions, obstacles = await self._select_promotions(
+            request, items, delivery, codes, deadline
+        )
+        net, applied, skipped = stack_promotions(promotions, items, delivery)
         rates = await self._tax.get(deadline.left_ms())
         breakdown = build_breakdown(items, net, *compute_tax(rates, request.address, items, net))
         for promotion, discount in applied:
@@ -140,8 +144,10 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
             if money is not None:
                 listed = await list_currencies(self._host.peers, deadline.left_ms())
                 check_known(listed, f"{field}.currency_code", money.currency_code)
+        expected = request.expected_sha256
+        request.ClearField("expected_sha256")
         request.ClearField("redemptions")
-        await self._replace_promotion(request.promotion_id, [request], deadline.left_ms())
+        await self._replace_promotion(request.promotion_id, [request], deadline.left_ms(), expected)
         return request
 
     @write_rpc
@@ -218,9 +224,17 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         await PriceUpdater(self._host, self._demands, self._histories).run()
 
     async def _replace_promotion(
-        self, promotion_id: str, new: Sequence[pricing_pb2.Promotion], timeout_ms: float
+        self,
+        promotion_id: str,
+        new: Sequence[pricing_pb2.Promotion],
+        timeout_ms: float,
+        expected_sha256: str = "",
     ) -> None:
         def replace(stored: pricing_pb2.PromotionList) -> None:
+            old = [each for each in stored.promotions if each.promotion_id == promotion_id]
+            if expected_sha256 and expected_sha256 not in map(hash_message, old) and old != new:
+                message = f"the promotion {promotion_id!r} has changed; read it again"
+                raise FailedPrecondition("VERSION_CHANGED", message)
             others = [each for each in stored.promotions if each.promotion_id != promotion_id]
             stored.CopyFrom(pricing_pb2.PromotionList(promotions=[*others, *new]))
 
@@ -230,6 +244,7 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         self,
         request: pricing_pb2.PriceBasketRequest,
         items: Sequence[BasketItem],
+        delivery: Delivery,
         codes: Sequence[str],
         deadline: Deadline,
     ) -> tuple[list[Promotion], dict[str, str | None]]:
@@ -250,7 +265,7 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
                 obstacles[stored.code] = "CONDITIONS_NOT_MET"
                 continue
             user_id = request.user_id
-            obstacle = find_obstacle(promotion, items, request.address.country, user_id, now_ms)
+            obstacle = find_obstacle(promotion, items, delivery, user_id, now_ms)
             if obstacle is None and await self._redemptions.is_exhausted(
                 promotion.definition, user_id, request.replaced_order_ids, deadline
             ):

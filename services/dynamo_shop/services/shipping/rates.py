@@ -9,9 +9,8 @@ from dynamo_protos.shop import common_pb2, shipping_pb2
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
+from dynamo_shop.domain.orders import STANDARD_SHIPPING
 from dynamo_shop.domain.places import compact, find_country, parse_country
-
-STANDARD = "standard"
 
 _CUTOFF = re.compile(r"(([01][0-9]|2[0-3]):[0-5][0-9])?")
 _YEAR_DAYS = 365
@@ -40,7 +39,7 @@ class RateTable(NamedTuple):
         self, parcel: shipping_pb2.GetQuoteRequest, now_ms: int
     ) -> shipping_pb2.GetQuoteResponse:
         """Price the parcel's option. Raises InvalidArgument or FailedPrecondition."""
-        option = parcel.option or STANDARD
+        option = parcel.option or STANDARD_SHIPPING
         if (offer := self._offer(option, parcel, now_ms)) is not None:
             return offer
         if option not in self._list_names():
@@ -114,8 +113,10 @@ def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
         zones.append(Zone(zone.name, countries, tuple(map(compact, zone.postal_prefixes))))
     names = {"", *(zone.name for zone in zones)}
     rates = tuple(_parse_rate(row, names, table.rates[0].cost.currency_code) for row in table.rates)
-    if not any(rate.row.option == STANDARD for rate in rates):
-        raise InvalidArgument("rates", f"keep at least one rate for {STANDARD!r}, the default")
+    if not any(rate.row.option == STANDARD_SHIPPING for rate in rates):
+        raise InvalidArgument(
+            "rates", f"keep at least one rate for {STANDARD_SHIPPING!r}, the default"
+        )
     options = {"", *(rate.row.option for rate in rates)}
     for route in table.routes:
         for field, name, known in (("zone", route.zone, names), ("option", route.option, options)):
@@ -167,8 +168,8 @@ def build_default_rates() -> shipping_pb2.ShippingRates:
     table = shipping_pb2.ShippingRates()
     table.zones.add(name="domestic", countries=["US"])
     for option, zone, max_kg, cost, per_kg, min_days, max_days, cutoff in (
-        (STANDARD, "domestic", 0, "8.99", "0", 3, 5, ""),
-        (STANDARD, "", 0, "8.99", "0", 7, 14, ""),
+        (STANDARD_SHIPPING, "domestic", 0, "8.99", "0", 3, 5, ""),
+        (STANDARD_SHIPPING, "", 0, "8.99", "0", 7, 14, ""),
         ("express", "domestic", 30, "19.99", "2", 1, 2, "16:00"),
         ("express", "", 30, "39.99", "6", 2, 4, "16:00"),
         ("same_day", "domestic", 10, "29.99", "0", 0, 0, "12:00"),

@@ -206,7 +206,9 @@ def test_lines_and_refunds_add_up_exactly(
         Promotion(promotion_id="c", kind=AMOUNT, amount=money("7", currency)),
     ]
     net, applied, _ = promotions.stack_promotions(
-        [promotions.parse_promotion(each) for each in offered], items
+        [promotions.parse_promotion(each) for each in offered],
+        items,
+        basket.Delivery("FR", "standard", items[-1].amount),
     )
     rate = TaxRate(country="FR", percent="5.5", included=included, taxes_shipping=True)
     rates = tax.parse_tax_table(TaxTable(rates=[rate]))

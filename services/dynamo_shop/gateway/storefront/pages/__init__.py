@@ -14,14 +14,16 @@ from dynamo_shop.gateway.storefront.pages import (
     wishlist,
 )
 from dynamo_shop.gateway.storefront.pages.staff import (
-    commerce,
     currencies,
+    fraud,
     fulfilment,
     operations,
     order_actions,
     order_list,
     products,
     profile,
+    promotions,
+    sales,
     setup,
     shipping,
     tax,
@@ -33,10 +35,12 @@ _MODULES = (
     *_CUSTOMER,
     *_SETUP,
     seller,
-    commerce,
+    fraud,
+    promotions,
     order_list,
     order_actions,
     fulfilment,
     operations,
+    sales,
 )
 PAGES = tuple(page for module in _MODULES for page in module.PAGES)

@@ -21,7 +21,7 @@ from dynamo_shop.gateway.routes.currency import (
 )
 from dynamo_shop.gateway.storefront.editing import check_unchanged
 from dynamo_shop.gateway.storefront.page import declare_staff_page, find_route
-from dynamo_shop.gateway.storefront.pages.staff.commerce import LIST_PROMOTIONS
+from dynamo_shop.gateway.storefront.pages.staff.promotions import LIST_PROMOTIONS
 from dynamo_shop.gateway.storefront.rendering import LOCALE
 from dynamo_shop.gateway.storefront.view import View
 

@@ -1,0 +1,125 @@
+"""Daily sales. Invariant: once every order event is handled, each day equals the sum of its orders.
+
+    shop_sales    restore id/period  -> the sums of its parts (sales_sums.py)
+                  restore id/counted -> true once the stored orders are in the sums
+
+An event is acknowledged only after all of its periods are written, so its redelivery completes
+what a crash has left. A report reads at most four months, however many orders they have.
+
+A restore can take an order back to a lower revision. Each restore therefore starts new sums, from
+a scan of the orders. The same scan counts the orders of earlier releases.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Sequence
+from functools import partial
+
+from dynamo_protos.shop.events_pb2 import Event
+from dynamo_protos.shop.order_pb2 import DailySales, Order, SalesDay
+from dynamo_shop.runtime.events import ORDERS, PEER, consume_batches, read_order_change
+from dynamo_shop.runtime.peers import missing_peers_error
+from dynamo_shop.runtime.service import ServiceHost
+from dynamo_shop.services.order.records import OrderRecords, scan_orders
+from dynamo_shop.services.order.sales_sums import (
+    DAY,
+    MONTH,
+    NO_SALES,
+    PERIODS,
+    TEN_SECONDS,
+    SalesSum,
+    add_sums,
+    build_sales,
+    decode_parts,
+    merge_parts,
+    name_period,
+    sum_order,
+)
+from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.util.concurrency import for_each, run_together
+from dynamo_shop.util.deadline import Deadline
+
+SALES = TableSpec("shop_sales", "strong")
+
+DAYS = 90
+PACE_S = 3.0
+"""Raising it delays the figures; lowering it rewrites the sums more often."""
+SCAN_BATCH_ORDERS, WRITE_CONCURRENCY, TIMEOUT_MS = 500, 8, 10_000
+
+_DAY_MS, _COUNTED = 86_400_000, "counted"
+
+
+class SalesReport:
+    def __init__(self, host: ServiceHost, records: OrderRecords) -> None:
+        self._host, self._records = host, records
+        self._table = host.tables.strong(SALES.name)
+
+    async def read(self, deadline: Deadline) -> DailySales:
+        if self._host.peers.missing(PEER):
+            raise missing_peers_error([PEER])
+        restore_id, now_ms = await self._records.restores.check(deadline), self._host.wall_ms()
+        is_counted = await self._is_counted(restore_id, deadline)
+        dates = [name_period(now_ms - age * _DAY_MS, DAY) for age in reversed(range(DAYS))]
+        keys = sorted({f"{restore_id}/{date[:MONTH]}" for date in dates})
+        reads = (self._table.get(key, timeout_ms=deadline.left_ms()) for key in keys)
+        stored: dict[str, SalesSum] = {}
+        for month in await asyncio.gather(*reads):
+            stored |= decode_parts(month.get())
+        days = {date: stored.get(date, NO_SALES) for date in dates}
+        return DailySales(
+            days=[SalesDay(date=date, sales=build_sales(each)) for date, each in days.items()],
+            totals=build_sales(add_sums(days.values())),
+            is_counting=not is_counted,
+        )
+
+    async def run(self) -> None:
+        """Keep the sums current, until cancelled."""
+        if not self._host.peers.missing(PEER):
+            await run_together(
+                consume_batches(self._host, ORDERS, "sales", self._on_events, ["order.*"], PACE_S),
+                self._records.restores.follow(self._count_stored_orders, "count the sales"),
+            )
+
+    async def _on_events(self, events: list[Event]) -> None:
+        # Not the cached id: the scan that follows a restore may already have passed these orders.
+        restore_id, orders = await self._records.restores.check(Deadline(TIMEOUT_MS)), []
+        for change in map(read_order_change, events):
+            if change.event.restore_id == restore_id:
+                orders.append((change.order, change.event.sequence))
+            elif order := await self._records.find(change.order.order_id, Deadline(TIMEOUT_MS)):
+                orders.append((order, len(order.history)))  # the restore may have undone the event
+        await self._count(restore_id, orders)
+
+    async def _count_stored_orders(self) -> None:
+        restore_id, batch = await self._records.restores.check(Deadline(TIMEOUT_MS)), []
+        if await self._is_counted(restore_id, Deadline(TIMEOUT_MS)):
+            return
+        async for order in scan_orders(self._host.tables):
+            batch.append((order, len(order.history)))
+            if len(batch) == SCAN_BATCH_ORDERS:
+                await self._count(restore_id, batch)
+                batch.clear()
+        await self._count(restore_id, batch)
+        await self._table.put(f"{restore_id}/{_COUNTED}", True, timeout_ms=TIMEOUT_MS)
+
+    async def _is_counted(self, restore_id: str, deadline: Deadline) -> bool:
+        mark = await self._table.get(f"{restore_id}/{_COUNTED}", timeout_ms=deadline.left_ms())
+        return mark.found
+
+    async def _count(self, restore_id: str, orders: Sequence[tuple[Order, int]]) -> None:
+        """Write the periods of these (order, event sequence) pairs, shortest first."""
+        now_ms = self._host.wall_ms()
+        updates = defaultdict[str, list[tuple[str, SalesSum]]](list)
+        for order, sequence in orders:
+            if abs(now_ms - order.placed_ms) <= DAYS * _DAY_MS:
+                period = name_period(order.placed_ms, TEN_SECONDS)
+                updates[period].append((order.order_id, sum_order(order, sequence)))
+
+        async def write(parent_length: int, period: str) -> None:
+            merge = partial(merge_parts, updates.pop(period))
+            item = await self._table.update(f"{restore_id}/{period}", merge, timeout_ms=TIMEOUT_MS)
+            if parent := period[:parent_length]:
+                updates[parent].append((period, add_sums(decode_parts(item.value).values())))
+
+        for parent_length in (*PERIODS[1:], 0):
+            await for_each(list(updates), partial(write, parent_length), WRITE_CONCURRENCY)
