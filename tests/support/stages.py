@@ -44,7 +44,7 @@ SAMPLES = {
     "tests/guarantees/durability/test_killed_processes.py": "test_",
     "tests/guarantees/matrix/test_every_kind.py": "test_",
     "tests/integration/test_ddb_local.py": "test_tables_streams_and_backups_survive_a_restart",
-    "tests/integration/test_tutorial.py": "test_",  # includes the tuning harness
+    "tests/integration/test_tutorial.py": "test_the_tour",  # includes the tuning harness
     "tests/properties/test_short_histories.py": "test_short_",
     "tests/unit/dynamo_shop/gateway/test_shop_gateway_rest.py": "test_purchase_with_a_challenge",
 }
