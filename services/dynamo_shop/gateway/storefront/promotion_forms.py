@@ -8,6 +8,7 @@ from typing import Any
 from dynamo_protos.shop.pricing_pb2 import Promotion
 from dynamo_shop.domain.json_messages import format_amount, to_json
 from dynamo_shop.domain.places import find_country, name_country
+from dynamo_shop.domain.products.categories import join_categories, split_categories
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.storefront.editing import Values, parse_fields, split_list
 from dynamo_shop.gateway.storefront.forms import Form
@@ -60,7 +61,7 @@ def describe_promotion(promotion: Promotion) -> Values:
             "kind": kind,
             "percent": promotion.percent,
             "covers": _ANY_RATE if covers_any else "",
-            "categories": ", ".join(promotion.categories),
+            "categories": join_categories(promotion.categories),
             "countries": ", ".join(countries),
             "shipping_options": ", ".join(promotion.shipping_options),
             **{name: format_amount(v) if v.currency_code else "" for name, v in amounts.items()},
@@ -81,7 +82,7 @@ def parse_promotion(
         **dict.fromkeys(_COUNTS, partial(_parse_count, form)),
         **dict.fromkeys(_MOMENTS, lambda name: parse_moment(form, name) or 0),
         "percent": form.read_percent,
-        "categories": lambda name: split_list(form[name]),
+        "categories": lambda name: split_categories(form[name]),
         "countries": lambda name: [find_country(each) or each for each in split_list(form[name])],
         "shipping_options": partial(_parse_options, form, options),
     }
