@@ -144,6 +144,9 @@ async def test_shopping_in_chromium(terminal, monkeypatch):
     installed = ["SHOP_INSTALLED=", f"BIN={Path(sys.executable).parent}"]
     words = ["shop", *installed, f"DYNAMO_SEEDS=127.0.0.1:{terminal.port}", f"ARGS=--port {port}"]
     await terminal.start(words, "shop is ready", ["make", "-f", str(ROOT / "Makefile")])
+    other_port = free_base_port(PORT_GROUPS, PORTS_EACH) - FIRST_NODE
+    second = f"! dynamo-shop up --seeds $DYNAMO_SEEDS --port {other_port} 2>&1"
+    await terminal.run(second, "…already has a shop…")
     with open_browser() as browser:
         tab = Tab(browser, f"http://127.0.0.1:{port + 10}")
         await asyncio.to_thread(add_to_cart, tab, "Sunglasses")

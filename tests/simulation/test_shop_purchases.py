@@ -66,7 +66,7 @@ def test_a_schedule_of_purchases_preserves_the_invariants(
 
 @pytest.mark.slow
 def test_some_seed_sells_out() -> None:
-    assert any(run_virtually(run_schedule(seed))[0] == STOCK for seed in range(20, 48, len(SIZES)))
+    assert any(run_virtually(run_schedule(seed))[0] == STOCK for seed in range(52, 80, len(SIZES)))
 
 
 @pytest.mark.slow

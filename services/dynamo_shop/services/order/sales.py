@@ -7,7 +7,8 @@ An event is acknowledged only after all of its periods are written, so its redel
 what a crash has left. A report reads at most four months, however many orders they have.
 
 A restore can take an order back to a lower revision. Each restore therefore starts new sums, from
-a scan of the orders. The same scan counts the orders of earlier releases.
+a scan of the orders. The same scan counts the orders of earlier releases, whose events may have
+expired. Only the order service may scan them, which is why `analytics` does not keep these sums.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Prepare a running cluster for a local shop."""
 
-import sys
+from collections.abc import Callable
 
 from dynamo.toolkit.process.files import write_atomically
 from dynamo_shop.domain.errors import CannotServe
@@ -10,7 +10,7 @@ from dynamo_shop.store.tables import open_tables
 from dynamo_shop.tools.local.plan import ShopLayout
 
 
-async def prepare_cluster(layout: ShopLayout) -> None:
+async def prepare_cluster(layout: ShopLayout, *, on_creating: Callable[[int], None]) -> None:
     """Record the cluster in the shop's directory, and create the services' tables.
 
     A new directory is refused for another shop's cluster: it lacks that shop's vault key, and
@@ -27,5 +27,5 @@ async def prepare_cluster(layout: ShopLayout) -> None:
             )
         write_atomically(layout.seeds_file, f"{seeds}\n")
         if missing:
-            print(f"Creating {len(missing)} tables in the cluster at {seeds}.", file=sys.stderr)
+            on_creating(len(missing))
             await open_tables(database, specs.values())

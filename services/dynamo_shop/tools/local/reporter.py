@@ -37,6 +37,9 @@ class ShopReporter(Reporter):
         self._is_stopping = True
         super().on_stopping()
 
+    def on_creating_tables(self, count: int) -> None:
+        self._out.print(Text(f"Creating {count} tables in the cluster at {self._layout.seeds[0]}."))
+
     def print_banner(
         self, has_staff: bool, stripe: StripeAccount | None = None, new_password: str = ""
     ) -> None:

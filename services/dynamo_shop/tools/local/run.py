@@ -64,14 +64,14 @@ def up(options: UpOptions) -> int:
         if layout.secure:
             os.environ[VARIABLE] = str(layout.credentials)  # the child processes inherit it
             issue_certificates(Credentials(layout.credentials))
+        reporter = ShopReporter(layout, options.verbose)
         if layout.seeds:
-            asyncio.run(prepare_cluster(layout))
-        return asyncio.run(_run(options))
+            asyncio.run(prepare_cluster(layout, on_creating=reporter.on_creating_tables))
+        return asyncio.run(_run(options, reporter))
 
 
-async def _run(options: UpOptions) -> int:
+async def _run(options: UpOptions, reporter: ShopReporter) -> int:
     layout = options.layout
-    reporter = ShopReporter(layout, options.verbose)
     policy = RestartPolicy(startup_attempts=3)
     store: Supervised = StoreProgram(layout)
     stages = [[store if each.name == store.name else each for each in at] for at in layout.stages()]
