@@ -15,6 +15,7 @@ from random import Random
 from typing import NamedTuple
 
 import pytest
+from cluster_process import pause
 from simulated_loop import Simulation
 from transaction_simulation.upkeep import run_upkeep
 
@@ -45,7 +46,7 @@ async def insist(request):
     while True:
         with suppress(Unavailable):
             return await request()
-        await asyncio.sleep(0.05)
+        await pause()
 
 
 class PlainWitness:
@@ -144,12 +145,12 @@ class TransactionalWitness(PlainWitness):
         assert await self._check_index() >= self.written.keys()
         awaited = set(self.written)
         while awaited := awaited - await insist(self._read_log):
-            await asyncio.sleep(0.5)
+            await pause()
 
     async def check_rewound(self) -> None:
         assert (await self._describe()).generation > self._info.generation
         while (await self._describe()).building:
-            await asyncio.sleep(0.5)
+            await pause()
         await self._check_index()
         with pytest.raises(CursorTooOld):
             await insist(self._read_log)
@@ -222,7 +223,7 @@ class RewindScenario:
         named = await self._prepare(db, way, lost)
         effects = (await force(db, named, yes=False)).json["effects"]
         while (await insist(lambda: force(db, named, yes=True))).status:
-            await asyncio.sleep(0.1)  # another epoch came first
+            await self.simulation.passing(100)  # another epoch came first
         await self.simulation.until(self._cluster.is_quiet)
         for witness in witnesses:
             if effects[witness.name]:
@@ -248,6 +249,6 @@ class RewindScenario:
         successor = spare.name, spare.name, "", 1.0, spare.address, spare.port
         command = ("replace", *lost, *successor) if way == REPLACED_HOST else ("leave", *lost)
         while (await insist(lambda: db.change_members(*command))).verdict != "won":
-            await asyncio.sleep(0.1)
+            await self.simulation.passing(100)
         await self.simulation.passing(self._rng.uniform(0, 500) + 1000 * (way == REPLACED_HOST))
         return lost if way == REPLACED_HOST else []
