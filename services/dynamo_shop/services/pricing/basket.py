@@ -10,6 +10,7 @@ from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, as_message, from_message, total
 from dynamo_shop.domain.orders import STANDARD_SHIPPING
+from dynamo_shop.domain.products.categories import fold_category
 
 LINES_MAX = 500
 """Matches the cart limit."""
@@ -92,7 +93,7 @@ def parse_items(request: pricing_pb2.PriceBasketRequest) -> list[BasketItem]:
             raise InvalidArgument(
                 "lines.quantity", f"quantity must be positive, got {line.quantity}"
             )
-        categories = frozenset(each.casefold() for each in line.categories)
+        categories = frozenset(fold_category(each.casefold()) for each in line.categories)
         items.append(BasketItem(line.product_id, line.quantity, price, categories))
     return [*items, BasketItem("", 1, shipping)]
 

@@ -13,6 +13,7 @@ from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import check_id, is_guest
 from dynamo_shop.domain.money import Money, allocate, share_of_units, total
 from dynamo_shop.domain.places import find_country, parse_country
+from dynamo_shop.domain.products.categories import fold_category
 from dynamo_shop.services.pricing.basket import (
     BasketItem,
     Delivery,
@@ -126,7 +127,7 @@ def parse_promotion(given: pricing_pb2.Promotion) -> Promotion:
         amount,
         min_subtotal,
         frozenset(given.product_ids),
-        frozenset(each.casefold() for each in given.categories),
+        frozenset(fold_category(each.casefold()) for each in given.categories),
         frozenset(parse_country("countries", each) for each in given.countries),
     )
 

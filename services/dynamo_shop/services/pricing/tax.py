@@ -10,6 +10,7 @@ from dynamo_shop.domain.countries import CountryRules, load_rules
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.money import Money, allocate, total
 from dynamo_shop.domain.places import compact, parse_country
+from dynamo_shop.domain.products.categories import fold_category
 from dynamo_shop.services.pricing.basket import BasketItem, TaxedPart, parse_decimal, scale
 
 
@@ -95,7 +96,10 @@ def compute_tax(
 
 
 def _find_rate(rates: Sequence[Rate], categories: frozenset[str]) -> Rate | None:
-    return next((each for each in rates if not each.category or each.category in categories), None)
+    return next(
+        (each for each in rates if not each.category or fold_category(each.category) in categories),
+        None,
+    )
 
 
 def _divide_shipping(

@@ -240,7 +240,7 @@ class _ProductBuilder:
         if urls and not self._options.fetches_images:
             if len(urls) > 1:
                 self._note("only the first image is linked; --fetch-images copies all", row)
-            if not urls[0].startswith(("https://", "/media/")):
+            if not urls[0].startswith(("https://", "/media/", "/static/img/products/")):
                 self._note("pages link only https images; see --image-base and --fetch-images", row)
         return urls
 
