@@ -11,7 +11,7 @@ pair until the key and the certificate match.
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -33,14 +33,20 @@ from dynamo.toolkit.process.files import (
     replace_private_file,
     write_atomically,
 )
-from dynamo.wire.certificates.issuing import KeyPair, issue_ca, issue_client, issue_node
+from dynamo.wire.certificates.issuing import (
+    KeyPair,
+    issue_ca,
+    issue_client,
+    issue_node,
+    normalize_host,
+)
 from dynamo.wire.tls import Tls, identity_from
 from dynamo.wire.tls.identity import ANY_NODE
 
 CA_DAYS = 3650
 CERTIFICATE_DAYS = 365
 RENEWAL = timedelta(days=30)
-"""`initialize` renews a certificate that expires within this time."""
+"""A certificate that expires within this time is due for renewal."""
 ROOT_USER = "root"
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 
@@ -123,20 +129,52 @@ class CertificateDirectory:
     def initialize(self, nodes: Iterable[NodeConfig], *, force: bool = False) -> list[Path]:
         """Create what is missing of the CA, the nodes' certificates and the client `root`.
 
-        Certificates near their expiry are renewed, and with `force` all. Returns the new ones.
+        These certificates are renewed near their expiry, with `force`, or if they lack their node's
+        address. Returns the new ones.
         """
         created = [] if self.ca.exists() else [self.create_ca()]
         for node in nodes:
-            if force or _is_due(self.node_files(node.name)):
+            if force or _is_due(self.node_files(node.name)) or self._lacks_address(node):
                 files = self.create_node(node.name, [node.address], force=True)
                 created.append(Path(str(files.cert)))
         if force or _is_due(self.client_files()):
             created.append(Path(str(self.create_client(ROOT_USER, force=True).cert)))
         return created
 
+    def renew(self, *, force: bool = False, skip: Container[Path] = ()) -> list[Path]:
+        """Renew the directory's certificates that are near their expiry, or with `force` all.
+
+        Each keeps its holder and hosts, and gets a new key. Returns the renewed files.
+        """
+        renewed = []
+        for file, holder in self.find_holders().items():
+            if file not in skip and (force or _is_due(self._files(file.stem))):
+                create = self.create_node if holder.role == "node" else self.create_client
+                create(holder.name, force=True)
+                renewed.append(file)
+        return renewed
+
+    def find_holders(self) -> dict[Path, CertificateSummary]:
+        """Return the node and client certificates whose files are named after their holders."""
+        found = {}
+        for file in self._leaf_files():
+            if file.name.startswith(("node.", "client.")):
+                holder = _summarize_file(file)[0]
+                if file.stem == f"{holder.role}.{holder.name}".removesuffix(f".{ANY_NODE}"):
+                    found[file] = holder
+        return found
+
+    def list_other_files(self) -> list[Path]:
+        """Return the certificate files that `renew` leaves alone, apart from the CA."""
+        return sorted(self._leaf_files() - self.find_holders().keys())
+
     def summarize(self) -> list[CertificateSummary]:
         """Describe every CA, then the first certificate of each other file."""
         return [*_summarize_file(self.ca), *(_summarize_file(f)[0] for f in self._leaf_files())]
+
+    def _lacks_address(self, node: NodeConfig) -> bool:
+        file = Path(str(self.node_files(node.name).cert))
+        return normalize_host(node.address) not in _summarize_file(file)[0].hosts
 
     def _files(self, stem: str) -> Tls:
         return Tls(self.ca, self.path / f"{stem}.crt", self.path / f"{stem}.key")

@@ -96,6 +96,11 @@ def _authority_key_id(ca: KeyPair) -> x509.AuthorityKeyIdentifier:
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)
 
 
+def normalize_host(host: str) -> str:
+    """Return a host as a certificate lists it. Raises InvalidCertificate."""
+    return str(_parse_host(host).value)
+
+
 def _parse_host(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]").partition("%")[0]))

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 certs_app = typer.Typer(
     name="certs",
-    help="Create and list TLS certificates.",
+    help="Create, renew and list TLS certificates.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -34,22 +34,38 @@ _CERTS = Path("certs")
 @certs_app.command()
 def init(
     config: Annotated[
-        Path | None, typer.Option(help="Take the nodes from this file. [default: n1, n2, n3]")
+        Path | None,
+        typer.Option(help="Take the nodes from this file. [default: those in --dir, or n1 to n3]"),
     ] = None,
     directory: Directory = _CERTS,
     force: Force = False,
 ) -> None:
     """Create what is missing: the CA, each node's certificate and the client root.
 
-    Certificates that expire within 30 days are renewed.
+    The directory's certificates that expire within 30 days are renewed.
     """
     nodes = (builtin() if config is None else load(config)).nodes
     with _open(directory) as certificates:
-        created = certificates.initialize(nodes, force=force)
+        has_nodes = any(each.role == "node" for each in certificates.find_holders().values())
+        created = certificates.initialize(() if has_nodes and not config else nodes, force=force)
+        created += certificates.renew(force=force, skip=created)
+        _warn_of_other_files(certificates)
     for file in created:
         _print(f"created {file}")
     if not created:
         _print(f"{directory} is up to date")
+
+
+@certs_app.command()
+def renew(directory: Directory = _CERTS) -> None:
+    """Renew every node and client certificate in the directory for a year, with new keys."""
+    with _open(directory) as certificates:
+        renewed = certificates.renew(force=True)
+        _warn_of_other_files(certificates)
+    if not renewed:
+        raise CannotStart(f"{directory} has no node or client certificate to renew; check --dir")
+    for file in renewed:
+        _print(f"renewed {file} and {file.with_suffix('.key')}")
 
 
 @certs_app.command()
@@ -124,6 +140,12 @@ def list_certificates(
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for cells in table:
         _print("  ".join(map(str.ljust, cells, widths)).rstrip())
+
+
+def _warn_of_other_files(certificates: "CertificateDirectory") -> None:
+    for file in certificates.list_other_files():
+        warning = f"skipped {file}: name it node.NAME.crt or client.NAME.crt after its holder"
+        typer.echo(escape_controls(warning), err=True)
 
 
 def _print(line: str) -> None:

@@ -98,9 +98,48 @@ def test_init_renews_only_what_is_missing_or_near_expiry(
     directory: CertificateDirectory, certs: Certs
 ) -> None:
     directory.create_node("n2", days=5, force=True)
+    directory.create_client("alice", days=5)
+    directory.create_client("bob")
+    (directory.path / "client.root.crt").unlink()
     created = [Path(line).name for line in certs("init")[1].splitlines()]
-    assert created == ["node.n2.crt", "node.n3.crt"]
+    assert created == ["client.root.crt", "client.alice.crt", "node.n2.crt"]
     assert "up to date" in certs("init")[1]
+
+
+@pytest.mark.parametrize("command", ["renew", "init --force"])
+def test_renewal_covers_exactly_the_directorys_certificates(
+    certs: Certs, tmp_path: Path, command: str
+) -> None:
+    directory = CertificateDirectory(tmp_path / "certs")
+    directory.initialize([replace(builtin(1).nodes[0], name="db1", address="db1.example")])
+    directory.create_node("*", ["10.0.0.1"])
+    shutil.copy(directory.create_client("alice.b").cert, directory.path / "client.copy.crt")
+
+    def list_holders() -> list[tuple[object, ...]]:
+        return [(*each[:3], set(each.hosts)) for each in directory.summarize()]
+
+    holders, before = list_holders(), {at: at.read_bytes() for at in directory.path.iterdir()}
+    status, output = certs(*command.split())
+    assert (status, list_holders()) == (0, holders)
+    kept = {file.name for file, content in before.items() if file.read_bytes() == content}
+    assert kept == {"ca.crt", "ca.key", "client.copy.crt"}
+    assert f"skipped {directory.path / 'client.copy.crt'}" in output
+
+
+def test_only_init_fills_a_new_directory(certs: Certs, tmp_path: Path) -> None:
+    assert certs("renew")[0] == 1
+    assert not (tmp_path / "certs").exists()
+    assert certs("init")[0] == 0
+    assert len([*tmp_path.glob("certs/node.n[123].crt")]) == 3
+
+
+def test_init_follows_new_and_moved_nodes(directory: CertificateDirectory) -> None:
+    n1, n2, n3 = builtin(3).nodes
+    nodes = n1, replace(n2, address="New.example."), n3
+    moved, added = directory.initialize(nodes)
+    assert (moved.name, added.name) == ("node.n2.crt", "node.n3.crt")
+    assert "new.example" in directory.find_holders()[moved].hosts
+    assert directory.initialize(nodes) == []
 
 
 def test_a_ca_is_retired_only_once_nothing_needs_it(
