@@ -1029,7 +1029,7 @@ class Database:
         self._stack.push_async_callback(monitor.close)
         await monitor.open()
         await wait_for_dials(links, router.list_local_peers())
-        await catch_up(router)
+        await catch_up(router, self._connect_timeout_ms)
         if clock.is_in_doubt and len(view.rings.members) > 1:
             await router.sample_clocks()
         return router

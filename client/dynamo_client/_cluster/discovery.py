@@ -79,17 +79,50 @@ async def wait_for_dials(links: ConnectionPool, peers: list[Peer]) -> None:
                 await asyncio.gather(*(links.wait_for_dial(peer) for peer in undecided))
 
 
-async def catch_up(router: Router) -> None:
-    """Adopt the newest epoch that a linked node has announced in its handshake.
+async def catch_up(router: Router, timeout_ms: int) -> None:
+    """Adopt the newest epoch that the members, or else the other seeds, announce in handshakes.
 
-    The seed may be behind, and stays so if it has left the cluster but still runs.
+    The first seed may be behind, and stays so if it has left the cluster but still runs. The
+    members that it names may all have left too.
     """
-    epochs = {peer: hello.epoch for peer, hello in router.links.collect_hellos().items()}
-    newest = max(epochs, key=epochs.__getitem__, default=None)
-    if newest is not None and epochs[newest] > router.view.ring.epoch:
-        with suppress(DynamoError):
-            router.adopt(await fetch_view(router.calls, router.clock, newest, REFRESH_TIMEOUT_MS))
+    while True:
+        epoch, peers = router.view.ring.epoch, router.list_local_peers()
+        has_majority = 2 * sum(peer.link is not None for peer in peers) > len(peers)
+        if not has_majority and _find_newer(router.links, epoch) is None:
+            await _dial_other_seeds(router.links, epoch, timeout_ms)
+        if (newer := _find_newer(router.links, epoch)) is not None:
+            with suppress(DynamoError):
+                router.adopt(
+                    await fetch_view(router.calls, router.clock, newer, REFRESH_TIMEOUT_MS)
+                )
+        if router.view.ring.epoch <= epoch:
+            return
         await wait_for_dials(router.links, router.list_local_peers())
+
+
+def _find_newer(links: ConnectionPool, epoch: int) -> Peer | None:
+    """Return the linked node with the newest epoch after this one."""
+    epochs = {
+        at: hello.epoch for at, hello in links.collect_hellos().items() if hello.epoch > epoch
+    }
+    return max(epochs, key=epochs.__getitem__, default=None)
+
+
+async def _dial_other_seeds(links: ConnectionPool, epoch: int, timeout_ms: int) -> None:
+    """Dial the seeds that are not known as members, until one has a newer epoch."""
+
+    async def dial(seed: Seed) -> None:
+        with suppress(OSError, DynamoError):
+            await links.connect_seed(seed)
+
+    known = {at for peer in links.peers.values() for at in (peer.address, peer.route)}
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_ms / 1000), asyncio.TaskGroup() as group:
+            dials = {group.create_task(dial(seed)) for seed in links.seeds if seed not in known}
+            while dials and _find_newer(links, epoch) is None:
+                _, dials = await asyncio.wait(dials, return_when=asyncio.FIRST_COMPLETED)
+            for task in dials:
+                task.cancel()
 
 
 def _combine_errors(seeds: tuple[Seed, ...], errors: dict[Seed, BaseException]) -> Exception:

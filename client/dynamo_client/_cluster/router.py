@@ -441,12 +441,15 @@ class Router:
         if is_rewound or (before.ring.epoch, before.region) != (view.ring.epoch, self.view.region):
             self.generation += 1
         self._is_doubtful = False
-        for peer, hello in self.links.collect_hellos().items():
+        hellos = self.links.collect_hellos()
+        for peer, hello in hellos.items():
             self._incarnations[peer.node] = hello.incarnation
         self._owners.clear()
         self._owner_sets.clear()
         self._distinct_sets.clear()
         members = {node for node in view.rings.members if node in view.addresses}
+        # A seed with a newer epoch may be the only way to the current members.
+        members |= {peer.node for peer, hello in hellos.items() if hello.epoch > view.ring.epoch}
         self.links.announce_epoch(view.ring.epoch)
         self.links.drop(node for node in list(self.links.peers) if node not in members)
         self._connect_members()
