@@ -99,6 +99,7 @@ class CoordinatorState:
         "resized",
         "rewinds",
         "ring",
+        "ring_since",
         "rings",
         "shared_ids",
         "store",
@@ -162,6 +163,11 @@ class CoordinatorState:
         """An epoch, and its ring as clients get it."""
         self.resized: dict[int, OldMajorities] = {}
         """The earlier majorities of strong tables whose N has changed, by id."""
+        self.ring_since: int = rings.epoch
+        """An epoch since which every write has had a quorum among the owners in `ring`."""
+        is_next = previous is not None and rings.epoch <= previous.epoch + 1
+        if previous is not None and is_next and previous.rings.ring.owners == rings.ring.owners:
+            self.ring_since = previous.ring_since
         self.rewinds: Rewinds = NO_REWINDS
         self.epoch = rings.epoch
         """The epoch that clients see. `ring` keeps the base epoch across revisions."""

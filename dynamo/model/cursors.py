@@ -73,6 +73,11 @@ def find_least_majority(old: OldMajorities, since_epoch: int, current: int) -> i
     return min([current, *(size for until, size in old if since_epoch < until)])
 
 
+def has_same_owners(since_epoch: int, ring_since: int, resized: OldMajorities) -> bool:
+    """Return whether neither the ring nor a strong table's N has changed after an epoch."""
+    return ring_since <= since_epoch and all(until <= since_epoch for until, _ in resized)
+
+
 class TableOwnership(NamedTuple):
     """A table's replica placement under the current ring."""
 

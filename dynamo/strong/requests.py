@@ -88,6 +88,7 @@ class CoordinatorView(Protocol):
     timing: Timing
     tables: dict[TableId, TableConfig]
     resized: dict[int, OldMajorities]
+    ring_since: int
     rewinds: Rewinds
     metrics: Metrics
     store: RecordStore

@@ -21,7 +21,7 @@ from dynamo.messages.versions import (
     StrongVersions,
     VersionsResponse,
 )
-from dynamo.model.cursors import Cursor, decode_cursor, find_position, node_of
+from dynamo.model.cursors import Cursor, decode_cursor, find_position, has_same_owners, node_of
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot
@@ -113,10 +113,12 @@ class VersionReader:
             return []
         key, epoch = query.request.key, state.rings.epoch
         voter_set = self._proposer.voter_set(key)
-        former = frozenset(map(node_of, cursor.numbers)) if cursor.whole != epoch else frozenset()
+        resized = state.resized.get(table_of_key(key), ())
+        former = frozenset(map(node_of, cursor.numbers))
+        if cursor.whole <= epoch and has_same_owners(cursor.whole, state.ring_since, resized):
+            former = frozenset()
         gone = former.difference(state.rings.members)
         known, mark = Ballot(*message.known), Ballot(*message.mark)
-        resized = state.resized.get(table_of_key(key), ())
         query.chain = VersionChain(
             VersionQuery(known, mark, epoch, voter_set, former, gone, cursor.whole - 1, resized)
         )
