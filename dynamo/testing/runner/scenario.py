@@ -139,6 +139,8 @@ class ScenarioConfig(NamedTuple):
     """The one-way delay between regions."""
     workers: int = 1
     """The workers of each node. Each is a machine, which can also fail alone."""
+    zones: tuple[str, ...] = ("",)
+    """The nodes of each region are dealt to these zones in turn."""
 
 
 DEFAULT = ScenarioConfig()
@@ -440,6 +442,7 @@ def build_cluster_config(config: ScenarioConfig, nodes: int) -> ClusterConfig:
             durability=config.options.durability,
             limits=config.node_limits,
             region=regions[i % len(regions)],
+            zone=config.zones[i // len(regions) % len(config.zones)],
         )
         for i in range(nodes)
     )

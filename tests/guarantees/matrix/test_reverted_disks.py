@@ -305,6 +305,23 @@ def test_a_backup_during_the_rebuild_has_no_deleted_value(
     run_on_table(kind, scenario, **SHORT_DAYS)
 
 
+def test_a_backup_during_the_rebuild_of_a_zone_has_no_deleted_value(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        revert(table, await collect_after_image(table, "n2", "n5"))
+        monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
+        for node in "n2", "n5":
+            table.machines[node].start()
+        await table.simulation.passing(5000)
+        async with read_snapshot(table.client.db) as (manifest, records):
+            saved = b"".join([record async for _, record in records])
+        assert all("rebuilding" in manifest.lacking[node] for node in ("n2", "n5"))
+        assert [key for key in GONE + KEPT if key.encode() in saved] == KEPT
+
+    run_on_table(Sibling, scenario, nodes=5, zones=("a", "b", "c"), sloppy=False, **SHORT_DAYS)
+
+
 @pytest.mark.rotating
 @pytest.mark.parametrize("kind", [Sibling, Strong])
 def test_no_restore_point_across_a_revert_has_a_deleted_value(

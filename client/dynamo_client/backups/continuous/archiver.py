@@ -461,7 +461,7 @@ class Archiver:
     def _begin_span(self, epoch: int) -> Summary:
         """Start at the latest cut. A node that it lacks goes on from the previous span."""
         assert self._latest is not None, "a backup follows the first cut"
-        cut, selection, _ = self._latest
+        cut, selection = self._latest.cut, self._latest.selection
         earlier = self._writers[-1].summary.streams if self._writers else {}
         streams: dict[str, Stream] = {}
         for node in selection.nodes:

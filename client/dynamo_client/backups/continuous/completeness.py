@@ -1,17 +1,24 @@
 """Decide which tables a restore point has whole (design/backups.md#restore-points).
 
-Invariant: a table is complete only if fewer logs are missing than had to acknowledge any of its
-writes since none was. Nodes are counted, not owners, so this holds for every ring since then, and
-for fallback nodes. A local table needs that in one region; the others get a watermark. The logs of
-a node's workers count as one, because the copies of a write are on distinct nodes.
+Invariant: a table is complete only if each write has fewer missing logs among its owners than had
+to acknowledge it. A local table needs that in one region; the others get a watermark.
+
+A write that one point has, all later points have. So only the owners since the table's last
+complete point matter: those of this point and the previous one. If there may have been others, any
+missing node counts as an owner, until enough nodes return or a new backup begins. The workers of a
+node then count as one, because the copies of a write are on distinct nodes.
+
+Any W nodes can acknowledge a sloppy write, even while cut off from the rest. With that many
+missing, the table is complete but *exposed*: its restore warns, as a backup does.
 """
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
 from dynamo.model.effective_tables import RegionalTable
-from dynamo.model.placements import list_counts
+from dynamo.model.placements import Placement, list_counts, restrict
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, SHARED, is_internal
 from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of
@@ -34,11 +41,84 @@ class Selection(NamedTuple):
         return region.name if region else ""
 
 
+class OwnerHistory(NamedTuple):
+    """What an archiver knows of the owners before a point."""
+
+    base_epoch: int
+    """They have not changed since this epoch began."""
+    previous: View | None
+    """The view of the span's previous point, if this archiver judged it."""
+
+
 class Verdict(NamedTuple):
     incomplete: list[str]
     scope: Scope | None
     needs_backup: bool
     """Whether a new backup would complete a table."""
+    exposed: list[str]
+    """The complete tables that may lack writes to fallback nodes."""
+
+
+class _MissingOwners:
+    """Counts the missing owners of partitions, in the rings of some views."""
+
+    def __init__(self, views: Collection[View], missing: Collection[str]) -> None:
+        self._views, self._missing = views, [*map(NodeId, missing)]
+        self._counts: dict[tuple[int, Placement], int] = {}
+
+    def count_most(self, table: TableConfig, slot: int | None) -> int:
+        """Return the most that any partition of a table lacks, in one region or in all."""
+        found = [(at, at.tables[table.id].placement) for at in self._views if table.id in at.tables]
+        return max(self._count(at, n if slot is None else restrict(n, slot)) for at, n in found)
+
+    def _count(self, view: View, owners: Placement) -> int:
+        key = view.ring.epoch, owners
+        if owners and key not in self._counts:
+            counts = Counter(
+                (side, partition)
+                for side, ring in enumerate(view.rings.both)
+                for node in self._missing
+                for partition in ring.primaries_of(node, owners)
+            )
+            self._counts[key] = max(counts.values(), default=0)
+        return self._counts.get(key, 0)
+
+
+class _LogCoverage:
+    """Decides whether the logs of one point cover a table, and notes that in the summary."""
+
+    def __init__(
+        self, summary: Summary, missing: Collection[str], view: View, since: OwnerHistory
+    ) -> None:
+        last_epoch, previous = max(summary.epoch, summary.judged_epoch), since.previous
+        self._have_owners_changed = since.base_epoch > last_epoch
+        self._is_history_known, views = not self._have_owners_changed, [view]
+        if previous and previous.ring.epoch == last_epoch == since.base_epoch - 1:
+            self._is_history_known, views = True, [previous, view]
+        self._recent, self._current = (
+            _MissingOwners(views, missing),
+            _MissingOwners([view], missing),
+        )
+        self._summary, self._was_unknown = summary, summary.unknown_owners
+        summary.judged_epoch, summary.unknown_owners = view.ring.epoch, set()
+        self.exposed: set[str] = set()
+        self.uncovered_now: set[str] = set()
+        """The tables that lack too many of their current owners, which no backup can help."""
+
+    def covers(self, table: TableConfig, copies: int, nodes: int, slot: int | None = None) -> bool:
+        """Each write is on `copies` nodes, and the logs of `nodes` possible holders are missing."""
+        if nodes < copies:
+            return True
+        is_known = self._is_history_known and table.id not in self._was_unknown
+        if is_known and self._recent.count_most(table, slot) < copies:
+            if table.sloppy and not table.is_strong:
+                self.exposed.add(table.name)
+            return True
+        if self._have_owners_changed or not is_known:
+            self._summary.unknown_owners.add(table.id)
+        if self._current.count_most(table, slot) >= copies:
+            self.uncovered_now.add(table.name)
+        return False
 
 
 def select_tables(view: View, here: str, from_regions: RegionFilter) -> Selection:
@@ -56,7 +136,11 @@ def select_tables(view: View, here: str, from_regions: RegionFilter) -> Selectio
 
 
 def judge_point(
-    summary: Summary, selection: Selection, missing: Mapping[str, str], time_ms: int
+    summary: Summary,
+    selection: Selection,
+    missing: Mapping[str, str],
+    time_ms: int,
+    history: OwnerHistory,
 ) -> Verdict:
     """Judge a point, and update `summary`. `missing` has the region of each unread member."""
     nodes = {(node_of(member), region) for member, region in missing.items()}
@@ -66,19 +150,21 @@ def judge_point(
     known, summary.copies = summary.copies if missing else {}, {}
     whole_ms, summary.whole_ms = summary.whole_ms, {}
     broken, watermarks = set[str](), dict[str, dict[str, int]]()
+    logs = _LogCoverage(summary, missing, view, history)
     for table in selection.tables:
         is_local = isinstance(table, RegionalTable) and not table.is_global
         copies = count_copies(table) if is_local else table.w_least
         summary.copies[str(table.id)] = copies = min(copies, known.get(str(table.id), copies))
         if not isinstance(table, RegionalTable):
-            is_whole = len(nodes) < copies
+            is_whole = logs.covers(table, copies, len(nodes))
         elif table.is_global:
-            is_whole = _count_missing_copies(table, names, regions) < copies
+            is_whole = logs.covers(table, copies, _count_missing_copies(table, names, regions))
         else:
             behind = {}
             for slot, _ in list_counts(table.placement):
                 key = f"{table.id} {names[slot]}"
-                if regions.count(names[slot]) + regions.count("") >= copies:
+                absent = regions.count(names[slot]) + regions.count("")
+                if not logs.covers(table, copies, absent, slot):
                     behind[names[slot]] = summary.whole_ms[key] = whole_ms.get(key, 0)
                 else:
                     summary.whole_ms[key] = time_ms
@@ -89,10 +175,13 @@ def judge_point(
             broken.add(table.name)
     omitted = {table.name for table in selection.tables if table.id in summary.omitted}
     scope = Scope(names=[*names.values()], skipped=selection.skipped, watermarks=watermarks)
+    incomplete = _add_dependents(broken | omitted, view.by_name)
+    unreadable = _add_dependents(broken & logs.uncovered_now, view.by_name)
     return Verdict(
-        _add_dependents(broken | omitted, view.by_name),
+        incomplete,
         scope if names else None,
-        bool(omitted.difference(_add_dependents(broken, view.by_name))),
+        bool((broken | omitted).difference(unreadable)),
+        sorted(logs.exposed.difference(incomplete)),
     )
 
 

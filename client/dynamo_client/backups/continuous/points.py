@@ -1,5 +1,10 @@
 """Marks restore points: a cut of the logs, with the tables and users of that moment."""
 
+from contextlib import suppress
+
+from dynamo.errors import Unavailable
+from dynamo.membership.topology import Topology
+from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo_client.backups.continuous.completeness import Selection, select_tables
 from dynamo_client.backups.continuous.node_logs import Cut, NodeLogs
 from dynamo_client.backups.continuous.span_writer import Marked
@@ -22,7 +27,7 @@ class PointMarker:
         self._from_regions, self._has_key = from_regions, has_key
         self._selection: Selection | None = None
         self._schema = Schema([], None)
-        self._epoch = -1
+        self._epoch = self._base_epoch = -1
         self._policies: set[int] = set()
 
     def select(self) -> Selection:
@@ -42,12 +47,22 @@ class PointMarker:
             if epoch is None:
                 return None
             if epoch == selection.view.ring.epoch:
-                return Marked(cut, selection, await self._describe(selection, cut))
+                schema = await self._describe(selection, cut)
+                return Marked(cut, selection, schema, self._base_epoch)
             await self._db._require_router().learn(epoch)
         return None
 
+    async def _fetch_base_epoch(self, cut: Cut, epoch: int) -> int:
+        """Return an epoch since which the owners have been those of `epoch`."""
+        node = next(node for node, found in cut.positions.items() if found.epoch == epoch)
+        with suppress(Unavailable):
+            response = await self._db.ask(node, TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE)
+            return min(epoch, Topology.decoded(response.topology).base_epoch)
+        return epoch
+
     async def _describe(self, selection: Selection, cut: Cut) -> Schema:
         if selection.view.ring.epoch != self._epoch:
+            self._base_epoch = await self._fetch_base_epoch(cut, selection.view.ring.epoch)
             tables = await save_tables(self._db, selection.view, selection.skipped)
             self._schema, self._epoch = (
                 Schema(tables, self._schema.users),

@@ -52,6 +52,7 @@ from dynamo_client.backups.repository.spans import (
     read_summary,
 )
 from dynamo_client.backups.repository.streams import Row
+from dynamo_client.backups.snapshots.coverage import EXPOSED
 from dynamo_client.backups.snapshots.manifest import VERSION_FLOOR, Manifest, build_point_checksum
 from dynamo_client.backups.snapshots.merger import merge_copies, name_items
 from dynamo_client.backups.sources import (
@@ -199,6 +200,8 @@ class _Replay:
         backup = self._span.backup
         self._catalog.read(backup, RECORDS, self._keyring)  # checks the key
         point, schema = self._spool_log(until_ms)
+        if exposed := [*filter(self._is_wanted, point.exposed)]:
+            warn(", ".join(exposed), EXPOSED)
         self._rules = {
             t["id"]: t["conflict_rule"] for t in schema.tables if self._is_wanted(t["name"])
         }

@@ -17,7 +17,8 @@ from dynamo.errors import InvalidRequest
 from dynamo.messages.archive import LogPage, join_stream, split_stream
 from dynamo.model.restores import RESTORING_FLAG
 from dynamo.model.types import NodeId, TableId
-from dynamo_client.backups.continuous.completeness import Selection, judge_point
+from dynamo_client._cluster.view import View
+from dynamo_client.backups.continuous.completeness import OwnerHistory, Selection, judge_point
 from dynamo_client.backups.continuous.node_logs import PAGE_TIMEOUT_MS, Cut, NodeLogs
 from dynamo_client.backups.continuous.periods import GAP_MS_MAX, MARKING_MS_MAX
 from dynamo_client.backups.repository.catalog import Catalog
@@ -64,6 +65,7 @@ class Marked(NamedTuple):
     cut: Cut
     selection: Selection
     schema: Schema
+    base_epoch: int
 
 
 class SpanWriter:
@@ -85,6 +87,7 @@ class SpanWriter:
         self.restorable: Cut | None = None
         """The latest stored point with all tables."""
         self._latest: Cut | None = None
+        self._judged_view: View | None = None
         self._saved_ids: set[int] = set()
         self._run, self._chunks = secrets.token_hex(8), 0
         self._committed_chunks = self._listing_debt = 0
@@ -225,7 +228,7 @@ class SpanWriter:
 
     async def _read_logs(self, marked: Marked) -> None:
         """Read until the chunk is full, or each node is at the cut or has failed."""
-        cut, selection, _ = marked
+        cut, selection = marked.cut, marked.selection
         streams, loop = self.summary.streams, asyncio.get_running_loop()
         # Even if none is skipped now, the log may hold a dropped table of another region.
         tables = tuple(TableId(each.id) for each in selection.tables if selection.view.ring.regions)
@@ -264,7 +267,7 @@ class SpanWriter:
             self._entries.append(Rows(rows))
 
     def _add_point(self, marked: Marked) -> None:
-        (cut, selection, schema), summary = marked, self.summary
+        (cut, selection, schema, base_epoch), summary = marked, self.summary
         streams, view = summary.streams, selection.view
         regions = {node: stream.region for node, stream in streams.items()}
         regions.update((node, selection.find_region(node)) for node in selection.nodes)
@@ -272,7 +275,8 @@ class SpanWriter:
         missing = {node: region for node, region in regions.items() if node not in read}
         # A restore of the cluster loads registers without their ballots.
         summary.omitted.update(view.restored - self._saved_ids)
-        verdict = judge_point(summary, selection, missing, cut.started_ms)
+        history, self._judged_view = OwnerHistory(base_epoch, self._judged_view), view
+        verdict = judge_point(summary, selection, missing, cut.started_ms, history)
         last_ms = summary.stretches[-1].last_ms if summary.stretches else 0
         self.needs_backup = (
             verdict.needs_backup
@@ -283,7 +287,9 @@ class SpanWriter:
         if cut.time_ms <= last_ms or cut.time_ms - cut.started_ms > MARKING_MS_MAX:
             return
         summary.skipped = selection.skipped
-        self._entries.append(Point(cut.time_ms, verdict.incomplete, verdict.scope, cut.started_ms))
+        self._entries.append(
+            Point(cut.time_ms, verdict.incomplete, verdict.scope, cut.started_ms, verdict.exposed)
+        )
         self._extend_stretches(cut.time_ms, list_open_tables(schema), verdict.incomplete)
         self._is_silent &= len(verdict.incomplete) >= len(selection.tables) > 0
         if not verdict.incomplete:

@@ -63,6 +63,8 @@ class Point(Struct, array_like=True, frozen=True, tag=2):
     scope: Scope | None
     started_ms: int = 0
     """It has every write that was acknowledged before this time; 0 in release 0.3.0."""
+    exposed: list[str] = field(default_factory=list)
+    """The other tables that may lack sloppy writes, if only missing nodes acknowledged them."""
 
 
 Entry = Schema | Rows | Point
@@ -115,6 +117,10 @@ class Summary(Struct):
     """By actor id, the start of the process that was last seen writing the log."""
     places: dict[str, str] = field(default_factory=dict)
     """By actor id, where its store then lay. A node may have moved since the backup."""
+    judged_epoch: int = 0
+    """The epoch of the last point."""
+    unknown_owners: set[int] = field(default_factory=set)
+    """The tables whose unarchived writes may have had other owners than in that epoch."""
     format: int = FORMAT
 
 

@@ -14,6 +14,8 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import count_nodes
 from dynamo_client._cluster.view import View
 
+EXPOSED = "a write that only the missing nodes acknowledged, as fallback nodes, is not included"
+
 
 class Requirement(NamedTuple):
     """Each write of `table` that the snapshot promises is on `copies` of these `owners`."""

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from heapq import merge as merge_sorted
 from itertools import groupby
 from operator import itemgetter
@@ -10,6 +11,7 @@ from operator import itemgetter
 from dynamo.config import ConflictRule, TableConfig
 from dynamo.errors import CorruptData
 from dynamo.model.keys import parse_item_key, partition_of_key, table_of_key
+from dynamo.model.placements import Placement
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.model.workers import count_nodes
 from dynamo.records.codec import decode_record, encode_record, has_valid_digest
@@ -38,6 +40,8 @@ class Merger:
     lacking: frozenset[str]
     rebuilding: Mapping[NodeId, frozenset[int]]
     """The partitions that are incomplete on each node."""
+    owners: Mapping[Placement, Sequence[tuple[NodeId, ...]]]
+    """Each partition's owners, if a node is rebuilding."""
 
     def read_range(self, views: ViewReader, after: bytes, until: bytes) -> Copies:
         """Read every copy of the items with after < key < until."""
@@ -81,13 +85,18 @@ class Merger:
         rows, partitions = run.take_through(upto), self.rebuilding.get(run.area.node)
         if run.area.prefix or not partitions:
             return rows
-        lacking = count_nodes(self.lacking | views.unreadable.keys())
-        covered = {id for id, table in self.tables.items() if lacking < table.w_least}
-        return [
-            (key, record)
-            for key, record in rows
-            if partition_of_key(key) not in partitions or table_of_key(key) not in covered
-        ]
+        lacking = self.lacking | views.unreadable.keys()
+
+        @cache
+        def is_needed(id: TableId, partition: int) -> bool:
+            if partition not in partitions or (table := self.tables.get(id)) is None:
+                return True
+            holders = lacking  # As a fallback node, any of them may have had a write's other copy.
+            if table.is_strong or not table.sloppy:
+                holders = lacking.intersection(self.owners[table.placement][partition])
+            return count_nodes(holders) >= table.w_least
+
+        return [row for row in rows if is_needed(table_of_key(row[0]), partition_of_key(row[0]))]
 
 
 def name_items(catalog_key: ItemKey) -> str:

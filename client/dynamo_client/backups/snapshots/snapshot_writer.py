@@ -49,7 +49,7 @@ from dynamo.model.keys import (
     REGISTERS,
     item_of_register,
 )
-from dynamo.model.types import ItemKey, NodeId, TableId
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.repair.handoff.hints import hint_key
 from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors, merge_floors
 from dynamo.toolkit.inputs.errors import warn
@@ -62,7 +62,7 @@ from dynamo_client.backups.regions.survey import (
     list_away,
     wait_for_arrivals,
 )
-from dynamo_client.backups.snapshots.coverage import Coverage
+from dynamo_client.backups.snapshots.coverage import EXPOSED, Coverage
 from dynamo_client.backups.snapshots.manifest import (
     VERSION_FLOOR,
     Manifest,
@@ -335,10 +335,7 @@ async def open_snapshot(
     for gap in describe_gaps(manifest.regions):
         warn("backup", gap)
     if tables := nodes.coverage.find_exposed_tables():
-        warn(
-            ", ".join(tables),
-            "a write that only the missing nodes acknowledged, as fallback nodes, is not included",
-        )
+        warn(", ".join(tables), EXPOSED)
 
 
 @contextmanager
@@ -390,6 +387,7 @@ async def _begin_snapshot(
     areas += [
         Area(node, hint_key(owner, _FIRST)) for node in sources for owner in pinned[node].hinted
     ]
+    placements = {table.placement for table in view.tables.values() if nodes.coverage.rebuilding}
     merger = Merger(
         areas=areas,
         tables=view.tables,
@@ -398,6 +396,10 @@ async def _begin_snapshot(
         keeps_ballots=keeps_ballots,
         lacking=frozenset(nodes.coverage.lacking),
         rebuilding=nodes.coverage.rebuilding,
+        owners={
+            n: [view.rings.owners(PartitionId(at), n) for at in range(view.ring.partitions)]
+            for n in placements
+        },
     )
     return Snapshot(manifest, nodes, merger, view, statuses)
 
