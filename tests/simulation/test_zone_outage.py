@@ -193,7 +193,7 @@ def test_a_client_connects_although_its_fastest_seed_knows_only_former_members()
         dial = loop.create_connection
 
         async def dial_slowly(factory, host: str, port: int):
-            await asyncio.sleep(0.4 if port == live.port else 0)
+            await simulation.passing(400 if port == live.port else 0)
             return await dial(factory, host, port)
 
         loop.create_connection = dial_slowly
