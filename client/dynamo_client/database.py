@@ -20,12 +20,9 @@ from typing import Any, Literal, TypeVar, cast, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable, UnknownTable
+from dynamo.messages.admin.commands import AddRegion, EvictRegion, InitRegion, RemoveRegion
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.messages.membership import (
-    ADD_REGION,
-    EVICT_REGION,
-    INIT_REGION,
-    REMOVE_REGION,
     AdminResponse,
 )
 from dynamo.model.ignored_settings import IgnoredSetting, describe_ignored
@@ -578,7 +575,7 @@ class Database:
     async def change_members(
         self, action: str, *fields: object, epoch: int | None = None, timeout_ms: float = 5000
     ) -> AdminResponse:
-        """Submit a membership change (`dynamo.messages.membership.AdminRequest`).
+        """Submit a membership change (`dynamo.messages.admin.commands`).
 
         The response's verdict is `won` (accepted), `lost` (a concurrent change won), `open`
         (undecided), `busy` or `refused`. After `won`, data starts to move and `status` reports the
@@ -603,7 +600,7 @@ class Database:
         `name`: the region's name.
         `timeout_ms`: how long to wait for the cluster's decision.
         """
-        return await change_regions(self._router_for_request(), INIT_REGION, (name,), timeout_ms)
+        return await change_regions(self._router_for_request(), InitRegion(name), timeout_ms)
 
     async def add_region(
         self, name: str, nodes: Iterable["lazy.NodeConfig"], *, timeout_ms: float = 5000
@@ -614,8 +611,8 @@ class Database:
         `nodes`: the configuration of each of its nodes, as in cluster.yml.
         `timeout_ms`: how long to wait for the cluster's decision.
         """
-        fields = (name, *describe_nodes(name, nodes))
-        return await change_regions(self._router_for_request(), ADD_REGION, fields, timeout_ms)
+        command = AddRegion(name, describe_nodes(name, nodes))
+        return await change_regions(self._router_for_request(), command, timeout_ms)
 
     async def remove_region(self, name: str, *, timeout_ms: float = 5000) -> str:
         """Remove a region that stores no table. Stop its nodes once `target()` is None.
@@ -623,7 +620,7 @@ class Database:
         `name`: the region's name.
         `timeout_ms`: how long to wait for the cluster's decision.
         """
-        return await change_regions(self._router_for_request(), REMOVE_REGION, (name,), timeout_ms)
+        return await change_regions(self._router_for_request(), RemoveRegion(name), timeout_ms)
 
     async def evict_region(
         self, name: str, force: bool = False, *, accept_loss: bool = False, timeout_ms: float = 5000
@@ -638,8 +635,8 @@ class Database:
         `timeout_ms`: how long to wait for the cluster's decision.
         """
         require_unreachable(name, self.view().rings, (await self.status())["nodes"])
-        fields = name, force, accept_loss
-        return await change_regions(self._router_for_request(), EVICT_REGION, fields, timeout_ms)
+        command = EvictRegion(name, force, accept_loss)
+        return await change_regions(self._router_for_request(), command, timeout_ms)
 
     async def create_table(
         self, /, name: str, *, exist_ok: bool = False, timeout_ms: float = 5000, **fields: Any

@@ -16,13 +16,12 @@ from typing import Any
 from dynamo.component import Component, Handler
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, ProtocolViolation
+from dynamo.messages.admin.codec import parse_if_valid
+from dynamo.messages.admin.commands import FinalizeUpgrade, RestoreCommand, TableCommand
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import REPLICA_REFUSED, ClusterResponse, ReplicaRefused, failed
 from dynamo.messages.membership import (
     ADMIN_RESPONSE,
-    FINALIZE_UPGRADE,
-    RESTORE_COMMANDS,
-    TABLE_COMMANDS,
     AdminRequest,
     AdminResponse,
 )
@@ -134,9 +133,10 @@ class RestoreFence(Component):
         if type(message) is BeginSnapshot:
             return whole
         if type(message) is AdminRequest:
-            if message.action in (*RESTORE_COMMANDS, FINALIZE_UPGRADE):
+            command = parse_if_valid(message.action, message.fields)
+            if command is None or isinstance(command, RestoreCommand | FinalizeUpgrade):
                 return None
-            name = message.fields[0] if message.action in TABLE_COMMANDS and message.fields else ""
+            name = command.name if isinstance(command, TableCommand) else ""
             return whole or self._restores.find(name)
         if (permission := SPECS[message.kind].permission) is None:
             return None

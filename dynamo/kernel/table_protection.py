@@ -22,6 +22,8 @@ from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.kernel.transaction_port import TransactionPort
 from dynamo.limits import ConfigError
+from dynamo.messages.admin.codec import build_request, parse_if_valid
+from dynamo.messages.admin.commands import AlterTable, DropTable
 from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import failed
 from dynamo.messages.membership import ADMIN_RESPONSE, AdminRequest, AdminResponse
@@ -40,6 +42,7 @@ from dynamo.model import system_tables
 from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import RangeScan, build_scan_range
 from dynamo.model.restores import Restores
+from dynamo.model.schema import Options
 from dynamo.model.system_tables import CATALOG, COMMITS, INDEX_PREFIX, ITEMS_PREFIX, SHARED
 from dynamo.model.transactional_regions import find_targets, holds_items
 from dynamo.model.types import Instant, ItemKey, NodeId, TableId
@@ -145,33 +148,33 @@ class TableProtection(Component):
             now,
         )
 
-    def admit(self, source: Source, command: AdminRequest, now: Instant) -> Sequence[Decision]:
+    def admit(self, source: Source, request: AdminRequest, now: Instant) -> Sequence[Decision]:
         """Pass an admin command on, refuse it, or first read the catalog."""
-        name = command.fields[0] if command.fields else None
-        is_creation = command.action == "create table"
-        if is_creation or type(name) is not str or not system_tables.is_internal(name):
-            return self._propose(source, command, now)
-        tables = {table.name: table for table in self._state.tables.values()}
+        command = parse_if_valid(request.action, request.fields)
+        if not (
+            isinstance(command, AlterTable | DropTable) and system_tables.is_internal(command.name)
+        ):
+            return self._propose(source, request, now)
+        name, tables = command.name, {table.name: table for table in self._state.tables.values()}
         table, catalog = tables.get(name), tables.get(CATALOG)
         if table is None or catalog is None or not catalog.is_strong:
-            return self._propose(source, command, now)
+            return self._propose(source, request, now)
         reads = self._read_entry(catalog.id, name)
-        if command.action == "alter table":
-            if harm := _find_harm(table, command.fields[-1]):
-                return self._refuse(source, command, f"{_describe(name)}; {harm}")
-            if left := self._list_left_regions(table, command.fields[-1]):
+        if isinstance(command, AlterTable):
+            if harm := _find_harm(table, command.options):
+                return self._refuse(source, request, f"{_describe(name)}; {harm}")
+            if left := self._list_left_regions(table, command.options):
                 judge = partial(self._judge_departure, left)
-                return self._begin(_Check(source, command, reads, judge), now)
-        if command.action != "drop table":
-            return self._propose(source, command, now)
+                return self._begin(_Check(source, request, reads, judge), now)
+            return self._propose(source, request, now)
         if name in SHARED:
             if not any(each.startswith(ITEMS_PREFIX) for each in tables):
-                return self._propose(source, command, now)
+                return self._propose(source, request, now)
             remedy = "it can be dropped only after all transactional and DynamoDB tables"
-            return self._refuse(source, command, f"{_describe(name)}; {remedy}")
-        if len(command.fields) == 1 or command.fields[1:] == (0,):  # the verdict is for this table
-            command = command._replace(fields=(name, table.id))
-        return self._begin(_Check(source, command, reads, partial(_judge_drop, name)), now)
+            return self._refuse(source, request, f"{_describe(name)}; {remedy}")
+        if not command.id:  # the verdict is for this table
+            request = build_request(DropTable(name, table.id), request.epoch, request.id)
+        return self._begin(_Check(source, request, reads, partial(_judge_drop, name)), now)
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         decisions, self._unsent = self._unsent, []
@@ -187,9 +190,9 @@ class TableProtection(Component):
     def fail_in_flight(self, now_ms: float) -> list[Decision]:
         return [decision for id in list(self._checks) for decision in self._give_up(id)]
 
-    def _list_left_regions(self, table: TableConfig, options: object) -> list[str]:
+    def _list_left_regions(self, table: TableConfig, options: Options) -> list[str]:
         """Return the regions out of which an alteration would move a transactional table."""
-        if not (holds_items(table) and isinstance(options, dict) and options.get("regions")):
+        if not (holds_items(table) and options.get("regions")):
             return []
         try:
             kept = dict(parse_regions("regions", options["regions"]))
@@ -302,10 +305,8 @@ def _is_in_use(entry: bytes | None) -> bool:
         return False
 
 
-def _find_harm(table: TableConfig, options: object) -> str:
+def _find_harm(table: TableConfig, options: Options) -> str:
     """Return why an alteration could lose or hide data, or ""."""
-    if not isinstance(options, dict):
-        return ""
     for setting in _FIXED_SETTINGS:
         if options.get(setting) and options[setting] != getattr(table, setting):
             return f"{setting} must not be set on it"

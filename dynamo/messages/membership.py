@@ -6,31 +6,6 @@ from dynamo.messages.permissions import ADMIN_COMMAND, ANY_USER, PUBLIC
 from dynamo.messages.registry import declare
 
 FINALIZE_UPGRADE = "finalize upgrade"
-TABLE_COMMANDS = ("create table", "alter table", "drop table")
-INIT_REGION, ADD_REGION = "init region", "add region"
-REMOVE_REGION, EVICT_REGION = "remove region", "evict region"
-REGION_COMMANDS = (INIT_REGION, ADD_REGION, REMOVE_REGION, EVICT_REGION)
-TABLE_RESTORE_COMMANDS = ("begin table restore", "end table restore")
-MARK_RESTORED = "mark restored"
-RESTORE_COMMANDS = (
-    MARK_RESTORED,
-    "begin restore",
-    "load restore",
-    "end restore",
-    "abort restore",
-    *TABLE_RESTORE_COMMANDS,
-)
-MEMBER_COMMANDS = ("join", "leave", "replace", "weight", "workers", "hosts", "cancel", "force")
-ADMIN_ACTIONS = (
-    *MEMBER_COMMANDS,
-    *REGION_COMMANDS,
-    *TABLE_COMMANDS,
-    *RESTORE_COMMANDS,
-    FINALIZE_UPGRADE,
-)
-"""A node refuses any other action."""
-FORCING_COMMANDS = ("force", EVICT_REGION)
-"""A node may apply these without consensus."""
 
 EPOCH_LIMIT = 1 << 62
 
@@ -92,35 +67,7 @@ class AdminRequest(NamedTuple):
     """An admin command. It applies only as the successor of `epoch`, so a late copy has no effect.
 
     Earlier releases send table and restore commands with epoch 0, which stands for any epoch.
-    The fields depend on the action:
-
-    join     node, host, zone, weight, address, port, and optionally its region
-    leave    node
-    replace  dead node, then as for join
-    weight   node, weight
-    hosts    for each member to change: node, host, zone or None
-    cancel
-    force    nodes that are permanently lost, and optionally a list of the other members that lack
-             data (protocol 16)
-
-    init region    name (protocol 11)
-    add region     name, then for each node: as for join
-    remove region  name
-    evict region   name, whether to force it, whether to accept lost writes
-
-    create table   name, fields by name (dynamo.model.schema)
-    alter table    the same
-    drop table     name, table id if known
-
-    begin restore        token, snapshot, time (protocol 11; dynamo.model.restores)
-    load restore         the same, then the gap and the tables
-    end restore          token
-    abort restore        token
-    begin table restore  names, token, snapshot, time, whether the table is new
-    end table restore    names, token
-    mark restored        optionally, whether the copies are from one instant (protocol 16)
-
-    finalize upgrade
+    `dynamo.messages.admin.codec` reads and writes `action` and `fields`.
     """
 
     kind: int

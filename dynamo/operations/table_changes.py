@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeAlias
 
 from dynamo.errors import Code, Failure
+from dynamo.messages.admin.codec import encode_command
+from dynamo.messages.admin.commands import AlterTable, CreateTable, DropTable, TableCommand
 from dynamo.messages.membership import AdminResponse
 from dynamo.model.table_effects import KnownTables, has_taken_effect, may_have_been_overridden
 
@@ -46,11 +48,13 @@ async def decide_table_change(
 
     The options of a drop may have the table's `id`. A refusal has the code INVALID_REQUEST.
     """
-    fields: tuple[object, ...] = (name, options)
+    command: TableCommand
     if action == "drop":  # send the id, so that a repeat cannot drop a re-created table
         known = get_tables().find(name)
         options = {"id": options.get("id") or (known.id if known else 0)}
-        fields = (name, options["id"]) if options["id"] else (name,)
+        command = DropTable(name, options["id"])
+    else:
+        command = CreateTable(name, options) if action == "create" else AlterTable(name, options)
     maybe_applied = was_undecided = False
     while True:
         latest = get_tables()
@@ -59,7 +63,7 @@ async def decide_table_change(
         is_overtaken = action == "alter" and may_have_been_overridden(name, before, latest)
         # An attempt for a past epoch is never applied, but its refusal can confirm the effect.
         epoch = before.epoch if is_overtaken else latest.epoch
-        response = await send(f"{action} table", fields, epoch, left_ms())
+        response = await send(*encode_command(command), epoch, left_ms())
         failure = response if isinstance(response, Failure) else _find_failure(response)
         if failure is None:
             return None

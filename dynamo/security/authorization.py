@@ -10,7 +10,14 @@ from typing import Any, Final, TypeAlias
 
 from dynamo.config import ClusterConfig
 from dynamo.errors import Code, Failure
-from dynamo.messages.membership import TABLE_COMMANDS, TABLE_RESTORE_COMMANDS
+from dynamo.messages.admin.codec import parse_if_valid
+from dynamo.messages.admin.commands import (
+    AlterTable,
+    DropTable,
+    JoinNode,
+    TableCommand,
+    TableRestoreCommand,
+)
 from dynamo.messages.permissions import Access, Permission, Scope
 from dynamo.model.keys import escape_key
 from dynamo.model.system_tables import (
@@ -72,19 +79,20 @@ def authorize(
     """Return why the principal may not send the message, or None."""
     scope, access = permission.scope, permission.access
     if scope is Scope.COMMAND:
-        if message.action == "join" and principal.is_node:
+        command = parse_if_valid(message.action, message.fields)
+        if isinstance(command, JoinNode) and principal.is_node:
             return None
-        if message.action in TABLE_COMMANDS and message.fields and type(message.fields[0]) is str:
-            name = message.fields[0]
-            if message.action == "alter table" and _may_resize(principal, message.fields, config):
+        if isinstance(command, TableCommand):
+            name = command.name
+            if isinstance(command, AlterTable) and _may_resize(principal, command, config):
                 return None
             if not principal.may_administer(name):
                 return deny(principal, access, f"table {name[:64]!r}")
-            if message.action == "drop table" and _would_gain(principal, name, config):
+            if isinstance(command, DropTable) and _would_gain(principal, name, config):
                 subject = f"the transactional table tx:{name}, to which its grants would pass"
                 return deny(principal, access, subject)
             return None
-        if message.action in TABLE_RESTORE_COMMANDS and _may_overwrite(principal, message.fields):
+        if isinstance(command, TableRestoreCommand) and _may_overwrite(principal, command):
             return None
     if access > Access.READ and _names_jobs(targets, config):
         access = Access.ADMIN
@@ -109,17 +117,17 @@ def _names_jobs(targets: Targets, config: ClusterConfig) -> bool:
     return any(table and is_for_jobs(table.name) for table in map(config.table_by_id, targets))
 
 
-def _may_resize(principal: Principal, fields: tuple[Any, ...], config: ClusterConfig) -> bool:
+def _may_resize(principal: Principal, command: AlterTable, config: ClusterConfig) -> bool:
     """Return whether a command changes only the N of a transactional table that it administers."""
-    if is_for_jobs(fields[0]):
+    if is_for_jobs(command.name):
         return False
-    if type(fields[-1]) is not dict or list(fields[-1]) != ["n"] or config.table(CATALOG) is None:
+    if list(command.options) != ["n"] or config.table(CATALOG) is None:
         return False
     return any(
         grant.access >= Access.ADMIN
         and config.table(grant.table) is None
         and not is_internal(grant.table)
-        and ITEMS_PREFIX + shorten_name(grant.table.removeprefix("tx:")) == fields[0]
+        and ITEMS_PREFIX + shorten_name(grant.table.removeprefix("tx:")) == command.name
         for grant in principal.grants
     )
 
@@ -136,12 +144,9 @@ def _would_gain(principal: Principal, name: str, config: ClusterConfig) -> bool:
     return config.table(items) is not None and not is_held
 
 
-def _may_overwrite(principal: Principal, fields: tuple[Any, ...]) -> bool:
+def _may_overwrite(principal: Principal, command: TableRestoreCommand) -> bool:
     """Return whether the principal may write every key of the tables that a restore names."""
-    names = fields[0] if fields and type(fields[0]) is tuple else ()
-    return bool(names) and all(
-        type(name) is str and b"" in principal.prefixes(name, Access.WRITE) for name in names
-    )
+    return all(b"" in principal.prefixes(name, Access.WRITE) for name in command.tables)
 
 
 def deny(principal: Principal, access: Access, subject: str) -> Failure:

@@ -13,6 +13,8 @@ from typing import Any, Final
 from dynamo.config import ClusterConfig
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages import topics  # noqa: F401 (declares every message)
+from dynamo.messages.admin.codec import parse_if_valid
+from dynamo.messages.admin.commands import CreateTable
 from dynamo.messages.kv import (
     REPLICA_REFUSED,
     ReplicaRefused,
@@ -282,11 +284,11 @@ class Guard:
         tables = [each for each in self._config.tables if each.name not in self._table_buckets]
         return find_shortcuts(principal, tables)
 
-    def _check_creation(self, command: AdminRequest) -> Failure | None:
-        name = command.fields[0] if command.fields else None
-        if command.action != "create table" or type(name) is not str:
+    def _check_creation(self, request: AdminRequest) -> Failure | None:
+        command = parse_if_valid(request.action, request.fields)
+        if not isinstance(command, CreateTable):
             return None
-        return transactional.check_new_table(name, self._policies.policy, self._names)
+        return transactional.check_new_table(command.name, self._policies.policy, self._names)
 
     def _authorize_queue(
         self, principal: Principal, access: Access, message: Any

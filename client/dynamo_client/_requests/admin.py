@@ -12,13 +12,22 @@ from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable, UnknownTable
 from dynamo.limits import ConfigError
+from dynamo.messages.admin.codec import parse_if_valid
+from dynamo.messages.admin.commands import (
+    FORCING_ACTIONS,
+    AddRegion,
+    AdminCommand,
+    EvictRegion,
+    InitRegion,
+    JoinNode,
+    LeaveNode,
+    RemoveRegion,
+    ReplaceNode,
+    SetWeight,
+)
 from dynamo.messages.membership import (
-    ADD_REGION,
     ADMIN_REQUEST,
     ADMIN_RESPONSE,
-    FORCING_COMMANDS,
-    INIT_REGION,
-    REGION_COMMANDS,
     AdminResponse,
 )
 from dynamo.model.effective_tables import get_settings
@@ -52,7 +61,7 @@ async def send_command(
         raise NO_NODE.error()
     kinds, body = (ADMIN_REQUEST, ADMIN_RESPONSE), (action, epoch, fields)
     # Paxos refuses a late copy by its epoch, even at a node that has missed the later epochs.
-    is_repeatable = action not in FORCING_COMMANDS
+    is_repeatable = action not in FORCING_ACTIONS
     call = DirectCall(
         router.calls, peer, *kinds, now_ms + timeout_ms, body, is_repeatable=is_repeatable
     )
@@ -115,8 +124,9 @@ async def _decide(
     after, latest = router.view.rings, router.view.ring.epoch
     if latest <= epoch or before.ring.epoch != epoch:
         return first
-    if _shows_change(after, action, fields) and not _shows_change(before, action, fields):
-        text = f"epoch {epoch + 1} is decided: {action} {fields[0]}"
+    command = parse_if_valid(action, fields)
+    if (subject := _find_effect(after, command)) and not _find_effect(before, command):
+        text = f"epoch {epoch + 1} is decided: {action} {subject}"
         return first._replace(verdict="won", epoch=latest, text=text)
     if latest == epoch + 1 and action != "cancel" and _outline(after) == _outline(before):
         text = f"another change won epoch {latest}"
@@ -124,20 +134,25 @@ async def _decide(
     return first._replace(epoch=latest)
 
 
-def _shows_change(rings: Rings, action: str, fields: tuple[object, ...]) -> bool:
-    """Return whether the ring, or its target, is as a command would leave it. False if unknown."""
+def _find_effect(rings: Rings, command: AdminCommand | None) -> str:
+    """Return a command's node or region if the newest ring is as it would leave it, or else ""."""
     ring = rings.target or rings.ring
     weights = {member.node: member.weight for member in ring.members}
-    if action in ("join", "leave"):
-        return (fields[0] in weights) == (action == "join")
-    if action == "replace":
-        return fields[0] not in weights and fields[1] in weights
-    if action == "weight":
-        return any(fields == each for each in weights.items())
-    if action in REGION_COMMANDS:
-        is_present = any(region.name == fields[0] for region in ring.regions)
-        return is_present == (action in (INIT_REGION, ADD_REGION))
-    return False
+    regions = [region.name for region in ring.regions]
+    match command:
+        case JoinNode(node) if node.name in weights:
+            return node.name
+        case LeaveNode(name) if name not in weights:
+            return name
+        case ReplaceNode(name, node) if name not in weights and node.name in weights:
+            return name
+        case SetWeight(name, weight) if (name, weight) in weights.items():
+            return name
+        case InitRegion(name) | AddRegion(name) if name in regions:
+            return name
+        case RemoveRegion(name) | EvictRegion(name) if name not in regions:
+            return name
+    return ""
 
 
 def _outline(rings: Rings) -> list[object]:

@@ -4,6 +4,8 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from dynamo.errors import Code, Failure, InvalidRequest
+from dynamo.messages.admin.codec import encode_command
+from dynamo.messages.admin.commands import NewNode, RegionCommand
 from dynamo.ring.joint import Rings
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.admin import change_members
@@ -12,11 +14,9 @@ if TYPE_CHECKING:
     from dynamo.config import NodeConfig
 
 
-async def change_regions(
-    router: Router, action: str, fields: tuple[object, ...], timeout_ms: float
-) -> str:
+async def change_regions(router: Router, command: RegionCommand, timeout_ms: float) -> str:
     """Submit a command and return the decision as text. Raises InvalidRequest, Unavailable."""
-    response = await change_members(router, action, fields, timeout_ms)
+    response = await change_members(router, *encode_command(command), timeout_ms)
     if response.verdict == "refused":
         raise InvalidRequest(response.text)
     if response.verdict != "won":
@@ -24,20 +24,24 @@ async def change_regions(
     return response.text
 
 
-def describe_nodes(region: str, nodes: Iterable["NodeConfig"]) -> tuple[object, ...]:
-    """Return the fields of `add region` for these nodes. Raises InvalidRequest."""
+def describe_nodes(region: str, nodes: Iterable["NodeConfig"]) -> tuple[NewNode, ...]:
+    """Return the nodes as `AddRegion` takes them. Raises InvalidRequest."""
     from dynamo.config import NodeConfig
 
-    fields: list[object] = []
+    added: list[NewNode] = []
     for node in nodes:
         if not isinstance(node, NodeConfig):
             raise InvalidRequest(f"a node must be a NodeConfig, not {type(node).__name__}")
         if node.region not in ("", region):
             raise InvalidRequest(f"{node.name} is in {node.region}, not {region}; leave it out")
-        fields += node.name, node.configured_host, node.zone, node.weight, node.address, node.port
-    if not fields:
+        added.append(
+            NewNode(
+                node.name, node.configured_host, node.zone, node.weight, node.address, node.port
+            )
+        )
+    if not added:
         raise InvalidRequest(f"region {region} needs at least one node")
-    return tuple(fields)
+    return tuple(added)
 
 
 def require_unreachable(region: str, rings: Rings, nodes: Mapping[str, Mapping[str, Any]]) -> None:

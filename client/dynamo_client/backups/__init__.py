@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from dynamo.errors import InvalidRequest, UnknownTable
-from dynamo.messages.membership import MARK_RESTORED
+from dynamo.messages.admin.commands import MarkRestored
 from dynamo.transactions.upkeep.backfill import POLL_S
 from dynamo_client._requests.arguments import as_flag
 from dynamo_client.backups import users
@@ -229,8 +229,7 @@ async def mark_restored(db: Database, *, one_instant: bool = False) -> None:
     """
     if as_flag("one_instant", one_instant):
         await _wait_for_indexes(db)  # the copies may hold the unfinished work of an earlier rewind
-    fields = (True,) if one_instant else ()
-    await restore_control.decide(db, MARK_RESTORED, fields, is_done=lambda _: False)
+    await restore_control.decide(db, MarkRestored(bool(one_instant)), is_done=lambda _: False)
     await restore_control.fetch_topology(db)
     await _wait_for_indexes(db)
 

@@ -7,6 +7,7 @@ from dynamo.membership.reconfiguration.change import RingChange, list_quorums
 from dynamo.membership.reconfiguration.forcing import plan_force
 from dynamo.membership.reconfiguration.losses import describe_losses
 from dynamo.membership.reconfiguration.rewinding import Rewinder, describe_effects, list_effects
+from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_16
 from dynamo_client.backups.restoring.restore_control import fetch_topology
@@ -14,8 +15,7 @@ from dynamo_client.database import Database
 
 
 class ForcePreview(NamedTuple):
-    fields: tuple[object, ...]
-    """Those of the command to submit."""
+    command: ForceChange
     losses: list[str]
     effects: dict[str, list[str]]
     notes: list[str]
@@ -30,10 +30,11 @@ async def preview_force(
     up = {NodeId(name) for name, node in nodes.items() if node["state"] != "unreachable"}
     incomplete = {name for name, node in nodes.items() if node.get("partitions_missing")}
     incomplete.update(name for name in topology.given_up if name not in up)
-    fields = (*lost, tuple(sorted(incomplete))) if protocol >= PROTOCOL_16 else tuple(lost)
+    listed = tuple(map(NodeId, sorted(incomplete))) if protocol >= PROTOCOL_16 else None
+    command = ForceChange(tuple(map(NodeId, lost)), listed)
     change = RingChange(topology, list_quorums(topology)) if topology.is_joint else None
     rewinder = Rewinder(protocol, wall_ms=0, draw_id_gap=int)
-    plan = plan_force(fields, topology, change, topology.voters[0], up, rewinder)
+    plan = plan_force(command, topology, change, topology.voters[0], up, rewinder)
     effects = list_effects(topology, plan.topology)
     notes = describe_effects(effects)
     if notes and protocol < PROTOCOL_16:
@@ -42,4 +43,4 @@ async def preview_force(
         notes.append(
             "if the other members' disks were restored from copies, also run `dynamo mark-restored`"
         )
-    return ForcePreview(fields, describe_losses(topology, plan.losses), effects, notes)
+    return ForcePreview(command, describe_losses(topology, plan.losses), effects, notes)

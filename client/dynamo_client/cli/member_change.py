@@ -8,6 +8,8 @@ from functools import partial
 from typing import Any
 
 from dynamo.errors import Code, DynamoError, Failure
+from dynamo.messages.admin.codec import encode_command, parse_if_valid
+from dynamo.messages.admin.commands import LeaveNode, ReplaceNode
 from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node, node_of, one_per_node
@@ -31,8 +33,9 @@ async def commit(
     db: Database, action: str, fields: Sequence[object], epoch: int | None, wait: bool
 ) -> CommandResult:
     """Submit a change and, with `wait`, follow it to completion."""
-    if action in ("leave", "replace"):
-        print_text((), await warn_of_lost_copies(db, str(fields[0])))
+    match parse_if_valid(action, fields):
+        case LeaveNode(leaver) | ReplaceNode(leaver):
+            print_text((), await warn_of_lost_copies(db, leaver))
     response = await _submit(db, action, fields, epoch, wait)
     report = {"verdict": response.verdict, "epoch": response.epoch, "text": response.text}
     if response.verdict != "won":
@@ -142,7 +145,7 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     notes = [*preview.notes, *_format_quarantined(stores)]
     if yes:
         print_text((), notes)
-        result = await commit(db, "force", preview.fields, None, False)
+        result = await commit(db, *encode_command(preview.command), None, False)
         return result._replace(json={**result.json, **report})
     waiting = {} if change is None else change["waiting"]
     losses = [f"{count} partitions: {reason}" for reason, count in waiting.items()]

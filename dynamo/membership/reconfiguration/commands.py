@@ -12,8 +12,6 @@ from dynamo.membership.reconfiguration.forcing import plan_force
 from dynamo.membership.reconfiguration.member_commands import (
     Addresses,
     plan_member_command,
-    require_current_epoch,
-    split_workers,
 )
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.region_commands import plan_region_command
@@ -33,15 +31,20 @@ from dynamo.membership.topology import (
     with_schema,
     without_resizes,
 )
-from dynamo.messages.membership import (
-    ADMIN_ACTIONS,
-    EVICT_REGION,
-    INIT_REGION,
-    REGION_COMMANDS,
-    REMOVE_REGION,
-    RESTORE_COMMANDS,
-    TABLE_COMMANDS,
-    AdminRequest,
+from dynamo.messages.admin.commands import (
+    CancelChange,
+    EpochCommand,
+    EvictRegion,
+    ForceChange,
+    InitRegion,
+    JoinNode,
+    MemberCommand,
+    RegionCommand,
+    RemoveRegion,
+    ReplaceNode,
+    RestoreCommand,
+    SetWorkers,
+    TableCommand,
 )
 from dynamo.model.majorities import is_majority
 from dynamo.model.system_tables import SHARED
@@ -81,35 +84,46 @@ class Postponed(NamedTuple):
     """The epoch that begins the preparation; None if that is under way."""
 
 
-def plan_command(command: AdminRequest, context: CommandContext) -> Topology | Postponed:
-    """Raises InvalidRequest, or Unavailable if the command may succeed later."""
-    if command.action not in ADMIN_ACTIONS:
-        raise InvalidRequest(
-            f"unknown command {command.action!r} with {len(command.fields)} fields"
-        )
-    if command.action in REGION_COMMANDS:
+def plan_command(
+    command: EpochCommand, epoch: int, context: CommandContext
+) -> Topology | Postponed:
+    """Plan the successor of `epoch`. Raises InvalidRequest, or Unavailable if a repeat may work."""
+    if isinstance(command, TableCommand | RestoreCommand):
+        return _plan_schema(command, epoch, context)
+    if epoch != (current := context.topology.epoch):
+        raise InvalidRequest(f"planned on epoch {epoch}, but {current} is current; plan again")
+    if isinstance(command, RegionCommand):
         return _clear_region(command, context) or _plan_regions(command, context)
-    if command.action not in (*TABLE_COMMANDS, *RESTORE_COMMANDS):
-        return _make_room(command, context) or _plan_membership(command, context)
+    return _make_room(command, context) or _plan_membership(command, context)
+
+
+def _plan_schema(
+    command: TableCommand | RestoreCommand, epoch: int, context: CommandContext
+) -> Topology | Postponed:
     if not context.is_voter:
         reason = f"{context.me.node} has lost its disk and has no vote yet; try again"
         raise Failure(Code.NOT_SERVING, reason).error()
     topology, limits, protocol = context.topology, context.limits, context.protocol
     if topology.schema.version == 1:  # clients may remember the ids of a lost cluster
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
-    if command.action in TABLE_COMMANDS:
+    if isinstance(command, TableCommand):
         planned = plan_table_command(command, topology, limits, protocol, context.me.node)
         # This comes after planning, so that a late repeat learns that its settings are in force.
-        if command.epoch not in (0, topology.epoch):
-            reason = f"the ring has epoch {topology.epoch}, not {command.epoch}; retry"
-            raise Failure(Code.WRONG_RING, reason).error()
+        _check_epoch(epoch, topology)
         if postponed := _check_majority(context):
             return postponed
     else:
+        _check_epoch(epoch, topology)
         planned = plan_restore_command(
             command, topology, limits, context.rewinder, was_closed=context.was_closed
         )
     return as_continuation(context.topology, planned) if protocol >= PROTOCOL_14 else planned
+
+
+def _check_epoch(epoch: int, topology: Topology) -> None:
+    if epoch not in (0, topology.epoch):
+        reason = f"the ring has epoch {topology.epoch}, not {epoch}; retry"
+        raise Failure(Code.WRONG_RING, reason).error()
 
 
 def _check_majority(context: CommandContext) -> Postponed | None:
@@ -131,22 +145,19 @@ def _check_majority(context: CommandContext) -> Postponed | None:
     return Postponed(reason, None)
 
 
-def _plan_membership(command: AdminRequest, context: CommandContext) -> Topology:
+def _plan_membership(command: MemberCommand, context: CommandContext) -> Topology:
     topology, change = context.topology, context.change
-    adds_workers = command.action == "workers" or split_workers(command)[1] > 1
-    if adds_workers and context.protocol < PROTOCOL_11:
+    adds_workers = isinstance(command, JoinNode | ReplaceNode) and command.workers > 1
+    if (adds_workers or isinstance(command, SetWorkers)) and context.protocol < PROTOCOL_11:
         raise InvalidRequest("workers need protocol 11; run `dynamo upgrade finalize` first")
-    if command.action == "cancel" and not topology.is_changing_ring:
-        require_current_epoch(command, topology)
-        if (undone := plan_undoing_moves(topology, context.limits)) is not None:
-            return undone
-    if command.action == "force":
-        require_current_epoch(command, topology)
+    is_cancel = isinstance(command, CancelChange)
+    may_undo_moves = is_cancel and not topology.is_changing_ring
+    if may_undo_moves and (undone := plan_undoing_moves(topology, context.limits)) is not None:
+        return undone
+    if isinstance(command, ForceChange):
         up = {context.me.node, *context.up}
-        return plan_force(
-            command.fields, topology, change, context.me, up, context.rewinder
-        ).topology
-    if topology.is_resizing and command.action != "cancel":
+        return plan_force(command, topology, change, context.me, up, context.rewinder).topology
+    if topology.is_resizing and not is_cancel:
         topology, change = _interrupt_resize(topology), None
     planned = plan_member_command(command, topology, change, context.addresses)
     # The rest of a frame is for tables that are created later.
@@ -158,14 +169,13 @@ def _plan_membership(command: AdminRequest, context: CommandContext) -> Topology
     return planned
 
 
-def _plan_regions(command: AdminRequest, context: CommandContext) -> Topology:
+def _plan_regions(command: RegionCommand, context: CommandContext) -> Topology:
     topology, me = context.topology, context.me.node
     if context.protocol < PROTOCOL_11:
         raise InvalidRequest("regions need protocol 11; run `dynamo upgrade finalize` first")
-    require_current_epoch(command, topology)
-    if topology.schema.version == 1 and command.action == INIT_REGION:
+    if topology.schema.version == 1 and isinstance(command, InitRegion):
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
-    if command.action == EVICT_REGION:
+    if isinstance(command, EvictRegion):
         return plan_eviction(
             command, topology, me, context.up, context.in_step, context.limits, context.rewinder
         )
@@ -174,10 +184,10 @@ def _plan_regions(command: AdminRequest, context: CommandContext) -> Topology:
     return plan_region_command(command, topology, context.addresses, frozenset({me, *context.up}))
 
 
-def _clear_region(command: AdminRequest, context: CommandContext) -> Postponed | None:
+def _clear_region(command: RegionCommand, context: CommandContext) -> Postponed | None:
     """Move the shared tables away first, if only they keep a region from being removed."""
-    topology, name = context.topology, command.fields[0] if command.fields else None
-    if command.action != REMOVE_REGION or topology.is_changing_ring or type(name) is not str:
+    topology, name = context.topology, command.name
+    if not isinstance(command, RemoveRegion) or topology.is_changing_ring:
         return None
     schema = topology.schema
     stored = {
@@ -202,10 +212,10 @@ def _interrupt_resize(topology: Topology) -> Topology:
     return without_resizes(topology)
 
 
-def _make_room(command: AdminRequest, context: CommandContext) -> Postponed | None:
+def _make_room(command: MemberCommand, context: CommandContext) -> Postponed | None:
     """Lower the system tables first, if only they keep the cluster from shrinking."""
     topology = context.topology
-    if context.protocol < PROTOCOL_11 or command.epoch != topology.epoch or not context.is_voter:
+    if context.protocol < PROTOCOL_11 or not context.is_voter:
         return None
     if (holders := find_holders_after(command, topology)) is None:
         return None

@@ -28,7 +28,7 @@ from dynamo.membership.reconfiguration.rewinding import (
 )
 from dynamo.membership.reconfiguration.system_regions import abandon_impossible_moves, reset_targets
 from dynamo.membership.topology import FORCED_STEP, Topology, evict_members, with_schema
-from dynamo.messages.membership import AdminRequest
+from dynamo.messages.admin.commands import EvictRegion
 from dynamo.model.effective_tables import with_copies
 from dynamo.model.majorities import is_majority
 from dynamo.model.schema import Schema, revert_table
@@ -46,7 +46,7 @@ class _Remainder(NamedTuple):
 
 
 def plan_eviction(
-    command: AdminRequest,
+    command: EvictRegion,
     topology: Topology,
     me: NodeId,
     up: AbstractSet[NodeId],
@@ -59,7 +59,7 @@ def plan_eviction(
     `in_step` are the peers that have announced exactly this epoch. Raises InvalidRequest, or
     Unavailable if the command may succeed later.
     """
-    name, force, accepts_loss = _parse(command)
+    name, force, accepts_loss = command.name, command.force, command.accepts_loss
     rings = [ring for ring in (topology.ring, topology.target) if ring is not None]
     find_region(name, next((ring for ring in rings if name in dict(ring.slots)), topology.ring))
     evicted = [node for node in topology.members if topology.region_of(node) == name]
@@ -99,13 +99,6 @@ def plan_eviction(
     if is_forced:
         _require_survivors(name, topology, {me, *in_step})
     return planned
-
-
-def _parse(command: AdminRequest) -> tuple[str, bool, bool]:
-    match command.fields:
-        case [str(name), bool(force), bool(accepts_loss)]:
-            return name, force, accepts_loss
-    raise InvalidRequest(f"`{command.action}` takes a name and two booleans")
 
 
 def _needs_force(name: str, topology: Topology, reachable: AbstractSet[NodeId]) -> bool:

@@ -5,7 +5,7 @@ The node that adopts the epoch and the command's dry run both call `plan_force`.
 
 from collections import Counter
 from collections.abc import Collection
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from dynamo.errors import InvalidRequest
 from dynamo.membership.reconfiguration.change import RingChange
@@ -13,6 +13,7 @@ from dynamo.membership.reconfiguration.losses import Loss, find_losses
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.rewinding import Rewinder
 from dynamo.membership.topology import Topology, force_epoch
+from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_13
@@ -25,7 +26,7 @@ class ForcePlan(NamedTuple):
 
 
 def plan_force(
-    fields: tuple[Any, ...],
+    command: ForceChange,
     topology: Topology,
     change: RingChange | None,
     proposer: Voter,
@@ -33,7 +34,7 @@ def plan_force(
     rewinder: Rewinder,
 ) -> ForcePlan:
     """Return the epoch to adopt. `up` are the reachable members. Raises InvalidRequest."""
-    lost, incomplete = _parse(fields, topology)
+    lost, incomplete = _find_members(command, topology)
     # Below protocol 13, a change that continued would wait for the lost members.
     if lost and rewinder.protocol >= PROTOCOL_13 and _should_continue(topology, lost, up):
         forced = force_epoch(topology, lost, proposer)
@@ -51,18 +52,13 @@ def plan_force(
     return ForcePlan(rewinder.rewind_losses(forced, losses), losses)
 
 
-def _parse(
-    fields: tuple[Any, ...], topology: Topology
+def _find_members(
+    command: ForceChange, topology: Topology
 ) -> tuple[frozenset[NodeId], Collection[NodeId]]:
     """Return the lost and the incomplete members. Unless the command lists the latter, all that
     were given up earlier may still be rebuilding."""
-    match fields:
-        case [*lost, [*incomplete]]:
-            incomplete += topology.lost
-        case _:
-            lost, incomplete = list(fields), list(topology.given_up)
-    if not all(type(name) is str for name in (*lost, *incomplete)):
-        raise InvalidRequest("the names of lost nodes must be strings")
+    lost, listed = command.lost, command.incomplete
+    incomplete = topology.given_up if listed is None else (*listed, *topology.lost)
     voters = [voter.node for voter in topology.voters]
     if unknown := {*lost} - {*voters, *topology.members}:
         raise InvalidRequest(f"unknown member {min(unknown)}; the voters are {', '.join(voters)}")

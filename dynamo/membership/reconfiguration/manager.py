@@ -44,12 +44,13 @@ from dynamo.membership.reconfiguration.system_replication import (
 )
 from dynamo.membership.topology import FORCED_STEP, Topology, describe_change, with_schema
 from dynamo.membership.upgrade import UpgradeManager
+from dynamo.messages.admin.codec import parse_command
+from dynamo.messages.admin.commands import FinalizeUpgrade
 from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
 from dynamo.messages.membership import (
     ADMIN_RESPONSE,
     EPOCH_MESSAGE,
     EPOCH_REPORT,
-    FINALIZE_UPGRADE,
     NEW_EPOCH,
     TOPOLOGY_RESPONSE,
     AdminRequest,
@@ -505,7 +506,8 @@ class ReconfigurationManager(Component):
         """Propose or force a change. The response is sent when the outcome is known."""
         now_ms, self._wall_ms = now.monotonic_ms, now.wall_ms
         try:
-            if message.action == FINALIZE_UPGRADE:
+            command = parse_command(message.action, message.fields)
+            if isinstance(command, FinalizeUpgrade):
                 if (
                     not self.is_epoch_confirmed
                 ):  # its member list may omit a node that runs the old release
@@ -514,7 +516,7 @@ class ReconfigurationManager(Component):
                 text = f"protocol {PROTOCOL_MAX} is active"
                 done = AdminResponse(ADMIN_RESPONSE, message.id, "won", self.topology.epoch, text)
                 return self.upgrades.finalize(Send(source, done))
-            plan = plan_command(message, self._build_context())
+            plan = plan_command(command, message.epoch, self._build_context())
             if isinstance(plan, Topology) and not self.admit(source, message, plan):
                 return []
         except (InvalidRequest, Unavailable) as error:

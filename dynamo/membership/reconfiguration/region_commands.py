@@ -13,12 +13,11 @@ from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, check_name
 from dynamo.membership.reconfiguration.member_commands import (
     Addresses,
-    parse_address,
-    parse_member,
+    build_member,
     require_unused,
 )
 from dynamo.membership.topology import Topology, begin_change, with_schema
-from dynamo.messages.membership import ADD_REGION, INIT_REGION, REMOVE_REGION, AdminRequest
+from dynamo.messages.admin.commands import AddRegion, InitRegion, NewNode, RemoveRegion
 from dynamo.model.placements import REGIONS_MAX, count_in
 from dynamo.model.schema import with_region
 from dynamo.model.system_tables import map_visible_names
@@ -27,23 +26,23 @@ from dynamo.ring.hosts import assign_hosts
 from dynamo.ring.regions import name_ring, plan_regions, without_region
 from dynamo.ring.ring import Member, Region, Ring, check_members
 
-MEMBER_FIELDS = 6
-
 
 def plan_region_command(
-    command: AdminRequest, topology: Topology, addresses: Addresses, reachable: frozenset[NodeId]
+    command: InitRegion | AddRegion | RemoveRegion,
+    topology: Topology,
+    addresses: Addresses,
+    reachable: frozenset[NodeId],
 ) -> Topology:
     """Return the next topology. Raises InvalidRequest."""
     if topology.is_joint:
         raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
-    match command.fields:
-        case [str(name)] if command.action == INIT_REGION:
+    match command:
+        case InitRegion(name):
             return _plan_init(name, topology)
-        case [str(name)] if command.action == REMOVE_REGION:
+        case RemoveRegion(name):
             return _plan_removal(find_region(name, topology.ring), topology, reachable)
-        case [str(name), _, *_] if command.action == ADD_REGION:
-            return _plan_addition(name, command.fields[1:], topology, addresses)
-    raise InvalidRequest(f"`{command.action}` takes a name, and only `{ADD_REGION}` its nodes")
+        case AddRegion(name, nodes):
+            return _plan_addition(name, nodes, topology, addresses)
 
 
 def find_region(name: str, ring: Ring) -> Region:
@@ -75,7 +74,7 @@ def _plan_init(name: str, topology: Topology) -> Topology:
 
 
 def _plan_addition(
-    name: str, fields: tuple[object, ...], topology: Topology, addresses: Addresses
+    name: str, nodes: tuple[NewNode, ...], topology: Topology, addresses: Addresses
 ) -> Topology:
     ring = topology.ring
     _check_name(name)
@@ -88,9 +87,8 @@ def _plan_addition(
     if len(slots) == REGIONS_MAX:
         raise InvalidRequest(f"the limit of {REGIONS_MAX} regions is reached; remove one first")
     known, joining = dict(addresses), list[Member]()
-    for at in range(0, len(fields), MEMBER_FIELDS):
-        entry = fields[at : at + MEMBER_FIELDS]
-        member, address = parse_member([*entry[:-2]]), parse_address(entry[-2:])
+    for node in nodes:
+        member, address = build_member(node), (node.address, node.port)
         others = [each.node for each in (*ring.members, *joining)]
         if member.node in others:
             raise InvalidRequest(f"{member.node} is a member already; choose another name")

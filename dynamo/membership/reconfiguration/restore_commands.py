@@ -12,6 +12,7 @@ missed one reaches no quorum.
 See design/backups.md#restores-close-their-tables.
 """
 
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import Any
 
@@ -20,7 +21,17 @@ from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import ConfigError, Limits
 from dynamo.membership.reconfiguration.rewinding import Rewinder, skip_ids
 from dynamo.membership.topology import Topology, with_schema
-from dynamo.messages.membership import MARK_RESTORED, AdminRequest
+from dynamo.messages.admin.commands import (
+    AbortClusterRestore,
+    BeginClusterRestore,
+    BeginTableRestore,
+    EndClusterRestore,
+    EndTableRestore,
+    LoadClusterRestore,
+    MarkRestored,
+    RestoreCommand,
+    TableRestoreCommand,
+)
 from dynamo.model.restores import Restore, Restores
 from dynamo.model.schema import Schema
 from dynamo.protocol import PROTOCOL_11, PROTOCOL_14, PROTOCOL_15, PROTOCOL_16
@@ -35,7 +46,7 @@ NewTables = list[tuple[str, dict[str, Any]]]
 
 
 def plan_restore_command(
-    command: AdminRequest,
+    command: RestoreCommand,
     topology: Topology,
     limits: Limits,
     rewinder: Rewinder,
@@ -45,26 +56,23 @@ def plan_restore_command(
     """Return the next topology. Raises InvalidRequest, or Unavailable if it may succeed later."""
     protocol = rewinder.protocol
     needed = PROTOCOL_11
-    if command.action == MARK_RESTORED:
-        needed = PROTOCOL_16 if command.fields else PROTOCOL_15
+    if isinstance(command, MarkRestored):
+        needed = PROTOCOL_16 if command.is_one_instant else PROTOCOL_15
     if protocol < needed:
         raise InvalidRequest(
             f"`{command.action}` needs protocol {needed}; run `dynamo upgrade finalize`"
         )
-    is_of_table = command.action in ("begin table restore", "end table restore")
+    is_of_table = isinstance(command, TableRestoreCommand)
     if topology.is_changing_ring and not (is_of_table and protocol >= PROTOCOL_14):
         reason = f"a membership change is under way ({topology.change}); retry when it has finished"
         raise Failure(Code.NOT_SERVING, reason).error()
-    if command.epoch not in (0, topology.epoch):
-        reason = f"the ring has epoch {topology.epoch}, not {command.epoch}; retry"
-        raise Failure(Code.WRONG_RING, reason).error()
     schema = _apply(command, topology, limits, rewinder.draw_id_gap())
     planned = with_schema(topology, schema, command.action)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
-    if command.action == MARK_RESTORED:
+    if isinstance(command, MarkRestored):
         is_known = was_closed and protocol >= PROTOCOL_16 and _is_one_intact_store(topology)
-        return rewinder.rewind_cluster(planned, is_one_instant=is_known or any(command.fields))
-    return _rewind(command.action, topology.schema, planned, rewinder)
+        return rewinder.rewind_cluster(planned, is_one_instant=is_known or command.is_one_instant)
+    return _rewind(command, topology.schema, planned, rewinder)
 
 
 def _is_one_intact_store(topology: Topology) -> bool:
@@ -74,8 +82,10 @@ def _is_one_intact_store(topology: Topology) -> bool:
     return len(topology.members) == 1 and not (was_torn or topology.moved)
 
 
-def _rewind(action: str, before: Schema, planned: Topology, rewinder: Rewinder) -> Topology:
-    if action == "load restore":
+def _rewind(
+    command: RestoreCommand, before: Schema, planned: Topology, rewinder: Rewinder
+) -> Topology:
+    if isinstance(command, LoadClusterRestore):
         return rewinder.rewind_cluster(planned, is_torn=False)
     ended = {*before.restores.open}.difference(planned.schema.restores.open)
     created = {each.created for each in ended if each.tables}
@@ -85,36 +95,35 @@ def _rewind(action: str, before: Schema, planned: Topology, rewinder: Rewinder) 
     return planned
 
 
-def _apply(command: AdminRequest, topology: Topology, limits: Limits, id_gap: int) -> Schema:
+def _apply(command: RestoreCommand, topology: Topology, limits: Limits, id_gap: int) -> Schema:
     schema, restores = topology.schema, topology.schema.restores
     running = restores.of_cluster
-    match command.action, command.fields:
-        case "mark restored", [] | [bool()] if running is None:
+    match command:
+        case MarkRestored() if running is None:
             return schema
-        case "begin restore", [str(token), str(snapshot), int(began_ms)] if running is None:
+        case BeginClusterRestore(token, snapshot, began_ms) if running is None:
             return _open(schema, Restore(token, snapshot, began_ms))
-        case "load restore", [str(token), str(snapshot), int(ms), int(gap), [*tables]] if (
+        case LoadClusterRestore(token, snapshot, ms, gap, tables) if (
             running is not None and gap > 0
         ):
-            new = _parse_tables(tables)
+            new = _split_names(tables)
             kept = {table.name for table in schema.tables}.difference(running.created)
             created = tuple(name for name, _ in new if name not in kept)
             schema = _replace_tables(topology, new, limits, id_gap)
             return _open(schema, Restore(token, snapshot, ms, (), created, gap))
-        case "end restore", [str(token)] if running and running.token == token and running.gap:
+        case EndClusterRestore(token) if running and running.token == token and running.gap:
             return schema._replace(restores=restores._replace(open=(), finished=running.snapshot))
-        case "abort restore", [str(token)] if running and running.token == token:
+        case AbortClusterRestore(token) if running and running.token == token:
             if not running.gap:
                 return _close(schema, running)
             kept_tables = [asdict(t) for t in schema.tables if t.name not in running.created]
-            return _replace_tables(topology, _parse_tables(kept_tables), limits, id_gap)
-        case "begin table restore", [[*names], str(token), str(snapshot), int(ms), bool(is_new)]:
-            tables_closed = _parse_names(names, restores)
-            created = tables_closed if is_new else ()
-            return _open(schema, Restore(token, snapshot, ms, tables_closed, created))
-        case "end table restore", [[*names], str(token)]:
+            return _replace_tables(topology, _split_names(kept_tables), limits, id_gap)
+        case BeginTableRestore(names, token, snapshot, ms, is_new):
+            _check_closable(names, restores)
+            return _open(schema, Restore(token, snapshot, ms, names, names if is_new else ()))
+        case EndTableRestore(names, token):
             for restore in restores.open:
-                if names and (restore.tables, restore.token) == (tuple(names), token):
+                if (restore.tables, restore.token) == (names, token):
                     return _close(schema, restore)
     raise InvalidRequest(
         f"`{command.action}` does not fit the restores in progress; see `dynamo status`"
@@ -155,20 +164,15 @@ def _check_regions(table: TableConfig, ring: Ring) -> None:
         raise InvalidRequest(str(error)) from error
 
 
-def _parse_tables(tables: list[Any]) -> NewTables:
-    if not all(type(table) is dict and type(table.get("name")) is str for table in tables):
-        raise InvalidRequest("each table of a restore must be a map with a name")
+def _split_names(tables: Iterable[Mapping[str, Any]]) -> NewTables:
     return [
         (table["name"], {key: value for key, value in table.items() if key not in ("id", "name")})
         for table in tables
     ]
 
 
-def _parse_names(names: list[Any], restores: Restores) -> tuple[str, ...]:
-    if not 1 <= len(names) <= 2 or not all(type(name) is str for name in names):
-        raise InvalidRequest("a table's restore names the table and, if it has one, its index")
+def _check_closable(names: tuple[str, ...], restores: Restores) -> None:
     if any(map(restores.find, names)):
         raise InvalidRequest(f"table {names[0]} is being restored already; see `dynamo status`")
     if len(restores.open) >= TABLE_RESTORES_MAX:
         raise InvalidRequest(f"{TABLE_RESTORES_MAX} restores are unfinished; finish or abort one")
-    return tuple(names)

@@ -21,7 +21,7 @@ from dynamo.membership.reconfiguration.system_regions import (
     list_spare_regions,
 )
 from dynamo.membership.topology import Topology, with_schema
-from dynamo.messages.membership import AdminRequest
+from dynamo.messages.admin.commands import LeaveNode, MemberCommand, SetWeight
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX, SHARED, is_auxiliary
 from dynamo.ring.ring import Ring
@@ -71,12 +71,12 @@ def raise_sizes(schema: Schema, holders: int, limits: Limits) -> Schema:
     return schema
 
 
-def find_holders_after(command: AdminRequest, topology: Topology) -> int | None:
+def find_holders_after(command: MemberCommand, topology: Topology) -> int | None:
     """Return how many holders a command would leave, if only system tables need more than that."""
     if topology.is_joint and not is_automatic_resize(topology):
         return None
-    match command.action, command.fields:
-        case ("leave", [str(node)]) | ("weight", [str(node), 0]):
+    match command:
+        case LeaveNode(node) | SetWeight(node, 0):
             return find_holders_without(node, topology.ring, topology.schema.effective_tables())
     return None
 

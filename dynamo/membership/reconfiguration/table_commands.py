@@ -31,7 +31,7 @@ from dynamo.membership.reconfiguration.system_replication import (
     raise_sizes,
 )
 from dynamo.membership.topology import Topology, as_revision, with_schema
-from dynamo.messages.membership import AdminRequest
+from dynamo.messages.admin.commands import CreateTable, DropTable, TableCommand
 from dynamo.model.placements import count_in, count_owners
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
@@ -50,7 +50,7 @@ _QUORUM_OPTIONS = ("n", "r", "w", "regions", "sloppy", "quorum")
 
 
 def plan_table_command(
-    command: AdminRequest,
+    command: TableCommand,
     topology: Topology,
     limits: Limits,
     protocol: int = PROTOCOL_MAX,
@@ -60,7 +60,10 @@ def plan_table_command(
 
     A new table that names no regions is kept in that of `receiver`.
     """
-    name, options = _parse(command)
+    name = command.name
+    options: dict[str, Any] = (
+        {"id": command.id} if isinstance(command, DropTable) else {**command.options}
+    )
     if topology.is_changing_ring:
         _check_during_change(command.action, options, topology, protocol)
     _check_regions(name, options, topology.ring)
@@ -86,9 +89,9 @@ def plan_table_command(
             raise InvalidRequest(
                 f"changing the N of {name} needs protocol 11; run `dynamo upgrade finalize` first"
             )
-    if command.action == "drop table" and protocol >= PROTOCOL_12:
+    if isinstance(command, DropTable) and protocol >= PROTOCOL_12:
         schema = schema.with_shadowed(name)
-    if topology.is_changing_ring and command.action == "create table":
+    if topology.is_changing_ring and isinstance(command, CreateTable):
         _check_target(schema.table(name), topology)
     planned = with_schema(topology, schema, f"{command.action} {name}")
     _require_votes(topology, planned)
@@ -254,16 +257,3 @@ def _apply(action: str, name: str, options: Options, topology: Topology, limits:
     if action == "alter table":
         return schema.altered(name, options, holders, limits)
     return schema.without(name, **options)
-
-
-def _parse(command: AdminRequest) -> tuple[str, dict[str, Any]]:
-    match command.action, command.fields:
-        case "drop table", [str(name)]:
-            return name, {}
-        case "drop table", [str(name), int(id)]:
-            return name, {"id": id}
-        case "create table" | "alter table", [str(name), dict(options)] if all(
-            type(key) is str for key in options
-        ):
-            return name, options
-    raise InvalidRequest(f"`{command.action}` takes a name and, except for drop, a map of options")

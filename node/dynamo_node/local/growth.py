@@ -14,7 +14,9 @@ from dynamo.membership.reconfiguration.system_replication import (
     find_required_sizes,
 )
 from dynamo.membership.topology import Topology
-from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
+from dynamo.messages.admin.codec import build_request
+from dynamo.messages.admin.commands import AlterTable
+from dynamo.messages.membership import AdminResponse
 from dynamo.model.system_tables import is_auxiliary
 from dynamo.wire.tls import Credentials
 from dynamo_node.local.cluster_directory import ClusterDirectory
@@ -60,8 +62,7 @@ async def _advance(
     capped = _list_capped_tables(topology, old_size, n)
     epoch = topology.epoch
     for table in capped:
-        fields = (table.name, build_majority_options(n))
-        request = AdminRequest(ADMIN_REQUEST, 0, "alter table", epoch, fields)
+        request = build_request(AlterTable(table.name, build_majority_options(n)), epoch)
         try:
             response = await ask(seed, config, request, AdminResponse, admin)
             epoch = response.epoch

@@ -19,7 +19,9 @@ from dynamo.config import ClusterConfig, ConfigError
 from dynamo.errors import ProtocolViolation
 from dynamo.kernel.node_core import WAS_MEMBER, build_initial_topology
 from dynamo.membership.founding import Found, Founding, Rebuild, Running, Wait, Waiting
-from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
+from dynamo.messages.admin.codec import build_request
+from dynamo.messages.admin.commands import JoinNode, NewNode
+from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.model.workers import index_of
 from dynamo.util.addresses import format_address
@@ -111,9 +113,8 @@ class AutoStart:
         """
         me = self._me
         host = self._host or me.configured_host
-        region = (self._region,) if self._region else ()
-        options = region if me.workers == 1 else (self._region, me.workers)
-        fields = (me.name, host, self._zone, me.weight, me.address, me.port, *options)
+        joiner = NewNode(me.name, host, self._zone, me.weight, me.address, me.port)
+        command = JoinNode(joiner, self._region, len(me.list_workers()))
         while not _has_joined(node):
             hellos, failures = await self._survey(node.core.members())
             reason = "; ".join(failures) or "no member is running"
@@ -125,7 +126,7 @@ class AutoStart:
                     if me.name in topology.members:
                         reason = "the members have added it but not yet connected to it"
                     elif hellos[seed].name in topology.members:
-                        request = AdminRequest(ADMIN_REQUEST, 0, "join", topology.epoch, fields)
+                        request = build_request(command, topology.epoch)
                         response = await ask(seed, self._config, request, AdminResponse, self._tls)
                         reason = response.text
                     else:

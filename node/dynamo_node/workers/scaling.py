@@ -6,7 +6,9 @@ from collections.abc import Callable
 
 import structlog
 
-from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
+from dynamo.messages.admin.codec import build_request
+from dynamo.messages.admin.commands import SetWorkers
+from dynamo.messages.membership import AdminResponse
 from dynamo.model.workers import node_of
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
 from dynamo.ring.space import compute_headroom_bytes
@@ -111,8 +113,7 @@ class Scaling:
     async def _propose(self) -> str:
         """Return why the change was not decided; empty if it was."""
         node = self._node
-        fields = node.me, self.wanted
-        request = AdminRequest(ADMIN_REQUEST, 0, "workers", node.core.topology.epoch, fields)
+        request = build_request(SetWorkers(node.me, self.wanted), node.core.topology.epoch)
         response = await node.call(request, 0, is_trusted=True)
         if not isinstance(response, AdminResponse):
             return "the node is not accepting commands"

@@ -3,7 +3,8 @@
 from typing import get_args
 
 import dynamo.messages.topics  # noqa: F401
-from dynamo.messages.membership import ADMIN_ACTIONS, ADMIN_REQUEST
+from dynamo.messages.admin.commands import ADMIN_ACTIONS
+from dynamo.messages.membership import ADMIN_REQUEST
 from dynamo.messages.permissions import Access
 from dynamo.messages.registry import SPECS, Message, parse
 from dynamo.messages.security import POLICY_COMMAND

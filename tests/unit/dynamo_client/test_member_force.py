@@ -52,6 +52,7 @@ async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, cap
 @pytest.mark.parametrize("node", ["n1", "n4"])
 async def test_removing_an_unreachable_member_warns_beforehand(action, node, capsys):
     db = FakeDatabase(capsys)
-    result = await commit(db, action, [node], 1, wait=False)
+    successor = ("n9", "", "", 1.0, "127.0.0.1", 7409) if action == "replace" else ()
+    result = await commit(db, action, [node, *successor], 1, wait=False)
     assert result.status == DONE
     assert (f"{node} cannot hand over its data" in db.printed_before_change) == (node == "n4")

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from dynamo.errors import InvalidRequest
+from dynamo.messages.admin.commands import BeginTableRestore, EndTableRestore
 from dynamo.messages.snapshot import RESTORE_ACCESS
 from dynamo.model.restores import Restore
 from dynamo.wire import Link
@@ -29,16 +30,16 @@ async def close_tables(
     """Close the tables of these names, which need not exist yet. Raises DynamoError."""
     token, now_ms = secrets.token_hex(8), db.time_ms()
     restore = Restore(token, snapshot, now_ms, tables, tables if is_new else ())
-    fields = (tables, token, snapshot, now_ms, is_new)
-    await decide(db, "begin table restore", fields, lambda now: restore in now.open)
+    command = BeginTableRestore(tables, token, snapshot, now_ms, is_new)
+    await decide(db, command, lambda now: restore in now.open)
     await db._lookup.wait_for_propagation()
     return restore
 
 
 async def open_tables(db: Database, restore: Restore) -> None:
     """End a table's restore. Raises DynamoError."""
-    fields = (restore.tables, restore.token)
-    await decide(db, "end table restore", fields, lambda now: restore not in now.open)
+    command = EndTableRestore(restore.tables, restore.token)
+    await decide(db, command, lambda now: restore not in now.open)
     await db._lookup.wait_for_propagation()
 
 

@@ -9,6 +9,8 @@ from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.membership.topology import Topology
+from dynamo.messages.admin.codec import encode_command
+from dynamo.messages.admin.commands import RestoreCommand
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.model.restores import Restores
 from dynamo.model.types import NodeId
@@ -85,8 +87,7 @@ async def wait_for_members(db: Database) -> Topology:
 
 async def decide(
     db: Database,
-    action: str,
-    fields: tuple[object, ...],
+    command: RestoreCommand,
     is_done: Callable[[Restores], bool],
     epoch: int = 0,
 ) -> None:
@@ -96,6 +97,7 @@ async def decide(
     the command is refused, and Unavailable, with the code WRONG_RING if `epoch` has passed.
     """
     router, deadline_s = db._require_router(), _start_deadline_s()
+    action, fields = encode_command(command)
     latest = router.view.ring.epoch
     while True:
         try:

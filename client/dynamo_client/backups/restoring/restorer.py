@@ -17,6 +17,12 @@ from typing import Any, NamedTuple
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.membership.topology import Topology
+from dynamo.messages.admin.commands import (
+    AbortClusterRestore,
+    BeginClusterRestore,
+    EndClusterRestore,
+    LoadClusterRestore,
+)
 from dynamo.messages.snapshot import (
     BEGIN_RESTORE,
     END_RESTORE,
@@ -224,8 +230,7 @@ async def _restore_once(
         await finish()
         await decide(
             db,
-            "end restore",
-            (running.token,),
+            EndClusterRestore(running.token),
             lambda now: now.finished == manifest.sha256,
             topology.epoch,
         )
@@ -303,19 +308,22 @@ def _plan_tables(
 
 async def _close(db: Database, snapshot: str, epoch: int) -> Restore:
     closed = Restore(secrets.token_hex(8), snapshot, db.time_ms())
-    await decide(db, "begin restore", closed[:3], lambda now: _is_running(now, closed), epoch)
+    command = BeginClusterRestore(closed.token, closed.snapshot, closed.began_ms)
+    await decide(db, command, lambda now: _is_running(now, closed), epoch)
     return closed
 
 
 async def _replace_tables(
     db: Database, loading: Restore, tables: list[dict[str, Any]], epoch: int = 0
 ) -> None:
-    fields = (*loading[:3], loading.gap, tables)
-    await decide(db, "load restore", fields, lambda now: _is_running(now, loading), epoch)
+    command = LoadClusterRestore(
+        loading.token, loading.snapshot, loading.began_ms, loading.gap, tuple(tables)
+    )
+    await decide(db, command, lambda now: _is_running(now, loading), epoch)
 
 
 async def _abort(db: Database, running: Restore) -> None:
-    await decide(db, "abort restore", (running.token,), lambda now: now.of_cluster is None)
+    await decide(db, AbortClusterRestore(running.token), lambda now: now.of_cluster is None)
     await db._lookup.wait_for_propagation()
 
 

@@ -18,6 +18,17 @@ from dynamo.membership.reconfiguration.plan import (
     with_default_host,
 )
 from dynamo.membership.reconfiguration.system_replication import find_holders_without
+from dynamo.messages.admin.codec import encode_command
+from dynamo.messages.admin.commands import (
+    CancelChange,
+    JoinNode,
+    LeaveNode,
+    MemberCommand,
+    NewNode,
+    ReplaceNode,
+    SetHosts,
+    SetWeight,
+)
 from dynamo.model.types import NodeId
 from dynamo.model.workers import WORKERS_MAX
 from dynamo.ring import Member
@@ -51,7 +62,7 @@ member.add_typer(commit, name="commit")
 app.add_typer(member, name="member")
 
 Node = Annotated[str, typer.Argument(metavar="NODE", help="A member's name.")]
-NewNode = Annotated[str, typer.Argument(metavar="NEW", help="The joining node's name.")]
+NewName = Annotated[str, typer.Argument(metavar="NEW", help="The joining node's name.")]
 Host = Annotated[
     str,
     typer.Option(
@@ -101,7 +112,7 @@ Wait = Annotated[bool, typer.Option("--wait", help="Wait until the data has move
 @plan.command(name="join")
 def plan_join(
     context: typer.Context,
-    node: NewNode,
+    node: NewName,
     host: Host = "",
     zone: Zone = "",
     weight: WeightOption = 1.0,
@@ -122,7 +133,7 @@ def plan_leave(context: typer.Context, node: Node) -> None:
 def plan_replace(
     context: typer.Context,
     dead: Node,
-    node: NewNode,
+    node: NewName,
     host: Host = "",
     zone: Zone = "",
     weight: WeightOption = 1.0,
@@ -147,7 +158,7 @@ def plan_hosts(context: typer.Context, locations: Locations = None) -> None:
 @commit.command(name="join")
 def commit_join(
     context: typer.Context,
-    node: NewNode,
+    node: NewName,
     address: Address,
     host: Host = "",
     zone: Zone = "",
@@ -158,9 +169,8 @@ def commit_join(
     workers: WorkersOption = None,
 ) -> None:
     """Add a node. Start it with `dynamo-node run --join` first."""
-    options = (region, workers) if workers not in (None, 1) else (region,) if region else ()
-    fields = (node, host, zone, weight, *_parse_address(address), *options)
-    run(context, lambda db: member_change.commit(db, "join", fields, epoch, wait))
+    joiner = NewNode(node, host, zone, weight, *_parse_address(address))
+    _commit(context, JoinNode(joiner, region, workers or 0), epoch, wait)
 
 
 @commit.command(name="leave")
@@ -168,14 +178,14 @@ def commit_leave(
     context: typer.Context, node: Node, epoch: OnEpoch = None, wait: Wait = False
 ) -> None:
     """Remove a node. Stop it once its data has moved."""
-    run(context, lambda db: member_change.commit(db, "leave", (node,), epoch, wait))
+    _commit(context, LeaveNode(node), epoch, wait)
 
 
 @commit.command(name="replace")
 def commit_replace(
     context: typer.Context,
     dead: Node,
-    node: NewNode,
+    node: NewName,
     address: Address,
     host: Host = "",
     zone: Zone = "",
@@ -190,9 +200,8 @@ def commit_replace(
     the only change that is allowed while another membership change is in progress. That other
     change then continues with NEW in place of NODE.
     """
-    options = () if workers is None else ("", workers)
-    fields = (dead, node, host, zone, weight, *_parse_address(address), *options)
-    run(context, lambda db: member_change.commit(db, "replace", fields, epoch, wait))
+    successor = NewNode(node, host, zone, weight, *_parse_address(address))
+    _commit(context, ReplaceNode(dead, successor, workers=workers or 0), epoch, wait)
 
 
 @commit.command(name="weight")
@@ -204,7 +213,7 @@ def commit_weight(
     wait: Wait = False,
 ) -> None:
     """Change a node's share of the data."""
-    run(context, lambda db: member_change.commit(db, "weight", (node, share), epoch, wait))
+    _commit(context, SetWeight(node, share), epoch, wait)
 
 
 @commit.command(name="hosts")
@@ -215,14 +224,13 @@ def commit_hosts(
 
     `dynamo doctor` prints this command when nodes share a machine that the ring does not know of.
     """
-    fields = [field for location in _parse_locations(locations or []) for field in location]
-    run(context, lambda db: member_change.commit(db, "hosts", fields, epoch, wait))
+    _commit(context, SetHosts(tuple(_parse_locations(locations or []))), epoch, wait)
 
 
 @member.command()
 def cancel(context: typer.Context) -> None:
     """Cancel the change or the table moves in progress, and return to the previous owners."""
-    run(context, lambda db: member_change.commit(db, "cancel", (), None, False))
+    _commit(context, CancelChange(), None, False)
 
 
 @member.command()
@@ -255,6 +263,10 @@ def transfers(
 ) -> None:
     """Show the progress of a membership change."""
     run(context, lambda db: member_change.transfers(db, wait))
+
+
+def _commit(context: typer.Context, command: MemberCommand, epoch: int | None, wait: bool) -> None:
+    run(context, lambda db: member_change.commit(db, *encode_command(command), epoch, wait))
 
 
 def _build_member(node: str, host: str, zone: str, weight: float) -> Member:

@@ -7,7 +7,7 @@ from dynamo.errors import Unavailable
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.table_commands import plan_table_command
 from dynamo.membership.topology import is_valid_successor
-from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
+from dynamo.messages.admin.codec import parse_command
 from dynamo.protocol import PROTOCOL_12
 
 pytestmark = pytest.mark.slow
@@ -40,7 +40,7 @@ def test_the_drop_needs_protocol_13_and_keeps_both_rings() -> None:
     cluster.hold(N4)
     cluster.join(N1, N4)
     joint = cluster.cores[N1].topology
-    drop = AdminRequest(ADMIN_REQUEST, 1, "drop table", 0, ("cart",))
+    drop = parse_command("drop table", ("cart",))
     with pytest.raises(Unavailable):
         plan_table_command(drop, joint, Limits(), PROTOCOL_12)
     planned = plan_table_command(drop, joint, Limits())

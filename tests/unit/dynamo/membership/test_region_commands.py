@@ -9,10 +9,11 @@ from dynamo.errors import InvalidRequest, Unavailable
 from dynamo.kernel.node_core import build_initial_topology
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.change import RingChange, list_quorums
-from dynamo.membership.reconfiguration.commands import CommandContext, plan_command
+from dynamo.membership.reconfiguration.commands import CommandContext, Postponed, plan_command
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.topology import FORCED_STEP, Topology, finish_change, is_valid_successor
-from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
+from dynamo.messages.admin.codec import parse_command
+from dynamo.model.system_tables import CATALOG
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_13, PROTOCOL_14
 from dynamo.strong.ballot_round import VoterSet
 from dynamo.testing.cluster.cluster import build_first_ring
@@ -48,8 +49,8 @@ def plan(
     context = CommandContext(
         Voter(me, ""), True, topology, change, addresses, {*up}, Limits(), PROTOCOL_11, int, {*up}
     )
-    command = AdminRequest(ADMIN_REQUEST, 1, action, topology.epoch, fields)
-    after = plan_command(command, context._replace(**changes))
+    command = parse_command(action, fields)
+    after = plan_command(command, topology.epoch, context._replace(**changes))
     assert Topology.decoded(after.encoded()) == after
     assert after.epoch >= topology.epoch + FORCED_STEP or is_valid_successor(topology, after)
     return after
@@ -210,3 +211,16 @@ def test_a_table_created_during_a_change_must_fit_both_rings(change, regions, er
     cancelled = plan(after, "cancel")
     again = plan(cancelled, *change)
     assert again.copy_start.epoch == again.epoch
+
+
+def test_a_late_removal_does_not_move_the_shared_tables() -> None:
+    topology = found("eu,us", **{CATALOG: "us:3", "tx.orders": "eu:3"})
+    up, command = {*topology.members}, parse_command("remove region", ("us",))
+    context = CommandContext(
+        topology.voters[0], True, topology, None, {}, up, Limits(), PROTOCOL_11, int
+    )
+    timely = plan_command(command, topology.epoch, context)
+    assert isinstance(timely, Postponed)
+    assert timely.preparation is not None
+    with pytest.raises(InvalidRequest, match="planned on epoch"):
+        plan_command(command, topology.epoch - 1, context)

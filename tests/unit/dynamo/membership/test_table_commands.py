@@ -7,7 +7,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.table_commands import plan_table_command
 from dynamo.membership.topology import Topology, initial_topology
-from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
+from dynamo.messages.admin.codec import parse_command
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import NodeId
 from dynamo.ring.ring import Member, Ring
@@ -23,9 +23,7 @@ def build_topology(nodes: tuple[NodeId, ...] = THREE) -> Topology:
 
 
 def apply_command(topology: Topology, action: str, *fields: object) -> Topology:
-    return plan_table_command(
-        AdminRequest(ADMIN_REQUEST, 1, f"{action} table", 0, fields), topology, Limits()
-    )
+    return plan_table_command(parse_command(f"{action} table", fields), topology, Limits())
 
 
 def test_n_above_the_ring_limit_is_refused() -> None:
@@ -49,7 +47,7 @@ def test_repeated_drop_spares_a_recreated_table() -> None:
 
 
 def test_a_codec_waits_for_the_upgrade_to_be_finalized() -> None:
-    command = AdminRequest(ADMIN_REQUEST, 1, "create table", 0, ("text", {"codec": "json"}))
+    command = parse_command("create table", ("text", {"codec": "json"}))
     with pytest.raises(InvalidRequest, match="upgrade finalize"):
         plan_table_command(command, build_topology(), Limits(), protocol=11)
     created = plan_table_command(command, build_topology(), Limits(), protocol=12)
@@ -61,7 +59,7 @@ def test_a_drop_marks_the_transactional_table_of_that_name(name: str) -> None:
     topology = build_topology()
     for table in name, name_items(name), name_items("other"):
         topology = apply_command(topology, "create", table, {"conflict_rule": "strong"})
-    command = AdminRequest(ADMIN_REQUEST, 1, "drop table", 0, (name,))
+    command = parse_command("drop table", (name,))
     assert plan_table_command(command, topology, Limits(), protocol=11).schema.shadowed == ()
     dropped = Topology.decoded(apply_command(topology, "drop", name).encoded())
     assert dropped.schema.shadowed == (dropped.schema.table(name_items(name)).id,)
@@ -70,7 +68,7 @@ def test_a_drop_marks_the_transactional_table_of_that_name(name: str) -> None:
 
 def test_compression_waits_for_the_upgrade_to_be_finalized() -> None:
     """A node of the previous release would drop the setting."""
-    command = AdminRequest(ADMIN_REQUEST, 1, "create table", 0, ("text", {"compression": "zstd"}))
+    command = parse_command("create table", ("text", {"compression": "zstd"}))
     with pytest.raises(InvalidRequest, match="upgrade finalize"):
         plan_table_command(command, build_topology(), Limits(), protocol=9)
     created = plan_table_command(command, build_topology(), Limits(), protocol=10)

@@ -176,7 +176,8 @@ def test_no_client_may_send_any_other_message(cluster: GuardedCluster, kind: int
         ("leave", ("cart",), ADMINS),
         ("force", ("cart",), ADMINS),
         ("finalize upgrade", (), ADMINS),
-        ("join", ("n9",), ADMINS | {"node"}),
+        ("join", ("n9",), ADMINS),
+        ("join", ("n9", "", "", 1.0, "127.0.0.1", 7409), ADMINS | {"node"}),
     ],
 )
 def test_admin_commands(

@@ -10,7 +10,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.membership.founding import Found, Founding, Waiting
 from dynamo.membership.reconfiguration.member_commands import plan_member_command
 from dynamo.membership.topology import Topology, initial_topology
-from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
+from dynamo.messages.admin.codec import parse_command
 from dynamo.model.types import NodeId
 from dynamo.ring.hosts import assign_hosts
 from dynamo.ring.placement import plan
@@ -32,7 +32,7 @@ def read_hosts(ring: Ring | None) -> dict[str, tuple[str, str]]:
 
 
 def submit(topology: Topology, action: str, *fields: object, addresses: dict = PAIRS) -> Topology:
-    command = AdminRequest(ADMIN_REQUEST, 0, action, topology.epoch, fields)
+    command = parse_command(action, fields)
     return plan_member_command(command, topology, None, addresses)
 
 

@@ -9,9 +9,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.errors import Code, ProtocolViolation
+from dynamo.messages.admin.codec import build_request
+from dynamo.messages.admin.commands import (
+    AddRegion,
+    EvictRegion,
+    InitRegion,
+    NewNode,
+    RegionCommand,
+    RemoveRegion,
+)
 from dynamo.messages.batch import BATCH_GET, REPLICA_GETS, BatchGet, ReplicaGets
 from dynamo.messages.kv import GET, PUT, REPLICA_GET, Failed, Get, Put, ReplicaGet, ReplicaRefused
-from dynamo.messages.membership import ADMIN_REQUEST, REGION_COMMANDS, AdminRequest
+from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.messages.permissions import (
     READ_ITEM,
     READ_RANGE,
@@ -279,9 +288,17 @@ def test_a_table_limit_counts_items_and_direct_reads_but_no_denials(
     assert cluster.read(root, table=SESSION) is None
 
 
-@pytest.mark.parametrize("action", REGION_COMMANDS)
-def test_a_region_command_needs_admin_on_all_tables(action: str) -> None:
-    command = AdminRequest(ADMIN_REQUEST, 1, action, 1, ("cart",))
+@pytest.mark.parametrize(
+    "region_command",
+    [
+        InitRegion("cart"),
+        AddRegion("cart", (NewNode("n9", "", "", 1.0, "127.0.0.1", 7409),)),
+        RemoveRegion("cart"),
+        EvictRegion("cart", True, True),
+    ],
+)
+def test_a_region_command_needs_admin_on_all_tables(region_command: RegionCommand) -> None:
+    command = build_request(region_command, 1)
     permission = SPECS[ADMIN_REQUEST].permission
     allowed = [
         authorize(Principal("alice", [Grant("role", *grant, b"")]), permission, command, {}, CONFIG)
