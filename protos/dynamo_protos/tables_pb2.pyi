@@ -5,8 +5,8 @@ Table management. A majority of the members agrees on each change; no restart is
 
 Errors are as in kv.proto. A change without a deadline gets five seconds. An invalid change fails
 with INVALID_ARGUMENT. A change that conflicts with a concurrent table or membership change, or
-reaches a non-voting node, fails with UNAVAILABLE and is not applied: retry it. If the outcome is
-unknown, check with Describe.
+reaches a non-voting node, is retried by the node until the deadline, and then fails with
+UNAVAILABLE. If the outcome is unknown, check with Describe.
 """
 
 from collections import abc as _abc
