@@ -359,7 +359,9 @@ DECOMPRESSING_LIBRARIES = {
     *("bz2", "gzip", "lzma", "tarfile", "zipfile", "zlib", "zlib_ng", "zstandard"),
     *("brotli", "compression", "lz4", "snappy", "PIL", "openpyxl"),
 }
-HARMLESS_NAMES = re.compile("crc32|adler32|compress|compressobj|error|Z_[A-Z_]+|zlib_ng")
+HARMLESS_NAMES = re.compile(
+    "crc32|adler32|compress|compressobj|error|Z_[A-Z_]+|zlib_ng|Workbook|WriteOnlyCell"
+)
 DECOMPRESSORS = {
     "dynamo.toolkit.inputs.compression": "all files and messages",
     "dynamo.toolkit.inputs.workbooks": "openpyxl, which it gives its parts through `compression`",

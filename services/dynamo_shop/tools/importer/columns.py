@@ -206,8 +206,11 @@ class Columns:
             self.notes.insert(0, f"ignoring the columns {', '.join(ignored)}")
         used |= {each.place for each in declined}
         used -= {each.place for each in found.get("tax rule", ())}
-        unused = (pair for pair in enumerate(titles) if pair[0] not in used)
-        self._ignored = [*filter(None, (classify_ignored(*each, self.platform) for each in unused))]
+        self._ignored = [
+            column
+            for at, title in enumerate(titles)
+            if at not in used and (column := classify_ignored(at, title, self.platform))
+        ]
         self._paths = self._find_category_paths(found, names)
         if "price" not in found and found.keys() <= {"sku", "id"}:
             raise ValueError("no column has a price, a stock or another field of a product")

@@ -18,7 +18,7 @@ _NOT_STOCKED = "not stocked"
 
 def identify_variant(row: Row) -> str:
     """Return what a variant's rows for different locations have in common."""
-    names = [name for name in ("sku", "id", "group") if name in row.cells] or ["name"]
+    names: list[str] = [name for name in ("sku", "id", "group") if name in row.cells] or ["name"]
     names += sorted(name for name in row.cells if name.endswith(" value"))
     return repr([row.cells.get(name) for name in names])
 
