@@ -4,10 +4,13 @@ import asyncio
 from collections import Counter
 
 import pytest
+from cluster_simulation.seeds import Family, Setup, run_setup
+from mutations.request_rules import expect_detection
 from older_protocols import Releases
 from request_simulation.edits import UNIT_S
 from request_simulation.retirements import LONG, SHORT, TABLES, count_units_left, open_table, write
-from request_simulation.scenario import CLUSTER
+from request_simulation.scenario import CLUSTER, Plan
+from request_simulation.workload import PATHS
 from simulated_loop import Simulation
 from simulated_regions import STOCK, RegionSimulation
 
@@ -201,3 +204,21 @@ def test_a_forwarded_touch_keeps_its_id_once_every_node_accepts_it(protocol, net
     else:
         forwarded = [each for each in network.touches if each[2] < 1000]
         assert {len(each) for each in forwarded} == {RELEASED_LENGTHS[STRONG_TOUCH]}
+
+
+def run_retirements(seed):
+    cluster = CLUSTER._replace(clients=0, kinds=("pause", "loss"), tracks=1)
+    return run_setup(Setup(seed, Family.REQUESTS, Plan(cluster, PATHS[:1], 800, touchers=12)))
+
+
+def test_retired_items_keep_their_ttl_under_faults():
+    result = run_retirements(0)
+    assert not result.violation
+    assert result.counts["touches: late attempts"]
+
+
+@pytest.mark.parametrize("bug", ["touches ignore their stamp", "touches leave no receipt"])
+def test_the_random_workload_finds_a_planted_bug(bug):
+    with expect_detection(bug):
+        for seed in range(10):
+            assert "a late touch" not in run_retirements(seed).violation

@@ -2,11 +2,17 @@
 
 import asyncio
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
+import pytest
 from simulated_loop import Simulation
 
 from dynamo.errors import CorruptData, Unavailable
+from dynamo.messages.strong import STRONG_TOUCH
+from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH
+from dynamo.testing.cluster.network import Connection, Messages
 from dynamo.testing.cluster.store import Violation
 from dynamo_client import Database
 from request_simulation.edits import THINK_MS, UNIT_S
@@ -15,6 +21,7 @@ from request_simulation.workload import RETRY_MS, Client
 TABLES = "strong", "siblings", "lww", "sloppy", "crdt"
 SHORT, LONG = 1, 3
 """TTLs, in units."""
+HELD_SHARE = 0.5
 
 
 def open_table(db: Database, name: str):
@@ -39,6 +46,24 @@ class Retirements:
         self._rng = simulation.world.rng("retirements")
         self._retired: list[tuple[str, str]] = []
         self._keys = 0
+        self._held: dict[str, Callable[[], None]] = {}
+
+    def hold_back_touches(self, patch: pytest.MonkeyPatch) -> None:
+        """Delay some attempts until their item is retired.
+
+        Faults seldom do that: a pause that outlasts the failover usually closes the link too.
+        """
+        send = Connection.send
+
+        def hold(link: Connection, side: int, sent: Messages, reliable: bool = False) -> None:
+            if sent and sent[-1][0] in (TOUCH, GET_AND_TOUCH, STRONG_TOUCH):
+                key = sent[-1][5].decode()
+                if key not in self._held and self._rng.random() < HELD_SHARE:
+                    self._held[key], sent = partial(send, link, side, sent[-1:]), sent[:-1]
+            if sent:
+                send(link, side, sent, reliable=reliable)
+
+        patch.setattr(Connection, "send", hold)
 
     async def work(self, until_ms: float) -> None:
         """Retire one item after another."""
@@ -66,7 +91,9 @@ class Retirements:
             raise Violation(f"a touch returned {key} of {name} without extending it")
         await write(db, name, key, "retired", context)
         self._retired.append((name, key))
-        self._counts["touches: retired"] += 1
+        if deliver := self._held.pop(key, None):
+            deliver()
+            self._counts["touches: late attempts"] += 1
 
     async def _check(self, db: Database, name: str, key: str) -> None:
         while True:

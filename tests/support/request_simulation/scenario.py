@@ -91,7 +91,7 @@ def draw_plan(seed: int, protocol: int = PROTOCOL_MAX) -> Plan:
     incrementers = rng.choice((0, 6)) * (Kind.STRONG in kinds)
     # On older nodes an expire may be a touch, whose late attempt can extend a later value.
     editors = rng.choice((0, 4)) * (Kind.STRONG in kinds and protocol >= PROTOCOL_15)
-    touchers = rng.choice((0, 6)) * (protocol >= PROTOCOL_16)
+    touchers = rng.choice((0, 4, 4)) * (protocol >= PROTOCOL_16)
     return Plan(
         cluster, tuple(paths), incrementers=incrementers, editors=editors, touchers=touchers
     )
@@ -129,6 +129,8 @@ class RequestScenario:
             increments = Increments(simulation, clients[CLIENT], nodes, self.counts)
             edits = Edits(simulation, clients[CLIENT], self.counts)
             retirements = Retirements(simulation, clients[CLIENT], self.counts)
+            if plan.touchers:
+                retirements.hold_back_touches(stack.enter_context(pytest.MonkeyPatch.context()))
             plain = tuple(table for table in TABLES[1:] if table.name in workload.items)
             schema = SchemaChanges(
                 cluster, plan.cluster.schema_changes, plain or TABLES[1:], QUORUMS
