@@ -40,7 +40,6 @@ def raise_default_timeouts(patch: pytest.MonkeyPatch) -> None:
             _raise_default(patch, method, "timeout_ms")
     _raise_default(patch, Database.change_members, "timeout_ms")
     patch.setattr(resumption, "LONG_PAUSE_MS", TIMEOUT_MS)
-    patch.setattr(hedging, "WRITE_DELAY_MS_MIN", float(TIMEOUT_MS))
     patch.setattr(security, "TIMEOUT_MS", TIMEOUT_MS)
     patch.setattr(app.info, "context_settings", {"default_map": {"timeout_ms": TIMEOUT_MS}})
     patch.setattr(cluster, "PRESETS", {**PRESETS, "test": TIMING})
