@@ -22,7 +22,6 @@ from dynamo.messages.strong import (
     STRONG_POP,
     STRONG_PUT,
     STRONG_PUTS,
-    STRONG_TOUCH,
 )
 from dynamo.testing.cluster.world import World
 
@@ -34,15 +33,7 @@ WAN_MS = 40.0
 _pack = Packer().pack
 """Shared, because creating a packer costs more than packing a message."""
 
-_NEVER_DUPLICATED = (
-    PUT,
-    STRONG_PUT,
-    STRONG_PUTS,
-    STRONG_INCREMENT,
-    STRONG_POP,
-    STRONG_EXPIRE,
-    STRONG_TOUCH,
-)
+_NEVER_DUPLICATED = (PUT, STRONG_PUT, STRONG_PUTS, STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE)
 
 
 class Endpoint(Protocol):
