@@ -7,6 +7,9 @@
 Invariant: the cluster time of every later moment is known until the clock is stepped again, so a
 TTL can end on time during the hold or after it. A hold is expressed in readings of the system
 clock, which all processes of the host share. It can therefore be saved and sent as it is.
+
+The step is added to each new TTL that ends after the hold, which would otherwise expire early. It
+is not added to a TTL that ends within the hold, or a short lease would last until the hold ends.
 """
 
 from typing import Final, NamedTuple, TypeAlias

@@ -1,6 +1,8 @@
 """A quick decoder for readers of a document. It skips the history, which only a context needs.
 
 This module stays uncompiled, because msgspec reads its annotations.
+
+Readers do not validate each entry; they rely on the writer's validation and the record's checksum.
 """
 
 from typing import Any, Final, NamedTuple

@@ -4,6 +4,9 @@ Nodes of 0.6.0 delete expired documents without an absent host, and assume that 
 later than `LEASE_MS` after its last contact with another host. Such nodes may be members, or return
 by a rollback, until protocol 15 is active. This release obeys the lease, but never relies on it.
 
+An upgraded node never confirms a host's absence to 0.6.0, and saves its last contact in a format
+that 0.6.0 reads. No mixture of releases therefore deletes an extended document.
+
 See design/records.md#expiry-of-documents.
 """
 
