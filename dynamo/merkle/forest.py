@@ -16,6 +16,9 @@ A node must scan the affected partitions once, to compute their Merkle trees, af
 - A table's N changed.
 - The node was rolled back to a release that does not save the trees, and then upgraded again.
 
+Format 2 of the saved trees adds the sketches. At most 2,048 non-empty trees are saved, and the rest
+are scanned at each start.
+
 See design/storage.md#saved-merkle-trees.
 """
 
