@@ -13,6 +13,9 @@ most the register's floor. Either way it is never applied again, whatever ids th
 Receipts stay packed, because each round copies them: first those without a key, then the others,
 each sorted by stamp.
 
+The receipts are stored as one long operation id, because older clients decode registers for backups
+and would reject a new field.
+
 See design/strong-tables.md#increments.
 """
 
