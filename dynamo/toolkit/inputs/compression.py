@@ -2,6 +2,9 @@
 
 Invariant: no call expands more than a bounded piece, and the total is bounded too: by the caller's
 limit for `inflate`, and by the size of the input for a stream.
+
+The limit on decompression is above Deflate's highest ratio, so it never rejects an export. The
+bzip2 and LZMA members of a ZIP file are expanded without `zipfile`, which applies no limit to them.
 """
 
 import io

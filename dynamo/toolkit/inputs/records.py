@@ -1,4 +1,8 @@
-"""Read named fields from any supported format."""
+"""Read named fields from any supported format.
+
+The format is detected from the content, because the first release wrote JSON Lines under any
+extension.
+"""
 
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice

@@ -1,4 +1,8 @@
-"""Read delimited text and spreadsheets. Expected column names locate the header and separator."""
+"""Read delimited text and spreadsheets. Expected column names locate the header and separator.
+
+The CSV header is found by the expected column names, which works even below a title. Cells stay
+text, or the postal code `01234` would become a number.
+"""
 
 import csv
 import re

@@ -1,4 +1,8 @@
-"""Stream the rows that a JSON document wraps, in an array or in an object that is keyed by id."""
+"""Stream the rows that a JSON document wraps, in an array or in an object that is keyed by id.
+
+Nested rows are searched for only in a single object that lacks the key field. Otherwise a mistyped
+key field could import the orders' line items instead of the orders.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -7,6 +7,9 @@ indexes, but not their logs, whose next sequence numbers a lost history may have
 Invariant: no engine uses a table whose catalog entry has not been written since (`Catalog`), and
 that write is the last step here. Every step can be repeated, by several nodes at once.
 
+A table's catalog entry is rewound with the table. The entry's version therefore shows whether these
+steps are still due, even after further rewinds.
+
 See design/backups.md#rewinds.
 """
 
