@@ -14,6 +14,8 @@ If the program has a signal handler, and the main thread shares a client with a 
 calls of the main thread run in the loop's thread. Otherwise the handler could interrupt a call that
 occupies the connection, and then wait for a worker that needs the connection.
 
+A borrower registers a stand-in as the current task, which `asyncio.timeout` and cancellation need.
+
 See design/clients.md#the-blocking-client.
 """
 

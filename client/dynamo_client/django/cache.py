@@ -4,6 +4,10 @@ A value is `[expiry in Unix seconds or None, pickle]` in msgpack, which workers 
 read. The stored expiry allows timeouts below the store's shortest TTL. An integer has a pickle of
 fixed width at a fixed offset, so that the nodes can increment it
 (design/clients.md#mappings-and-the-django-cache).
+
+An old worker's `incr` writes an ordinary pickle, which the next new worker converts back. `touch`
+replaces the first ten bytes, the expiry, only if they encode a future time, so an expired entry
+stays expired.
 """
 
 import os

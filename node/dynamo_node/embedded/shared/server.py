@@ -2,6 +2,19 @@
 
 Invariant: the node never waits for a client. It serves every client, but stops with the last one
 that has the identity of its starter. Any others then start a node of their own installation.
+
+- A new process takes the directory's lock and listens before it imports the node's code. If several
+  start at once, the losers thus exit early. After a crash, all clients' retries also arrive
+  together, before new writes can push out their operation ids.
+- Each client's control connection carries the node's log messages, and outlives reconnects and
+  event loops. Stopping on an idle timer instead would make it unpredictable when the directory
+  becomes free.
+- The node stays alive only for clients of the installation and cgroup that started it. Unlike a
+  comparison of versions, that also replaces the node's code after a rollback.
+- A stopping node releases the lock before it closes its sockets, so the directory is free when the
+  last client has gone.
+- A missing socket file is recreated only after two checks, so that deleting the whole directory
+  succeeds. Abstract sockets need no file, but file permissions do not protect them.
 """
 
 import asyncio
