@@ -11,6 +11,9 @@ request or report, so there is no timer. A few of the sampled reads are also che
 The nodes estimate each key's request rate from a sample of the requests. A key is left out until
 the sample is large enough for that estimate to be accurate to within 10 %, at 95 % confidence.
 
+A client that asks for a whole record a second time marks the request's `known` field, so that the
+read counts once.
+
 See design/security.md#load-figures.
 """
 

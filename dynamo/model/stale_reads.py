@@ -1,5 +1,7 @@
 """Counts of sampled reads that were stale, and the estimates from them.
 
+The samples have unequal weights, so their Wilson interval uses the effective sample size.
+
 See design/security.md#measured-staleness.
 """
 

@@ -10,6 +10,9 @@ nothing and schedules nothing.
 
 Owners in different regions are compared a third as often as those in one.
 
+Refusing a Paxos message or a CRDT patch is normal when writers compete. It counts as a missed write
+only if no competing write follows within the request timeout.
+
 See design/security.md#safe-stops.
 """
 
