@@ -2,6 +2,9 @@
 
 Scan pages carry no expiry times, and their format is fixed for old clients
 (design/backups.md#imports-and-exports).
+
+This costs one extra request per item. Reading the times from a snapshot instead would keep an
+export and a backup from running together.
 """
 
 from typing import NamedTuple

@@ -4,6 +4,8 @@ Invariant: a position is saved with its lease before the archiver learns it. A l
 connection, which no revert preserves, and its id is never reused. So a store that has the pair also
 has the log that the archiver read up to there, whatever was reverted or restarted since.
 
+Saving only when the connection ends would miss a revert that is followed by a crash.
+
 See design/backups.md#continuous-backup.
 """
 

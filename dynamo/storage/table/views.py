@@ -6,6 +6,9 @@
 Invariant: a row is saved before it changes, and a scan reads the saved rows after the table's. It
 therefore finds the old state of every changed row. A view never makes a write fail: if it cannot
 save a row, it is abandoned, and its scans raise from then on.
+
+The saved rows go to an unsynced SQLite file, because SQLite updates pages in place, or to a second
+LMDB file if Python lacks `sqlite3`.
 """
 
 from collections.abc import Callable, Iterable, Iterator

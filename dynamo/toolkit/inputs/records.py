@@ -1,8 +1,4 @@
-"""Read named fields from any supported format.
-
-The format is detected from the content, because the first release wrote JSON Lines under any
-extension.
-"""
+"""Read named fields from any supported format."""
 
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice

@@ -1,4 +1,7 @@
-"""Open a file or stream, and detect its format and encoding."""
+"""Open a file or stream, and detect its format and encoding.
+
+The content decides the format, because the first release wrote JSON Lines under any extension.
+"""
 
 import re
 import sys

@@ -1,7 +1,7 @@
 """Read delimited text and spreadsheets. Expected column names locate the header and separator.
 
-The CSV header is found by the expected column names, which works even below a title. Cells stay
-text, or the postal code `01234` would become a number.
+That works even below a title. CSV cells stay text, or the postal code `01234` would become a
+number.
 """
 
 import csv

@@ -5,7 +5,7 @@ start a newer release's code, so the arguments must stay compatible.
 
 The node's code is imported only after locking and listening. Of several processes that start
 together, all but one therefore end cheaply, and the clients queue up and resend their requests at
-the same moment.
+the same moment, before new writes can push out their operation ids.
 """
 
 import os

@@ -3,9 +3,6 @@
 Invariant: the node never waits for a client. It serves every client, but stops with the last one
 that has the identity of its starter. Any others then start a node of their own installation.
 
-- A new process takes the directory's lock and listens before it imports the node's code. If several
-  start at once, the losers thus exit early. After a crash, all clients' retries also arrive
-  together, before new writes can push out their operation ids.
 - Each client's control connection carries the node's log messages, and outlives reconnects and
   event loops. Stopping on an idle timer instead would make it unpredictable when the directory
   becomes free.
