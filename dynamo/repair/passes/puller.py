@@ -12,6 +12,10 @@ the peer, or its items were pulled. No two hashes need to match for that, so a p
 write load. A record that either node finds corrupt meanwhile leaves its partition incomplete.
 
 The work is split into tasks, which run concurrently. Each is a generator that yields steps.
+
+Recent writes are requested by a `ListItems` or `PullItems` with an empty key range, to which an
+older peer responds with no items. A key that the response omits may still exist, so no tombstone is
+dropped on this basis.
 """
 
 from collections.abc import Callable, Generator, Iterable, Sequence
