@@ -3,6 +3,9 @@
     escaped part · 00 01 · escaped part · 00 01 · … · last part
 
 Invariant: keys sort like the tuples of their encoded parts. A key of one field is just its part.
+
+The DynamoDB gateway limits the fields' combined size, whereas a backfill limits each field. An
+existing item may thus be indexed, yet be too large to write again.
 """
 
 from collections.abc import Sequence
