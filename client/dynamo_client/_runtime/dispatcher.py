@@ -16,6 +16,9 @@ occupies the connection, and then wait for a worker that needs the connection.
 
 A borrower registers a stand-in as the current task, which `asyncio.timeout` and cancellation need.
 
+Finished callers are woken one after another, because waking all would make each sleep again for the
+GIL.
+
 See design/clients.md#the-blocking-client.
 """
 

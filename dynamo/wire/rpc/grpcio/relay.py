@@ -1,6 +1,9 @@
 """One client connection, whose decrypted bytes are passed to grpcio and back.
 
 Each side is read only while the other can be written, so a relay buffers two socket writes at most.
+
+Each connection has its own socket name, by which a handler finds the client's certificate. The
+identity thus never travels in a header.
 """
 
 import asyncio
