@@ -6,6 +6,10 @@ distinct quorums and hardly on the number of tables or partitions.
 A local table has one quorum in each of its regions. It is available while any of them is, because
 clients fail over, and a write is at risk in the region that acknowledged it.
 
+A transactional table gets the worst result of its internal tables. That can overstate the damage,
+because it uses only some partitions of the shared tables. But listing tables, and transactions
+across tables, need all of them.
+
 See design/security.md#predicted-losses.
 """
 

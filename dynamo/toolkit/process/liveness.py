@@ -2,6 +2,9 @@
 
 The timer is systemd's watchdog, or else a native thread that ends the process
 (design/security.md#the-watchdog).
+
+The native thread (`--watchdog-s`) is suspended with its process, so it may end the process just
+when that resumes.
 """
 
 import asyncio
