@@ -11,6 +11,11 @@ fire the same timer, so handlers must be idempotent.
 
 If its handler tolerates early calls, a timer that is due again soon stays where it is, and only the
 process remembers the new time. That saves a put and a delete.
+
+Releases up to 0.3.0 mark no hours, so the first sweep after a long downtime scans the table and
+adds the marks. In a secured shop, services may not scan, and `dynamo-shop credentials` does it. An
+old release may run again later, so sweeps also work through the whole downtime, 15 minutes of it
+each.
 """
 
 import asyncio

@@ -2,6 +2,14 @@
 
 Each (article, price) pair is a separate product. Cancelled invoices become returns against earlier
 purchases. Lines that cannot be replayed are counted by reason (design/shop.md#replaying-invoices).
+
+Lines are skipped if they have no customer, a price or quantity of zero or less, fractional pennies
+or over 10,000 units. So are cancellations without a purchase.
+
+Each price of an article is its own product, because concurrent invoices may need different prices.
+An invoice with over 500 products or two timestamps becomes several purchases. A cancellation
+refunds the customer's newest purchases, with one refund for each, because a payment allows only
+about 50. The busiest customers start first, so that all finish together.
 """
 
 import re
