@@ -1,7 +1,6 @@
 """Converts invoices into purchases and returns, and computes the expected totals.
 
-Each (article, price) pair is a separate product. Cancelled invoices become returns against earlier
-purchases. Lines that cannot be replayed are counted by reason (design/shop.md#replaying-invoices).
+Lines that cannot be replayed are counted by reason (design/shop.md#replaying-invoices).
 
 Lines are skipped if they have no customer, a price or quantity of zero or less, fractional pennies
 or over 10,000 units. So are cancellations without a purchase.
