@@ -74,6 +74,12 @@ def test_short_record_histories(kind, name, monkeypatch):
     assert step in found.steps or (kind, step) == ("register", "collect")  # it has no deletes
 
 
+def test_folding_a_counter_shortens_no_lifetime(monkeypatch):
+    found = run("counter", Bounds(5, owners=1, writes=3, retries=0, keys=PACKED), monkeypatch)
+    assert not found.problem, found.problem
+    assert "confirm" in found.steps
+
+
 @pytest.mark.parametrize("remembered", [1, 8])
 def test_short_register_histories(remembered, monkeypatch):
     found = run("strong", registers.Bounds(6, 2, remembered), monkeypatch)

@@ -199,7 +199,8 @@ def apply_changes(
             if fold is not None:
                 dot = new_dot(write.counter)
                 write = Value(*dot, write.stamp, share_id(dot), None)
-                record = _apply_step(record, fold, write, expiry, window, forgotten_up_to, False)
+                lasting = _inherit_expiry(record, fold, expiry)
+                record = _apply_step(record, fold, write, lasting, window, forgotten_up_to, False)
                 record = forget_shares(record)
     record = keep_markers_expiring(record, before, expiry.marked_until_ms)
     if expiry.marked_until_ms and _needs_marker(before, record, expiry):
@@ -346,6 +347,12 @@ def _plan_fold(
         return None
     indexes = tuple(map(record.values.index, folded))
     return ChangeEffect(indexes, encode_change(Entry(increment.path, COUNTER, total)))
+
+
+def _inherit_expiry(record: Record, fold: ChangeEffect, expiry: DocumentExpiry) -> DocumentExpiry:
+    """Let a share live as long as the increments that it replaces, which may be for ever."""
+    ends = [record.expiries.get(record.values[at].operation, NEVER) for at in fold.replaced]
+    return expiry._replace(until_ms=max([expiry.until_ms, *ends]))
 
 
 def _sum_amounts(entries: list[Value]) -> int:
