@@ -256,7 +256,9 @@ class RowContext:
         if not new.group_id:
             return name or old.name
         if old.group_id and (
-            strip_options(name, values) in ("", stem) or not self._renames(stem, values, first)
+            name == stem
+            or strip_options(name, values) in ("", stem)
+            or not self._renames(stem, values, first)
         ):
             name = ""
         places = {key: find_option(old.name, text) for key, text in old.attributes.items()}

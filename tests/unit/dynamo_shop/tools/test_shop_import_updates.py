@@ -364,3 +364,9 @@ async def test_large_products_are_compared_in_several_responses(
     await merchant.load(*SHIRTS)
     assert (await merchant.load(*SHIRTS)).counts == {"unchanged": 2}
     assert await merchant.office.refuse("catalog.PutImportRecords", records={"a": "x" * 5000})
+
+
+async def test_a_name_that_ends_with_an_option_survives_a_repeat(merchant: Merchant) -> None:
+    lines = f"{SHOPIFY},Option2 Name,Option2 Value", "coat,Coat in Red,Size,40,C,5,Color,Red"
+    await merchant.load(*lines)
+    assert (await merchant.load(*lines)).counts == {"unchanged": 1}
