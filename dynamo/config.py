@@ -624,6 +624,11 @@ def check_cluster_id(id: object, path: str = "cluster.id") -> None:
         )
 
 
+def digest_cluster_id(id: str) -> str:
+    """Return a value by which a client can recognize a cluster's id without learning it."""
+    return blake2b(id.encode(), digest_size=16).hexdigest()
+
+
 def _check_number(path: str, value: object, maximum: int) -> None:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= maximum:
         raise ConfigError(path, f"{value!r} must be a number from 0 to {maximum}")

@@ -2,10 +2,13 @@
 
 from typing import Any, NamedTuple
 
-from dynamo.messages.permissions import ADMIN_COMMAND, ANY_USER, PUBLIC
+from dynamo.messages.permissions import ADMIN_COMMAND, ANY_USER, CLUSTER_ADMIN, PUBLIC, unaudited
 from dynamo.messages.registry import declare
 
 FINALIZE_UPGRADE = "finalize upgrade"
+
+UNCHANGED = "the cluster has accepted these members already"
+"""The text of a command that wins without a new epoch. A wire value: do not reword it."""
 
 EPOCH_LIMIT = 1 << 62
 
@@ -91,6 +94,25 @@ class AdminResponse(NamedTuple):
 
 
 ADMIN_RESPONSE = declare(AdminResponse, 57)
+
+
+class AnnounceNode(NamedTuple):
+    """A node waits to join (dynamo.membership.reconfiguration.candidates). Protocol 16.
+
+    Any node's certificate may send it. The response is an `AdminResponse`.
+    """
+
+    kind: int
+    id: int
+    node: tuple[Any, ...]
+    """Its own settings, as a `ListedNode`."""
+    is_automatic: bool
+    """Whether it joins without an operator's command."""
+    group_size: int
+    """How many nodes of its cluster.yml are not members, including itself."""
+
+
+ANNOUNCE_NODE = declare(AnnounceNode, 620, from_clients=True, permission=unaudited(CLUSTER_ADMIN))
 
 
 class TopologyRequest(NamedTuple):

@@ -17,6 +17,11 @@ A new owner does not report the data transferred to it. After an ownership chang
 therefore also too old once N members cannot resume: they may be all the replicas of a write. After
 a strong table's N has changed, as many as an old majority suffice. The workers of one node count as
 one, because they never hold two replicas of a write.
+
+A change of several nodes may remove the W owners that have a write, and take the partition from the
+rest before they are repaired. If W members have left that way, the cursor is too old unless it was
+*handed over*: after the copying had ended, one page drained a read quorum of the old owners and one
+of the new. That page reports every copied write, and the new owners report all later ones.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -50,7 +55,7 @@ class Cursor(NamedTuple):
     epoch: int = 0
     """The ring epoch at creation. Resuming under an older ring would skip owners."""
     whole: int = 0
-    """The last epoch in which all members in the cursor were drained."""
+    """The last epoch in which all members in the cursor were drained, or it was handed over."""
     gone: int = 0
     """How many nodes have lost a position since that epoch."""
     region: str = ""
@@ -93,10 +98,22 @@ class TableOwnership(NamedTuple):
     resized: OldMajorities = ()
     evicted: AbstractSet[NodeId] = frozenset()
     """For a strong table that is not being resized, the members of evicted regions."""
+    bulk_epoch: int = -1
+    """The last epoch that may have been a change of several nodes."""
 
     def covered(self, nodes: AbstractSet[NodeId]) -> bool:
         """Whether enough owners of every partition are among these nodes."""
         return self.fewest(nodes) >= self.needed
+
+
+class Handover(NamedTuple):
+    """A change of several nodes that is under way."""
+
+    target: TableOwnership
+    is_copied: bool
+    """Whether the copying had ended when the page began."""
+    ring_epoch: int
+    """An epoch since which the old owners have stayed the same."""
 
 
 class MemberChanges(NamedTuple):
@@ -122,13 +139,15 @@ def advance_cursor(
     responses: Mapping[NodeId, MemberChanges],
     members: Iterable[NodeId],
     ownership: TableOwnership,
+    handover: Handover | None = None,
 ) -> Cursor | CursorProblem:
     """Return the cursor after these responses. Silent members keep their positions."""
     numbers, epoch = cursor.numbers, ownership.epoch
     if not numbers:
         ends = {each.actor: each.upto for each in responses.values()}
         enough = ownership.fewest(responses.keys()) >= ownership.quorum
-        return Cursor(ends, epoch, epoch) if enough else CursorProblem.UNREACHED
+        whole = epoch if handover is None else epoch - 1
+        return Cursor(ends, epoch, whole) if enough else CursorProblem.UNREACHED
     positions = {each.actor: each.upto for each in responses.values() if each.reaches}
     resumed = {node for node, each in responses.items() if each.reaches}
     silent = set(members) - responses.keys()
@@ -142,7 +161,11 @@ def advance_cursor(
     if lost and workers.has_workers([*numbers, *responses]):
         new = {workers.node_of(node_of(actor)) for actor in lost}.difference(gone_nodes)
         gone, gone_nodes = cursor.gone + len(new), (*gone_nodes, *sorted(new))
-    may_be_lost = gone >= ownership.n and whole < epoch - 1  # a ring change takes two epochs
+    present = {workers.node_of(node) for node in (*silent, *responses)}
+    departed = {workers.node_of(node_of(actor)) for actor in lost} - present
+    has_lost_w = len(departed) > max(1, ownership.n - ownership.quorum)
+    are_too_many = gone >= ownership.n or (has_lost_w and whole <= ownership.bulk_epoch)
+    may_be_lost = are_too_many and whole < epoch - 1  # a ring change takes two epochs
     old_majority = find_least_majority(ownership.resized, whole + 1, NUMBER_MAX)
     may_be_lost = bool(lost) and (may_be_lost or gone >= old_majority)
     if may_be_lost or not ownership.covered(resumed | {node_of(actor) for actor in kept}):
@@ -150,7 +173,13 @@ def advance_cursor(
     if lost and not ownership.covered(resumed):
         return CursorProblem.UNREACHED
     drained = {node for node in resumed if not responses[node].left}
-    if drained == resumed and not kept:
+    is_whole = not kept
+    if handover is not None:
+        has_quorums = all(at.fewest(drained) >= at.quorum for at in (ownership, handover.target))
+        # Under an earlier ring, the silent members may have been all the owners of a write.
+        is_same_ring = whole >= min(handover.ring_epoch, epoch - 1)
+        is_whole = handover.is_copied and has_quorums and (not kept or is_same_ring)
+    if drained == resumed and is_whole:
         whole, gone, gone_nodes = epoch, 0, ()
     if drained == resumed and ownership.covered(drained):
         positions |= {each.actor: each.upto for each in responses.values()}

@@ -49,6 +49,13 @@ def leaving(ring: Ring, target: Ring | None) -> tuple[NodeId, ...]:
     return tuple(member.node for member in ring.members if member.node not in staying)
 
 
+def is_bulk_change(ring: Ring, target: Ring | None) -> bool:
+    """Return whether several nodes join or leave, other than as a whole region without data."""
+    if target is None or target.slots != ring.slots:
+        return False
+    return max(count_nodes(leaving(ring, target)), count_nodes(leaving(target, ring))) > 1
+
+
 class Rings:
     """The current ring and, during a change, its target. Immutable."""
 

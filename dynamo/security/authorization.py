@@ -18,6 +18,7 @@ from dynamo.messages.admin.commands import (
     TableCommand,
     TableRestoreCommand,
 )
+from dynamo.messages.membership import AnnounceNode
 from dynamo.messages.permissions import Access, Permission, Scope
 from dynamo.model.keys import escape_key
 from dynamo.model.system_tables import (
@@ -78,6 +79,8 @@ def authorize(
 ) -> Failure | None:
     """Return why the principal may not send the message, or None."""
     scope, access = permission.scope, permission.access
+    if principal.is_node and isinstance(message, AnnounceNode):
+        return None
     if scope is Scope.COMMAND:
         command = parse_if_valid(message.action, message.fields)
         if isinstance(command, JoinNode) and principal.is_node:

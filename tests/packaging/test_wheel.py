@@ -43,7 +43,7 @@ OPTIONAL_MODULES = {
     "dynamo_client._cluster.tracing": "tracing",
     "dynamo_client.backups.repository.aws_credentials": "backup",
     "dynamo_client.backups.repository.s3": "backup",
-    "dynamo_client.cli.region_file": "node",
+    "dynamo_client.cli.cluster_file": "node",
     "dynamo_client.django.cache": "Django",
     "dynamo_client.django.sessions": "Django",
     "dynamo_ddb.migration.ion_reader": "ion",

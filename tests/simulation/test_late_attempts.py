@@ -24,6 +24,7 @@ EXEMPT = {
     "its effect ends with its connection": """
         CatchUpWatch ClientEpoch RestoreAccess TurnRequest TurnUpdate
     """,
+    "stores nothing, and is forgotten within seconds": "AnnounceNode",
     "starts work that a node may do at any time": """
         AntiEntropyRequest CompactRequest StrongPrepare tx.Flush tx.Sweep
     """,

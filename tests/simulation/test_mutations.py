@@ -1,7 +1,7 @@
 """A checker detects each mutation at some seed, and that seed passes without the mutation."""
 
 import pytest
-from mutations import attempts, catalog, collection, strong
+from mutations import attempts, catalog, collection, strong, targets
 from mutations.mutation import Mutation, apply_mutation
 
 from dynamo.testing.cluster.store import Store
@@ -9,7 +9,7 @@ from dynamo.testing.runner.scenario import DEFAULT, RunResult, Scenario
 from dynamo.testing.runner.strong_scenario import StrongResult, StrongScenario
 
 STRONG = strong.MUTATIONS | collection.MUTATIONS
-MUTATIONS = catalog.MUTATIONS | STRONG | attempts.MUTATIONS
+MUTATIONS = catalog.MUTATIONS | STRONG | attempts.MUTATIONS | targets.MUTATIONS
 NAMES = [
     pytest.param(name, marks=pytest.mark.long) if at % 8 else name
     for at, name in enumerate(MUTATIONS)

@@ -23,6 +23,7 @@ from dynamo.messages.admin.commands import (
     LeaveNode,
     RemoveRegion,
     ReplaceNode,
+    SetMembers,
     SetWeight,
 )
 from dynamo.messages.membership import (
@@ -34,6 +35,7 @@ from dynamo.model.effective_tables import get_settings
 from dynamo.model.placements import count_in
 from dynamo.model.table_config import TableConfig, parse_regions
 from dynamo.model.table_effects import KnownTables
+from dynamo.model.workers import node_of
 from dynamo.operations.change_timeout import limit_table_change
 from dynamo.operations.table_changes import RETRY_PAUSE_MS, decide_table_change
 from dynamo.ring.joint import Rings
@@ -148,6 +150,8 @@ def _find_effect(rings: Rings, command: AdminCommand | None) -> str:
             return name
         case SetWeight(name, weight) if (name, weight) in weights.items():
             return name
+        case SetMembers(nodes) if {at.node.name for at in nodes} == {*map(node_of, weights)}:
+            return ", ".join(each.node.name for each in nodes)
         case InitRegion(name) | AddRegion(name) if name in regions:
             return name
         case RemoveRegion(name) | EvictRegion(name) if name not in regions:

@@ -7,10 +7,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from dynamo.errors import Code, DynamoError, Failure
+from dynamo.membership.reconfiguration.candidates import Candidate
+from dynamo.membership.reconfiguration.plan import list_nodes
+from dynamo.membership.reconfiguration.targets import list_automatic
 from dynamo.messages.admin.codec import encode_command, parse_if_valid
-from dynamo.messages.admin.commands import LeaveNode, ReplaceNode
-from dynamo.messages.membership import AdminResponse
+from dynamo.messages.admin.commands import JoinNode, LeaveNode, ReplaceNode, SetMembers
+from dynamo.messages.membership import UNCHANGED, AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node, node_of, one_per_node
 from dynamo.toolkit.health.reports import fetch_report
@@ -25,8 +30,10 @@ REPORT_INTERVAL_S = 5.0
 """The interval between progress lines when stderr is not a terminal."""
 SILENCE_S = 30.0
 """How long a wait continues while no node reports its status."""
+JOIN_PATIENCE_S = 30.0
+"""How long a wait continues for nodes that ask to join, while no change adds them."""
 SHRINK_TIMEOUT_MS = 60_000
-REBALANCING_ACTIONS = {"join", "leave", "replace", "weight", "hosts"}
+REBALANCING_ACTIONS = {"join", "leave", "replace", "weight", "hosts", "members"}
 
 
 async def commit(
@@ -36,6 +43,8 @@ async def commit(
     match parse_if_valid(action, fields):
         case LeaveNode(leaver) | ReplaceNode(leaver):
             print_text((), await warn_of_lost_copies(db, leaver))
+        case SetMembers(removed=removed) if removed:
+            print_text((), await warn_of_lost_copies(db, *removed))
     response = await _submit(db, action, fields, epoch, wait)
     report = {"verdict": response.verdict, "epoch": response.epoch, "text": response.text}
     if response.verdict != "won":
@@ -43,24 +52,56 @@ async def commit(
         verdict = f"{response.verdict}: {response.text}"
         return CommandResult(NOT_APPLIED, report, [], (verdict, *causes))
     if wait:
+        wanted = (db.target() or db.ring()).members
         await wait_for_completion(db)
+        await db.tables()  # It fetches the final ring.
         report["epoch"] = db.ring().epoch
+        if action == SetMembers.action and db.ring().members != wanted:
+            note = "another command has cancelled or changed the target; see `dynamo ring`"
+            return CommandResult(NOT_APPLIED, report, [response.text], (note,))
         return CommandResult(DONE, report, [response.text])
     notes = _format_unreachable(await _fetch_nodes(db))
-    if action in REBALANCING_ACTIONS:
+    if action in REBALANCING_ACTIONS and (response.text != UNCHANGED or db.target()):
         notes.append("data is moving; follow it with `dynamo transfers --wait`")
     return CommandResult(DONE, report, [response.text], tuple(notes))
 
 
-async def warn_of_lost_copies(db: Database, leaver: str) -> list[str]:
-    """Return a warning if the node to be removed is unreachable."""
+def list_candidates(nodes: dict[str, dict[str, Any]]) -> dict[str, Candidate]:
+    """Return the nodes that wait to join, according to any member's status."""
+    entries = [entry for node in nodes.values() for entry in node.get("candidates", ())]
+    return {each["name"]: Candidate.parse(each) for each in entries if each["name"] not in nodes}
+
+
+async def apply_own_settings(
+    db: Database, command: JoinNode | ReplaceNode, weight: float | None
+) -> JoinNode | ReplaceNode:
+    """Fill in the weight and the workers, which the command's wire form cannot omit."""
+    node, ring = command.node, db.target() or db.ring()
+    if candidate := list_candidates(await _fetch_nodes(db)).get(node.name):
+        node = node._replace(weight=candidate.settings.node.weight)
+        command = replace(command, workers=command.workers or candidate.settings.workers)
+    elif joined := list_nodes(ring).get(NodeId(node.name)):
+        node = node._replace(weight=joined.member.weight)
+    elif not node.zone and any(member.zone for member in ring.members):
+        warning = (
+            f"warning: {node.name} has not contacted the cluster, so its zone is unknown; start it "
+            "first or pass --zone, or else check it later with `dynamo doctor`"
+        )
+        print_text((), [warning])
+    return replace(command, node=node if weight is None else node._replace(weight=weight))
+
+
+async def warn_of_lost_copies(db: Database, *leavers: str) -> list[str]:
+    """Return a warning for each node to be removed that is unreachable."""
     with suppress(DynamoError):  # a failed check must not prevent the change
-        if (await _fetch_nodes(db)).get(leaver, {}).get("state") == "unreachable":
-            return [
-                f"warning: {leaver} cannot hand over its data, so removing it counts as a lost "
-                "disk; if another disk was lost while it was away, bring it back first "
-                "(`dynamo member cancel` undoes a removal in progress)"
-            ]
+        nodes = await _fetch_nodes(db) if leavers else {}
+        return [
+            f"warning: {leaver} cannot hand over its data, so removing it counts as a lost "
+            "disk; if another disk was lost while it was away, bring it back first "
+            "(`dynamo member cancel` undoes a removal in progress)"
+            for leaver in one_per_node(leavers)
+            if nodes.get(leaver, {}).get("state") == "unreachable"
+        ]
     return []
 
 
@@ -85,7 +126,7 @@ async def _submit(
     submit = partial(
         db.change_members, action, *fields, epoch=epoch, timeout_ms=choose_change_timeout_ms(db)
     )
-    if action not in ("leave", "weight"):
+    if action not in ("leave", "weight", "members"):
         return await submit()
     if not wait:
         return await submit(timeout_ms=choose_shrink_timeout_ms(db))
@@ -191,10 +232,15 @@ async def transfers(db: Database, wait: bool) -> CommandResult:
     """Report the progress of the current change."""
     if wait:
         await wait_for_copies(db)
+        while await _wait_for_next_join(db):
+            await wait_for_copies(db)
     nodes = await _fetch_nodes(db)
     change = _current_change(nodes)
     copying = {name: node["transfers"] for name, node in nodes.items() if "transfers" in node}
     report = {"change": change, "nodes": copying}
+    if change is None and (joining := _list_joining(db, nodes)):
+        text = f"{', '.join(joining)} must still join; the log of each says what it waits for"
+        return CommandResult(NOT_APPLIED if wait else DONE, {**report, "joining": joining}, [text])
     if change is None:
         settling = await _list_settling(db)
         text = f"copying {', '.join(settling)}" if settling else "no change is under way"
@@ -209,6 +255,20 @@ async def transfers(db: Database, wait: bool) -> CommandResult:
         ),
     ]
     return CommandResult(DONE, report, lines)
+
+
+async def _wait_for_next_join(db: Database) -> bool:
+    """Return whether another change has begun. Nodes that run with `--auto` start their own."""
+    deadline_s = time.monotonic() + JOIN_PATIENCE_S
+    while _current_change(nodes := await _poll_nodes(db)) is None:
+        if not _list_joining(db, nodes) or time.monotonic() >= deadline_s:
+            return False
+        await asyncio.sleep(POLL_S)
+    return True
+
+
+def _list_joining(db: Database, nodes: dict[str, dict[str, Any]]) -> list[str]:
+    return [each.node.name for each in list_automatic(list_candidates(nodes), db.ring())]
 
 
 async def wait_for_copies(db: Database) -> None:

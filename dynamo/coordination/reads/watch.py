@@ -46,6 +46,7 @@ from dynamo.model.cursors import (
     NUMBER_MAX,
     Cursor,
     CursorProblem,
+    Handover,
     MemberChanges,
     Standbys,
     TableOwnership,
@@ -59,6 +60,8 @@ from dynamo.model.restores import Restores
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.workers import count_nodes
 from dynamo.ports import LOG_START
+from dynamo.ring.history import RingHistory
+from dynamo.ring.joint import is_bulk_change
 from dynamo.ring.quorums import count_needed
 from dynamo.ring.ring import Region, Ring
 from dynamo.util.timers import TimerWheel
@@ -68,6 +71,8 @@ LINGER_MS = 10.0
 lowering it: more keys are reported twice."""
 ANSWER_MS = 100
 """Timeout for a member that was asked to respond immediately, beyond the round trip."""
+HANDOVER_POLL_MS = 250
+"""The longest poll while several nodes join or leave, so that an idle stream is handed over too."""
 UNMARKED = (0, 0, "")
 """Placeholder ballot for items of tables that are not strong."""
 WATCHES_MAX = 1024
@@ -91,6 +96,7 @@ class _PendingWatch:
         self.lingers = False
         """A member reported changes; the rest will be asked to respond after LINGER_MS."""
         self.asked_all = False
+        self.began_in_handover = False
         self.region: Region | None = None
         self.standbys: Standbys = {}
         """Positions in other regions, valid once this page has drained the members."""
@@ -109,15 +115,23 @@ class WatchCoordinator(Component):
         restores: Restores,
         joined: Callable[[NodeId], int],
         evicted: Iterable[NodeId] = (),
+        *,
+        is_handing_over: Callable[[], bool],
+        history: RingHistory,
+        has_former_regions: bool,
     ) -> None:
         """`joined` returns the epoch in which a member joined, or 0 for a founder."""
         self._joined, self._evicted = joined, frozenset(evicted)
+        self._is_handing_over, self._has_former_regions = is_handing_over, has_former_regions
+        self._history = history
+        target = state.rings.target
+        self._bulk_target = target if is_bulk_change(state.ring, target) else None
         self._state, self._restores = state, restores
         self._ids = RequestIds(STREAMS, state.identity.first_request())
         self._open: dict[int, _PendingWatch] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
-        self._ownership: dict[TableId, TableOwnership] = {}
-        """Cached replica layout of each watched table."""
+        self._ownership: dict[tuple[TableId, bool], TableOwnership] = {}
+        """Cached replica layout of each watched table, in the ring and in the target."""
         self._sampler = LogEndSampler(state)
 
     def handlers(self) -> dict[type[Any], Handler]:
@@ -157,6 +171,9 @@ class WatchCoordinator(Component):
         waits = cursor.numbers and cursor.epoch <= state.ring.epoch
         answer_ms = self._compute_answer_ms(watch)
         wait_ms = max(0, state.timeout_ms(request.deadline_ms) - 2 * answer_ms) if waits else 0
+        if self._bulk_target is not None:
+            wait_ms = min(wait_ms, HANDOVER_POLL_MS)
+            watch.began_in_handover = self._is_handing_over()
         watch.until_ms = now_ms + wait_ms
         self._set_timer(id, watch, watch.until_ms + answer_ms)
         return self._ask(id, watch, wait_ms) if watch.pending else self._finish(id, watch)
@@ -290,11 +307,11 @@ class WatchCoordinator(Component):
             grown = encode_cursor(watch.cursor._replace(numbers={**watch.cursor.numbers, **starts}))
             return [Send(watch.source, WatchResponse(WATCH_RESPONSE, request.id, (), grown, 1))]
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
-        if (owning := self._ownership.get(request.table)) is None:
-            owning = _build_ownership(state.ring, state.tables[request.table], self._evicted)
-            owning = owning._replace(resized=state.resized.get(request.table, ()))
-            self._ownership[request.table] = owning
-        cursor = advance_cursor(watch.cursor, changes, self._list_members(watch), owning)
+        owning, handover = self._find_ownership(request.table), None
+        if self._bulk_target is not None:
+            target = self._find_ownership(request.table, self._bulk_target)
+            handover = Handover(target, watch.began_in_handover, self._history.owners_epoch)
+        cursor = advance_cursor(watch.cursor, changes, self._list_members(watch), owning, handover)
         if watch.cursor.epoch > state.ring.epoch:
             is_known = any(each.actor in watch.cursor.numbers for each in changes.values())
             is_void = cursor is CursorProblem.TOO_OLD and not is_known
@@ -324,8 +341,19 @@ class WatchCoordinator(Component):
         )
         return [Send(watch.source, response)]
 
+    def _find_ownership(self, id: TableId, target: Ring | None = None) -> TableOwnership:
+        state, key = self._state, (id, target is not None)
+        if key not in self._ownership:
+            table = state.tables[id]
+            owning = _build_ownership(target or state.ring, table, self._evicted)
+            # The members of a region leave together, but own nothing by then.
+            if not (self._has_former_regions and table.is_global):
+                owning = owning._replace(bulk_epoch=self._history.bulk_epoch)
+            self._ownership[key] = owning._replace(resized=state.resized.get(id, ()))
+        return self._ownership[key]
+
     def _list_newcomers(self, watch: _PendingWatch) -> set[NodeId]:
-        """Return the members that have joined a small cluster since the cursor was drained.
+        """Return the members that have joined since the cursor was drained, if it needs them.
 
         All their writes are after the cursor, so it continues at the start of their logs.
         """
@@ -336,7 +364,8 @@ class WatchCoordinator(Component):
         joined = {node for node in members if self._joined(node) >= max(1, cursor.whole)}
         resumes = all(each.reaches for node, each in watch.answers.items() if node in known)
         is_small = count_nodes(members - joined) <= SMALL_CLUSTER_NODES
-        return joined - known if resumes and is_small and watch.region is None else set()
+        is_needed = is_small or not self._find_ownership(watch.request.table).covered(known)
+        return joined - known if resumes and is_needed and watch.region is None else set()
 
     def _fail(self, id: int, failure: Failure) -> list[Decision]:
         watch = self._open.pop(id)

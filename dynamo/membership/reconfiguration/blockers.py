@@ -1,4 +1,4 @@
-"""Names the tables for which a ring change needs unreachable owners, and what forcing risks."""
+"""Names the unreachable members that a ring change needs, and how to do without them."""
 
 from collections.abc import Collection, Iterator
 
@@ -12,7 +12,7 @@ NAMES_SHOWN = 5
 
 
 def describe_blockers(change: RingChange, up: Collection[NodeId]) -> list[str]:
-    """Return a line for each group of tables that cannot move with only the members `up`."""
+    """Return a line for each reason why the change cannot end with only the members `up`."""
     topology = change.topology
     if topology.is_resizing or all(node in up for node in topology.ring.names):
         return []
@@ -32,6 +32,18 @@ def describe_blockers(change: RingChange, up: Collection[NodeId]) -> list[str]:
                 f"blocked by {_name_tables(names)} (N={count_owners(quorum.n)}, R={quorum.r}, "
                 f"W={copies}) until {nodes} can be reached; `{command}` {risk}"
             )
+    receivers = {
+        node
+        for partition in change.moving()
+        for node in change.list_receivers(partition)
+        if node not in up and node in topology.ring.names
+    }
+    if down := group_by_node(sorted(receivers)):
+        commands = " and ".join(f"`dynamo member commit leave {node}`" for node in down)
+        lines.append(
+            f"blocked until {', '.join(down)} can be reached to receive data; remove a node that "
+            f"is gone for good with {commands}, or replace it"
+        )
     return lines
 
 

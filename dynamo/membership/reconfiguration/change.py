@@ -18,6 +18,9 @@ Invariant: the final epoch is proposed only when, for every moving partition and
 A table that was created during the change never had a quorum of old owners alone, so 1 holds for it
 from the start.
 
+A *bulk* change adds or removes several nodes, and so may replace all owners of a partition, or all
+voters. It also waits for every joining node to report, and stays ready for HANDOVER_MS.
+
 Any member may propose the final epoch from the members' reports; Paxos picks one proposal.
 
 See design/membership.md#ring-changes.
@@ -37,7 +40,7 @@ from dynamo.membership.topology import (
 from dynamo.model.placements import Placement, count_majority, count_owners
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.ring.joint import leaving, must_copy
+from dynamo.ring.joint import is_bulk_change, leaving, must_copy
 from dynamo.ring.quorums import count_needed
 
 Phase: TypeAlias = Literal["holding", "copying", "ready"]
@@ -45,6 +48,9 @@ Phase: TypeAlias = Literal["holding", "copying", "ready"]
 LEAVER_TIMEOUT_MS = 30_000.0
 """How long to wait for a disconnected leaving member that has hints. Raising it lets a dead node
 block the change longer; lowering it lets a mere restart cost writes one copy."""
+HANDOVER_MS = 2000.0
+"""How long change streams have to drain the old owners of a bulk change (dynamo.model.cursors).
+Raising it ends the change later; lowering it makes more cursors too old."""
 
 
 class Quorum(NamedTuple):
@@ -121,10 +127,12 @@ class RingChange:
     __slots__ = (
         "_absent_ms",
         "_first_epoch",
+        "_is_bulk",
         "_leaving",
         "_moving",
         "_placed_epoch",
         "_quorums",
+        "_ready_ms",
         "_reports",
         "topology",
     )
@@ -139,6 +147,8 @@ class RingChange:
         self._reports: dict[NodeId, ProgressReport] = {}
         self._absent_ms: dict[NodeId, float] = {}
         self._leaving = leaving(topology.ring, topology.target)
+        self._is_bulk = is_bulk_change(topology.ring, topology.target)
+        self._ready_ms: float | None = None
         self._moving = tuple(
             PartitionId(partition)
             for partition in range(topology.ring.partitions)
@@ -175,11 +185,16 @@ class RingChange:
         for old, _, quorum in self._owner_changes(partition):
             if (reason := self._barrier_blocker(old, quorum)) is not None:
                 return PartitionProgress("holding", reason)
+        for node in self.list_receivers(partition):
+            return PartitionProgress("copying", self._copy_blocker(node, partition) or "")
+        return PartitionProgress("ready", "")
+
+    def list_receivers(self, partition: PartitionId) -> Iterator[NodeId]:
+        """Yield the members that have yet to copy a partition."""
         for old, new, quorum in self._owner_changes(partition):
             for node in sorted(each for each in new if must_copy(each, old, new, quorum.is_recopy)):
-                if (reason := self._copy_blocker(node, partition)) is not None:
-                    return PartitionProgress("copying", reason)
-        return PartitionProgress("ready", "")
+                if self._copy_blocker(node, partition) is not None:
+                    yield node
 
     def is_ready(self, up: Collection[NodeId] = ()) -> bool:
         """Return whether the final epoch may be proposed.
@@ -193,6 +208,24 @@ class RingChange:
         return not any(self._undelivered_hints()) and all(
             self.partition_status(partition).phase == "ready" for partition in self._moving
         )
+
+    def track_handover(self, up: Collection[NodeId], now_ms: float) -> None:
+        """Note since when a bulk change has been ready."""
+        if not (self._is_bulk and self.is_ready(up)):
+            self._ready_ms = None
+        elif self._ready_ms is None:
+            self._ready_ms = now_ms
+
+    @property
+    def is_handing_over(self) -> bool:
+        """Whether a bulk change waits only for the change streams."""
+        return self._ready_ms is not None
+
+    def may_finish(self, up: Collection[NodeId], now_ms: float) -> bool:
+        """Return whether the change is ready, and any handover has ended."""
+        if self._is_bulk and (self._ready_ms is None or now_ms < self._ready_ms + HANDOVER_MS):
+            return False
+        return self.is_ready(up)
 
     def finished(self) -> Topology:
         """Return the final topology. Requires `is_ready`."""
@@ -239,9 +272,9 @@ class RingChange:
         return {"partitions": len(statuses), "ready": ready, "waiting": waiting}
 
     def _list_silent_joiners(self) -> list[NodeId]:
-        """In a region without tables they copy nothing, but need a report to become voters."""
+        """Without tables they copy nothing, but need a report to become voters."""
         ring, target = self.topology.ring, self.topology.target
-        joining = leaving(target, ring) if target is not None and ring.regions else ()
+        joining = leaving(target, ring) if target is not None and (ring.regions or self._is_bulk) else ()
         return [node for node in joining if not self.has_epoch(node)]
 
     def _undelivered_hints(self) -> Iterator[tuple[NodeId, int]]:

@@ -1,18 +1,17 @@
 """Turns any admin command into the topology to propose."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
+from types import MappingProxyType
 from typing import NamedTuple
 
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import Limits
+from dynamo.membership.reconfiguration.candidates import Candidate
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.membership.reconfiguration.eviction import plan_eviction
 from dynamo.membership.reconfiguration.forcing import plan_force
-from dynamo.membership.reconfiguration.member_commands import (
-    Addresses,
-    plan_member_command,
-)
+from dynamo.membership.reconfiguration.member_commands import plan_member_command
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.region_commands import plan_region_command
 from dynamo.membership.reconfiguration.restore_commands import plan_restore_command
@@ -24,6 +23,7 @@ from dynamo.membership.reconfiguration.system_replication import (
     plan_lowering,
 )
 from dynamo.membership.reconfiguration.table_commands import plan_table_command, plan_undoing_moves
+from dynamo.membership.reconfiguration.targets import Addresses, check_removals, is_automatic_join
 from dynamo.membership.topology import (
     Topology,
     as_continuation,
@@ -37,20 +37,18 @@ from dynamo.messages.admin.commands import (
     EvictRegion,
     ForceChange,
     InitRegion,
-    JoinNode,
     MemberCommand,
     RegionCommand,
     RemoveRegion,
-    ReplaceNode,
     RestoreCommand,
-    SetWorkers,
+    SetMembers,
     TableCommand,
 )
 from dynamo.model.majorities import is_majority
 from dynamo.model.system_tables import SHARED
 from dynamo.model.transactional_regions import is_for_jobs
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_14
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_14, PROTOCOL_16
 
 
 class CommandContext(NamedTuple):
@@ -70,6 +68,9 @@ class CommandContext(NamedTuple):
     wall_ms: int = 0
     was_closed: bool = False
     """Whether this node has been restarted, and every one of its stops was clean."""
+    candidates: Mapping[str, Candidate] = MappingProxyType({})
+    is_gathering: bool = False
+    """Whether more nodes may be about to join automatically."""
 
     @property
     def rewinder(self) -> Rewinder:
@@ -94,6 +95,14 @@ def plan_command(
         raise InvalidRequest(f"planned on epoch {epoch}, but {current} is current; plan again")
     if isinstance(command, RegionCommand):
         return _clear_region(command, context) or _plan_regions(command, context)
+    if isinstance(command, SetMembers):
+        if context.protocol < PROTOCOL_16:
+            raise InvalidRequest(
+                "a list of members needs protocol 16; run `dynamo upgrade finalize` first"
+            )
+        check_removals(command, context.topology.target or context.topology.ring)
+    if context.is_gathering and is_automatic_join(command, context.candidates):
+        return Postponed("waiting for other new nodes, to add them in one change", None)
     return _make_room(command, context) or _plan_membership(command, context)
 
 
@@ -147,9 +156,6 @@ def _check_majority(context: CommandContext) -> Postponed | None:
 
 def _plan_membership(command: MemberCommand, context: CommandContext) -> Topology:
     topology, change = context.topology, context.change
-    adds_workers = isinstance(command, JoinNode | ReplaceNode) and command.workers > 1
-    if (adds_workers or isinstance(command, SetWorkers)) and context.protocol < PROTOCOL_11:
-        raise InvalidRequest("workers need protocol 11; run `dynamo upgrade finalize` first")
     is_cancel = isinstance(command, CancelChange)
     may_undo_moves = is_cancel and not topology.is_changing_ring
     if may_undo_moves and (undone := plan_undoing_moves(topology, context.limits)) is not None:
@@ -159,7 +165,16 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
         return plan_force(command, topology, change, context.me, up, context.rewinder).topology
     if topology.is_resizing and not is_cancel:
         topology, change = _interrupt_resize(topology), None
-    planned = plan_member_command(command, topology, change, context.addresses)
+    down = {*topology.members}.difference(context.up, [context.me.node])
+    if context.protocol < PROTOCOL_16:  # Earlier releases end a bulk change without a handover.
+        down = set()
+    planned = plan_member_command(
+        command, topology, change, context.addresses, down, context.candidates
+    )
+    if planned is topology:
+        return context.topology
+    if planned.has_workers and context.protocol < PROTOCOL_11:
+        raise InvalidRequest("workers need protocol 11; run `dynamo upgrade finalize` first")
     # The rest of a frame is for tables that are created later.
     if planned.has_workers and len(planned.encoded()) > 0.9 * context.limits.frame_bytes_max:
         raise InvalidRequest(

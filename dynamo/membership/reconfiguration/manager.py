@@ -22,6 +22,7 @@ from dynamo.component import Component, Handler, OnDurable
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.blockers import describe_blockers
+from dynamo.membership.reconfiguration.candidates import Candidates
 from dynamo.membership.reconfiguration.change import ProgressReport, RingChange, list_quorums
 from dynamo.membership.reconfiguration.codec import decode_message, encode_message
 from dynamo.membership.reconfiguration.commands import CommandContext, Postponed, plan_command
@@ -53,8 +54,10 @@ from dynamo.messages.membership import (
     EPOCH_REPORT,
     NEW_EPOCH,
     TOPOLOGY_RESPONSE,
+    UNCHANGED,
     AdminRequest,
     AdminResponse,
+    AnnounceNode,
     ClientEpoch,
     EpochMessage,
     EpochReport,
@@ -66,7 +69,8 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.round_trips import RoundTrips
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_14, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_14, PROTOCOL_16, PROTOCOL_MAX
+from dynamo.ring.history import RingHistory
 
 REPORT_MS = 100.0
 """Interval of progress reports. Raising it ends changes later; lowering it sends more messages, of
@@ -118,6 +122,9 @@ class ReconfigurationManager(Component):
         self._change: RingChange | None = None
         self._transition: QuorumTransition | None = None
         self._newcomers = Newcomers(state.topology)
+        base_epoch = state.topology.base_epoch
+        self.history = RingHistory(state.topology.ring, base_epoch, base_epoch - 1)
+        self._candidates = Candidates()
         self._system = SystemReplication(state.topology, limits)
         self._start_tracking()
         self.is_epoch_confirmed = self._epochs.is_epoch_confirmed
@@ -183,6 +190,10 @@ class ReconfigurationManager(Component):
     def holds_change(self, node: NodeId) -> bool:
         """Return whether a node has persisted this joint epoch, or one that this one continues."""
         return self._announced_epochs.get(node, 0) >= self.topology.copy_start.epoch
+
+    def is_handing_over(self) -> bool:
+        """Return whether a bulk change has copied everything, and is about to end."""
+        return self._change is not None and self._change.is_handing_over
 
     def knows_all_tables(self) -> bool:
         """Return whether no earlier incarnation can have stored a table of a later continuation."""
@@ -254,6 +265,7 @@ class ReconfigurationManager(Component):
             EpochReport: self._on_report,
             ClientEpoch: self._on_client_epoch,
             AdminRequest: self._on_admin_request,
+            AnnounceNode: self._on_announcement,
             TopologyRequest: self._on_topology_request,
         }
 
@@ -285,15 +297,17 @@ class ReconfigurationManager(Component):
 
     def status(self, now_ms: float) -> dict[str, Any]:
         topology, change = self.topology, self._change
-        vote = {"waits_for_vote": True} if self.waits_for_vote else {}
+        optional: dict[str, Any] = {"waits_for_vote": True} if self.waits_for_vote else {}
+        if candidates := self._candidates.list_waiting(now_ms):
+            optional["candidates"] = [each.describe() for each in candidates.values()]
         if change is None:
             waits = list(self._transition.waits_for()) if self._transition else []
-            return {"change": None, "tables_wait_for": waits, **vote}
+            return {"change": None, "tables_wait_for": waits, **optional}
         progress = {"epoch": topology.epoch, "what": describe_change(topology), **change.progress()}
         if blockers := describe_blockers(change, self._up | {self._me.node}):
             progress["blockers"] = blockers
         waits = list(progress["waiting"]) if topology.is_resizing else []
-        return {"change": progress, "tables_wait_for": waits, **vote}
+        return {"change": progress, "tables_wait_for": waits, **optional}
 
     def _on_paxos_message(
         self, source: NodeId, message: EpochMessage, now: Instant
@@ -385,6 +399,8 @@ class ReconfigurationManager(Component):
         self._change = self._transition = self._hints_ended_ms = None
         self._in_sync, self._report_ms = False, 0.0
         self._newcomers = Newcomers(topology, self._newcomers)
+        self._candidates.forget(topology.members)
+        self.history = self.history.advance(topology.ring, topology.target, topology.base_epoch)
         if topology.is_joint:
             self._change = RingChange(topology, list_quorums(topology))
             if previous is not None:
@@ -415,6 +431,7 @@ class ReconfigurationManager(Component):
         )
         if self._change is not None:
             self._change.expire_absent_leavers(self._up | {self._me.node}, now_ms)
+            self._change.track_handover(self._up | {self._me.node}, now_ms)
         if self._transition is not None and not self._in_sync:
             self._check_in_sync(self._transition, now_ms)
         return [Broadcast(others, report), *self._finalize_if_ready(now_ms)]
@@ -455,7 +472,7 @@ class ReconfigurationManager(Component):
         switch = self._newcomers.plan(self._up | {self._me.node}, now_ms)
         if not self._is_first_voter():
             return []
-        if self._change is not None and self._change.is_ready(self._up | {self._me.node}):
+        if self._change is not None and self._change.may_finish(self._up | {self._me.node}, now_ms):
             topology = self._change.finished()
         elif self._transition is not None and self._transition.is_ready():
             schema = self.topology.schema.finish_transitions()
@@ -500,6 +517,22 @@ class ReconfigurationManager(Component):
             Send(source, TopologyResponse(TOPOLOGY_RESPONSE, message.id, self.topology.encoded()))
         ]
 
+    def _on_announcement(self, source: Source, message: AnnounceNode, now: Instant) -> list[Effect]:
+        verdict, text = "won", ""
+        if self.upgrades.versions.active < PROTOCOL_16:  # Until then, nodes join one at a time.
+            message = message._replace(is_automatic=False)
+        try:
+            self._candidates.record(message, now.monotonic_ms)
+        except InvalidRequest as error:
+            verdict, text = "refused", str(error)
+        self._candidates.forget(self.topology.members)
+        return [
+            Send(
+                source,
+                AdminResponse(ADMIN_RESPONSE, message.id, verdict, self.topology.epoch, text),
+            )
+        ]
+
     def _on_admin_request(
         self, source: Source, message: AdminRequest, now: Instant
     ) -> list[Effect]:
@@ -516,7 +549,14 @@ class ReconfigurationManager(Component):
                 text = f"protocol {PROTOCOL_MAX} is active"
                 done = AdminResponse(ADMIN_RESPONSE, message.id, "won", self.topology.epoch, text)
                 return self.upgrades.finalize(Send(source, done))
-            plan = plan_command(command, message.epoch, self._build_context())
+            context = self._build_context()._replace(
+                candidates=self._candidates.list_waiting(now_ms),
+                is_gathering=self._candidates.is_gathering(now_ms),
+            )
+            plan = plan_command(command, message.epoch, context)
+            if plan is self.topology:
+                done = AdminResponse(ADMIN_RESPONSE, message.id, "won", message.epoch, UNCHANGED)
+                return [Send(source, done)]
             if isinstance(plan, Topology) and not self.admit(source, message, plan):
                 return []
         except (InvalidRequest, Unavailable) as error:

@@ -1,27 +1,24 @@
 """Turns a membership command into the topology to propose.
 
-join, leave, replace, weight   a joint epoch
-hosts, workers                 the same
-replace, during a change       a new joint epoch from the same old ring
-cancel                         the old ring
+a list of members, or an edit of it     a joint epoch
+the same during a change                a new joint epoch from the same old ring
+the list that is in force               no epoch
+cancel, or the old ring's list          the old ring
+
+A new target restarts the copying. So of the edits, only a replacement and the removal of an
+unreachable node may interrupt a change.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
+from types import MappingProxyType
 
 from dynamo.errors import InvalidRequest
+from dynamo.membership.reconfiguration.candidates import Candidate
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.membership.reconfiguration.plan import (
-    Hosts,
-    Join,
-    Leave,
-    MemberChange,
-    Replace,
-    Weight,
-    Workers,
     describe_difference,
-    plan_change,
-    with_default_host,
 )
+from dynamo.membership.reconfiguration.targets import Addresses, MemberView, plan_ring
 from dynamo.membership.topology import (
     Topology,
     begin_change,
@@ -31,20 +28,15 @@ from dynamo.membership.topology import (
 from dynamo.messages.admin.codec import parse_address
 from dynamo.messages.admin.commands import (
     CancelChange,
-    JoinNode,
     LeaveNode,
-    NewNode,
     ReplaceNode,
     RingCommand,
-    SetHosts,
-    SetWeight,
-    SetWorkers,
+    SetMembers,
 )
 from dynamo.model.types import NodeId
 from dynamo.model.workers import index_of, node_of
-from dynamo.ring.ring import Member, Ring
-
-Addresses = dict[NodeId, tuple[str, int]]
+from dynamo.ring.joint import Rings
+from dynamo.ring.ring import Ring
 
 
 def plan_member_command(
@@ -52,38 +44,45 @@ def plan_member_command(
     topology: Topology,
     change: RingChange | None,
     addresses: Addresses,
+    down: Collection[str] = (),
+    candidates: Mapping[str, Candidate] = MappingProxyType({}),
 ) -> Topology:
-    """Return the next topology. Raises InvalidRequest."""
+    """Return the next topology, or `topology` if nothing changes. Raises InvalidRequest."""
     if isinstance(command, CancelChange):
         return _plan_cancel(topology, change)
-    requested, known = _build_change(command), dict(addresses)
-    if topology.is_joint and not isinstance(requested, Replace):
+    if topology.is_joint and not _may_retarget(command, topology, down):
         raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
-    if isinstance(requested, Join) and not requested.region and topology.former_regions:
-        raise InvalidRequest(  # or the only region would adopt it, wherever it runs
-            f"{requested.member.node} may be in a region that has left "
-            f"({', '.join(topology.former_regions)}); name its region with --region, or in its "
-            "cluster.yml"
-        )
-    if isinstance(command, JoinNode | ReplaceNode):
-        assert isinstance(requested, Join | Replace), "these commands add a member"
-        known[requested.member.node] = address = command.node.address, command.node.port
-        rings = [ring for ring in (topology.ring, topology.target) if ring is not None]
-        requested = with_default_host(requested, rings, known)
-        replaced = requested.dead if isinstance(requested, Replace) else requested.member.node
-        exempt = replaced, requested.member.node
-        others = [each for each in topology.members if node_of(each) not in exempt]
-        require_unused(address, others, known)
-    target = plan_change(requested, topology.ring, topology.target).target
-    _locate_workers(target, topology, known)
+    rings = Rings(topology.ring, topology.target)
+    view = MemberView(rings, addresses, down, candidates, topology.former_regions)
+    plan, joining = plan_ring(command, view)
+    target, known = plan.target, addresses | joining
+    if target == view.latest and all((at, *joining[at]) in topology.addresses for at in joining):
+        return topology
+    if target == topology.ring:
+        return _plan_cancel(topology, change)
+    replaced = command.dead if isinstance(command, ReplaceNode) else ""
+    in_use = [*target.names, *(each for each in topology.members if each not in down)]
+    for node, address in joining.items():
+        require_unused(address, [at for at in in_use if node_of(at) not in (node, replaced)], known)
+    _locate_workers(target, [at for at in topology.members if node_of(at) not in joining], known)
     listed = tuple((node, *known[node]) for node in sorted(known))
     build = retarget_change if topology.is_joint else begin_change
     return build(topology, target, describe_difference(topology.ring, target), listed)
 
 
-def _locate_workers(target: Ring, topology: Topology, known: Addresses) -> None:
+def _may_retarget(command: RingCommand, topology: Topology, down: Collection[str]) -> bool:
+    if isinstance(command, ReplaceNode):
+        return True
+    if topology.ring.slots != (topology.target or topology.ring).slots:
+        return False
+    return (
+        command.node in down if isinstance(command, LeaveNode) else isinstance(command, SetMembers)
+    )
+
+
+def _locate_workers(target: Ring, located: Iterable[NodeId], known: Addresses) -> None:
     """Add the addresses of new workers to `known`: their ports follow that of their node."""
-    members, staying = set(topology.members), [member.node for member in target.members]
+    members, staying = set(located), [member.node for member in target.members]
     for worker in staying:
         if worker not in members and (index := index_of(worker)):
             host, port = known[node_of(worker)]
@@ -105,23 +104,3 @@ def _plan_cancel(topology: Topology, change: RingChange | None) -> Topology:
     if topology.is_recopying:
         raise InvalidRequest("strong tables are being recopied after an eviction; wait for that")
     return cancel_change(topology, change.incarnations())
-
-
-def _build_change(command: RingCommand) -> MemberChange:
-    match command:
-        case JoinNode(node, region, workers):
-            return Join(build_member(node), region, workers or 1)
-        case ReplaceNode(dead, node, region, workers):
-            return Replace(NodeId(dead), build_member(node), region, workers)
-        case SetWorkers(name, workers):
-            return Workers(NodeId(name), workers)
-        case LeaveNode(name):
-            return Leave(NodeId(name))
-        case SetWeight(name, weight):
-            return Weight(NodeId(name), weight)
-        case SetHosts(locations):
-            return Hosts(locations)
-
-
-def build_member(node: NewNode) -> Member:
-    return Member(NodeId(node.name), node.host, node.zone, node.weight)

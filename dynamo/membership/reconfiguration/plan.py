@@ -1,19 +1,21 @@
 """Computes the effect of a membership change without applying it (paper, sections 4.8 and 6.2).
 
+Every change is a `Target`: the list of all nodes that the ring should have. The other forms are
+edits of the newest list. A change names whole nodes, and applies to all their workers.
+
 The target ring is spread over zones and hosts, is balanced within one slot, and moves the fewest
-replicas among such rings. Replacing a node that died while joining gives the same ring as if the
-replacement had joined in the first place. With regions, only the member's region is planned again.
-A change names whole nodes, and applies to all their workers.
+replicas among such rings. It depends only on the current ring and the list, not on a target that it
+replaces. With regions, only those whose nodes differ are planned again.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple, TypeAlias, assert_never
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.placements import count_owners
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import WORKERS_MAX, node_of
-from dynamo.ring.hosts import Location, place_joining
+from dynamo.ring.hosts import Location
 from dynamo.ring.placement import Plan, plan, slots_of
 from dynamo.ring.regions import plan_regions
 from dynamo.ring.ring import Member, Region, Ring
@@ -69,7 +71,22 @@ class Workers(NamedTuple):
     workers: int
 
 
-MemberChange: TypeAlias = Join | Leave | Replace | Weight | Hosts | Workers
+class RingNode(NamedTuple):
+    """A whole node's place in a ring."""
+
+    member: Member
+    region: str = ""
+    workers: int = 1
+
+
+class Target(NamedTuple):
+    """Make these nodes the members, and no others."""
+
+    nodes: tuple[RingNode, ...]
+
+
+Edit: TypeAlias = Join | Leave | Replace | Weight | Hosts | Workers
+MemberChange: TypeAlias = Edit | Target
 
 
 class PartitionMove(NamedTuple):
@@ -106,11 +123,19 @@ class ChangePlan(NamedTuple):
         """The number of partition replicas that move."""
         return sum(len(move.gaining) for move in self.moves)
 
+    @property
+    def summary(self) -> str:
+        """Text such as `leave n4`."""
+        if not isinstance(self.change, Target):
+            return describe_change(self.change)
+        is_same = self.before.members == self.target.members
+        return "no change" if is_same else describe_difference(self.before, self.target)
+
     def show(self) -> list[str]:
         """Format the plan for an operator."""
         slots = len(self.before.owners) * min(count_owners(self.before.widest), self.before.holders)
         return [
-            f"{describe_change(self.change)}: {self.copies} of {slots} copies move, "
+            f"{self.summary}: {self.copies} of {slots} copies move, "
             f"in {sum(bool(move.gaining) for move in self.moves)} of {self.before.partitions} "
             "partitions",
             *self._format_shares(),
@@ -136,15 +161,18 @@ def _count_slots(ring: Ring) -> dict[NodeId, int]:
 def plan_change(change: MemberChange, ring: Ring, target: Ring | None = None) -> ChangePlan:
     """Plan a change to the current ring.
 
-    `target` is the target of a change in progress: a Replace applies to its members, and moves are
-    still computed from `ring`. Raises InvalidRequest for an unknown or duplicate name, a change
+    `target` is the target of a change in progress: an edit applies to its members, and moves are
+    still computed from `ring`. Raises InvalidRequest for an unknown or duplicate name, an edit
     without effect, or fewer data-holding members than the largest N.
     """
-    if target is not None and isinstance(change, Replace):
+    if isinstance(change, Join | Replace):
         _require_new_name(change.member, ring.members)
-        placement = _place(change, target, ring)
-    else:
-        placement = _place(change, ring, ring)
+    latest = target or ring
+    nodes = change.nodes if isinstance(change, Target) else apply_edit(change, latest)
+    kept = [each for each in (latest, ring) if sorted(nodes) == sorted(list_nodes(each).values())]
+    if kept and not isinstance(change, Hosts):
+        return ChangePlan(change, ring, kept[0], moves_between(ring, kept[0]), ())
+    placement = _place(change, nodes, latest.regions, ring)
     if (placement.ring.members, placement.ring.owners) == (ring.members, ring.owners) and (
         isinstance(change, Hosts)
     ):
@@ -161,13 +189,47 @@ def plan_change(change: MemberChange, ring: Ring, target: Ring | None = None) ->
     )
 
 
-def with_default_host(
-    change: Join | Replace, rings: Sequence[Ring], addresses: Mapping[NodeId, tuple[str, int]]
-) -> Join | Replace:
-    """Derive the new member's host, if it is empty, from the members' addresses and its own."""
-    members = {member.node: member for ring in rings for member in ring.members}
-    located = {node: address for node, (address, _) in addresses.items()}
-    return change._replace(member=place_joining(change.member, [*members.values()], located))
+def list_nodes(ring: Ring) -> dict[NodeId, RingNode]:
+    """Return a ring's nodes by name."""
+    counts = count_workers(ring.members)
+    regions = {node: region.name for region in ring.regions for node in region.members}
+    return {
+        member.node: RingNode(member, regions.get(member.node, ""), counts[member.node])
+        for member in merge_workers(ring.members)
+    }
+
+
+def apply_edit(edit: Edit, ring: Ring) -> tuple[RingNode, ...]:
+    """Return a ring's nodes after an edit. Raises InvalidRequest."""
+    nodes, members = list_nodes(ring), merge_workers(ring.members)
+    match edit:
+        case Join(member, region, workers):
+            _require_new_name(member, members)
+            nodes[member.node] = RingNode(member, choose_region(member.node, region, ring), workers)
+        case Leave(name):
+            del nodes[_find_member(name, members).node]
+        case Replace(dead, member, region, workers):
+            old = nodes.pop(_find_member(dead, members).node)
+            _require_new_name(member, members)
+            if old.region and region not in ("", old.region):
+                raise InvalidRequest(
+                    f"{dead} is in {old.region}, not {region}; replace it within its region"
+                )
+            region = choose_region(member.node, region or old.region, ring)
+            nodes[member.node] = RingNode(member, region, workers or old.workers)
+        case Weight(name, weight):
+            member = _find_member(name, members)
+            if member.weight == weight:
+                raise InvalidRequest(f"{name} has the weight {weight:g} already")
+            nodes[name] = nodes[name]._replace(member=member._replace(weight=weight))
+        case Hosts(locations):
+            for member in _relocate(locations, members):
+                nodes[member.node] = nodes[member.node]._replace(member=member)
+        case Workers(name, workers):
+            if nodes[_find_member(name, members).node].workers == workers:
+                raise InvalidRequest(f"the number of workers of {name} is {workers} already")
+            nodes[name] = nodes[name]._replace(workers=workers)
+    return tuple(nodes.values())
 
 
 def moves_between(before: Ring, after: Ring) -> tuple[PartitionMove, ...]:
@@ -198,6 +260,8 @@ def describe_change(change: MemberChange) -> str:
             return " ".join(["hosts", *map(str, locations)])
         case Workers(node, workers):
             return f"workers of {node} = {workers}"
+        case Target():
+            return "the list of members"
     assert_never(change)
 
 
@@ -229,60 +293,55 @@ def describe_difference(ring: Ring, target: Ring) -> str:
     return ", ".join(map(describe_change, changes)) or "spread the replicas"
 
 
-def _place(change: MemberChange, changed: Ring, ring: Ring) -> Plan:
-    """Apply a change to the members of `changed`, and move as little as possible from `ring`."""
-    nodes = _members_after(change, merge_workers(changed.members))
-    counts = _count_workers_after(change, changed.members)
-    members = [worker for node in nodes for worker in split_node(node, counts[node.node])]
-    joined = _choose_region(change, changed) if isinstance(change, Join | Replace) else None
-    if not changed.regions:
+def _place(
+    change: MemberChange, nodes: Sequence[RingNode], regions: Sequence[Region], ring: Ring
+) -> Plan:
+    """Place the replicas on `nodes`, and move as little as possible from `ring`."""
+    for member, _, count in nodes:
+        if not 1 <= count <= WORKERS_MAX:
+            raise InvalidRequest(f"{member.node} must have 1 to {WORKERS_MAX} workers, got {count}")
+    members = [worker for node in nodes for worker in split_node(node.member, node.workers)]
+    if not regions:
         return plan(members, ring.partitions, ring.n_max, ring)
-    known, regions = {member.node for member in changed.members}, list[Region]()
-    for region in changed.regions:
-        inside = [
-            member
-            for member in nodes
-            if member.node in region.members or (region == joined and member.node not in known)
-        ]
+    filled = []
+    for region in regions:
+        inside = [node.member for node in nodes if node.region == region.name]
         _require_holders(change, region, sum(member.weight > 0 for member in inside))
         names = {member.node for member in inside}
         workers = tuple(member.node for member in members if node_of(member.node) in names)
-        regions.append(region._replace(members=workers))
-    return plan_regions(members, regions, ring.partitions, ring)
+        filled.append(region._replace(members=workers))
+    return plan_regions(members, filled, ring.partitions, ring)
 
 
-def _choose_region(change: Join | Replace, ring: Ring) -> Region | None:
-    """Return the region of the new member; None if the ring has none."""
-    regions = {region.name: region for region in ring.regions}
-    if not regions:
-        if change.region:
-            raise InvalidRequest(
-                f"{change.member.node} names the region {change.region}, but the cluster has no "
-                "regions; run `dynamo region init` first"
-            )
-        return None
-    if isinstance(change, Replace):
-        region = ring.region_of(change.dead)
-        assert region is not None, "the member was found"
-        if change.region not in ("", region.name):
-            raise InvalidRequest(
-                f"{change.dead} is in {region.name}, not {change.region}; replace it within its "
-                "region"
-            )
-        return region
-    if change.region in regions:
-        return regions[change.region]
-    if change.region:
+def choose_region(node: str, named: str, ring: Ring) -> str:
+    """Return the region of a new node; empty if the ring has none. Raises InvalidRequest."""
+    regions = [region.name for region in ring.regions]
+    if named and not regions:
         raise InvalidRequest(
-            f"unknown region {change.region}; choose from {', '.join(regions)}, or add it with "
+            f"{node} names the region {named}, but the cluster has no regions; run "
+            "`dynamo region init` first"
+        )
+    if named and named not in regions:
+        raise InvalidRequest(
+            f"unknown region {named}; choose from {', '.join(regions)}, or add it with "
             "`dynamo region add`"
         )
-    if len(regions) > 1:
+    if not named and len(regions) > 1:
         raise InvalidRequest(
-            f"{change.member.node} needs a region; choose from {', '.join(regions)}, with --region "
-            "or in its cluster.yml"
+            f"{node} needs a region; choose from {', '.join(regions)}, with --region or in its "
+            "cluster.yml"
         )
-    return ring.regions[0]
+    return named or next(iter(regions), "")
+
+
+def check_labels(node: str, host: str, zone: str) -> None:
+    """Raise InvalidRequest unless the ring can store this host and zone."""
+    for label in (host, zone):
+        if not host or len(label) > LABEL_CHARS_MAX or not label.isprintable():
+            raise InvalidRequest(
+                f"the host of {node} must be 1 to {LABEL_CHARS_MAX} printable characters, and "
+                f"its zone no longer; got {label!r:.300}"
+            )
 
 
 def _require_holders(change: MemberChange, region: Region, holders: int) -> None:
@@ -304,69 +363,20 @@ def _describe_member(member: Member) -> str:
     return f"{member.node} (host {member.host}{zone}, weight {member.weight:g})"
 
 
-def _members_after(change: MemberChange, members: Sequence[Member]) -> list[Member]:
-    match change:
-        case Join(member):
-            return [*members, _require_new_name(member, members)]
-        case Leave(node):
-            return _without(node, members)
-        case Replace(dead, member):
-            return [*_without(dead, members), _require_new_name(member, members)]
-        case Weight(node, weight):
-            old = _find_member(node, members)
-            if old.weight == weight:
-                raise InvalidRequest(f"{node} has the weight {weight:g} already")
-            return [*_without(node, members), old._replace(weight=weight)]
-        case Hosts(locations):
-            return _relocate(locations, members)
-        case Workers(node):
-            _find_member(node, members)
-            return list(members)
-    assert_never(change)
-
-
-def _count_workers_after(change: MemberChange, members: Sequence[Member]) -> Mapping[NodeId, int]:
-    counts = count_workers(members)
-    match change:
-        case Join(member):
-            node, count = member.node, change.workers
-        case Replace(dead, member):
-            node, count = member.node, change.workers or counts[dead]
-        case Workers(node, count):
-            if count == counts[node]:
-                raise InvalidRequest(f"the number of workers of {node} is {count} already")
-        case _:
-            return counts
-    if not 1 <= count <= WORKERS_MAX:
-        raise InvalidRequest(f"{node} must have 1 to {WORKERS_MAX} workers, got {count}")
-    return {**counts, node: count}
-
-
 def _relocate(locations: Sequence[Location], members: Sequence[Member]) -> list[Member]:
     relocated: dict[NodeId, Member] = {}
     for node, host, zone in locations:
         old = _find_member(node, members)
         if node in relocated:
             raise InvalidRequest(f"{node} is named twice; give it one host")
-        for label in (host, zone or ""):
-            if not host or len(label) > LABEL_CHARS_MAX or not label.isprintable():
-                raise InvalidRequest(
-                    f"the host of {node} must be 1 to {LABEL_CHARS_MAX} printable characters, and "
-                    f"its zone no longer; got {label!r:.300}"
-                )
+        check_labels(node, host, zone or "")
         relocated[node] = old._replace(host=host, zone=old.zone if zone is None else zone)
     return [relocated.get(member.node, member) for member in members]
 
 
-def _require_new_name(member: Member, members: Sequence[Member]) -> Member:
+def _require_new_name(member: Member, members: Sequence[Member]) -> None:
     if any(other.node == member.node for other in members):
         raise InvalidRequest(f"{member.node} is a member already; choose another name")
-    return member
-
-
-def _without(node: NodeId, members: Sequence[Member]) -> list[Member]:
-    removed = _find_member(node, members)
-    return [member for member in members if member != removed]
 
 
 def _find_member(node: NodeId, members: Sequence[Member]) -> Member:

@@ -11,11 +11,8 @@ See design/regions.md#adding-and-removing-regions.
 
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, check_name
-from dynamo.membership.reconfiguration.member_commands import (
-    Addresses,
-    build_member,
-    require_unused,
-)
+from dynamo.membership.reconfiguration.member_commands import require_unused
+from dynamo.membership.reconfiguration.targets import Addresses, build_member
 from dynamo.membership.topology import Topology, begin_change, with_schema
 from dynamo.messages.admin.commands import AddRegion, InitRegion, NewNode, RemoveRegion
 from dynamo.model.placements import REGIONS_MAX, count_in

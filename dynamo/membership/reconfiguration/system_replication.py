@@ -21,7 +21,7 @@ from dynamo.membership.reconfiguration.system_regions import (
     list_spare_regions,
 )
 from dynamo.membership.topology import Topology, with_schema
-from dynamo.messages.admin.commands import LeaveNode, MemberCommand, SetWeight
+from dynamo.messages.admin.commands import LeaveNode, MemberCommand, SetMembers, SetWeight
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX, SHARED, is_auxiliary
 from dynamo.ring.ring import Ring
@@ -75,17 +75,20 @@ def find_holders_after(command: MemberCommand, topology: Topology) -> int | None
     """Return how many holders a command would leave, if only system tables need more than that."""
     if topology.is_joint and not is_automatic_resize(topology):
         return None
-    match command:
-        case LeaveNode(node) | SetWeight(node, 0):
-            return find_holders_without(node, topology.ring, topology.schema.effective_tables())
-    return None
+    return find_lowered_n(command, topology.ring, topology.schema.effective_tables())
 
 
-def find_holders_without(node: str, ring: Ring, tables: Iterable[TableConfig]) -> int | None:
-    """Return how many other members hold data, if only system tables need more than that."""
+def find_lowered_n(command: MemberCommand, ring: Ring, tables: Iterable[TableConfig]) -> int | None:
+    """Like `find_holders_after`, for a ring that is not changing."""
     if ring.regions:
         return None
-    holders = ring.holders - any(each.weight > 0 and each.node == node for each in ring.members)
+    match command:
+        case LeaveNode(node) | SetWeight(node, 0):
+            holders = ring.holders - any(at.weight > 0 and at.node == node for at in ring.members)
+        case SetMembers(nodes):
+            holders = sum(each.node.weight > 0 for each in nodes)
+        case _:
+            return None
     larger = [table.name for table in tables if table.n > holders]
     return holders if holders and larger and all(map(is_auxiliary, larger)) else None
 

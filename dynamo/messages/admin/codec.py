@@ -30,6 +30,7 @@ from dynamo.messages.admin.commands import (
     InitRegion,
     JoinNode,
     LeaveNode,
+    ListedNode,
     LoadClusterRestore,
     MarkRestored,
     MemberCommand,
@@ -39,6 +40,7 @@ from dynamo.messages.admin.commands import (
     ReplaceNode,
     RestoreCommand,
     SetHosts,
+    SetMembers,
     SetWeight,
     SetWorkers,
     TableCommand,
@@ -85,6 +87,16 @@ def parse_address(address: object, port: object) -> tuple[str, int]:
     raise InvalidRequest("a joining node needs an address and a port from 1 to 65535")
 
 
+def encode_listed_node(listed: ListedNode) -> tuple[object, ...]:
+    """Return the fields of one node of `SetMembers` or `AnnounceNode`."""
+    return *listed.node, listed.region, listed.workers
+
+
+def parse_listed_node(fields: object) -> ListedNode:
+    """Invert `encode_listed_node`. Raises InvalidRequest."""
+    return ListedNode(*_parse_node_and_options(fields if isinstance(fields, list | tuple) else ()))
+
+
 def _encode_fields(command: AdminCommand) -> tuple[object, ...]:
     match command:
         case JoinNode(node, region, workers):
@@ -93,6 +105,8 @@ def _encode_fields(command: AdminCommand) -> tuple[object, ...]:
             return dead, *node, *_encode_options(region, workers)
         case SetHosts(locations):
             return tuple(chain(*locations))
+        case SetMembers(nodes, removed):
+            return tuple(map(encode_listed_node, nodes)), removed
         case ForceChange(lost, incomplete):
             return lost if incomplete is None else (*lost, incomplete)
         case AddRegion(name, nodes):
@@ -124,6 +138,8 @@ def _parse_member(action: str, fields: Sequence[Any]) -> MemberCommand | None:
             return SetWorkers(node, int(count))
         case SetHosts.action, _:
             return SetHosts(tuple(map(_parse_location, _split(fields, len(Location._fields)))))
+        case SetMembers.action, [[*nodes], [*removed]] if _are_strings(removed):
+            return SetMembers(tuple(map(parse_listed_node, nodes)), tuple(removed))
         case CancelChange.action, _:
             return CancelChange()
         case ForceChange.action, [*lost, [*incomplete]]:

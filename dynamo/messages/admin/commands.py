@@ -64,6 +64,24 @@ class SetHosts(_Command, frozen=True):
     locations: tuple[Location, ...]
 
 
+class ListedNode(NamedTuple):
+    """A node of `SetMembers`. An empty host, zone or region leaves a member's unchanged."""
+
+    node: NewNode
+    region: str = ""
+    workers: int = 0
+    """0 keeps a member's number, and takes that which a new node has announced."""
+
+
+class SetMembers(_Command, frozen=True):
+    """Make these nodes the members. Protocol 16."""
+
+    action = "members"
+    nodes: tuple[ListedNode, ...]
+    removed: tuple[str, ...] = ()
+    """The members that `nodes` omits on purpose. Omitting any other is an error."""
+
+
 class CancelChange(_Command, frozen=True):
     action = "cancel"
 
@@ -174,7 +192,9 @@ class FinalizeUpgrade(_Command, frozen=True):
     action = FINALIZE_UPGRADE
 
 
-RingCommand: TypeAlias = JoinNode | LeaveNode | ReplaceNode | SetWeight | SetWorkers | SetHosts
+RingCommand: TypeAlias = (
+    JoinNode | LeaveNode | ReplaceNode | SetWeight | SetWorkers | SetHosts | SetMembers
+)
 """The commands that give the ring a new target."""
 MemberCommand: TypeAlias = RingCommand | CancelChange | ForceChange
 RegionCommand: TypeAlias = InitRegion | AddRegion | RemoveRegion | EvictRegion

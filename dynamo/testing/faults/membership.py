@@ -10,6 +10,8 @@ from typing import Any, ClassVar
 
 from dynamo.config import TableConfig
 from dynamo.membership.topology import Topology
+from dynamo.messages.admin.codec import encode_command
+from dynamo.messages.admin.commands import ListedNode, NewNode, SetMembers
 from dynamo.messages.events import Received
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.model.types import NodeId
@@ -23,6 +25,10 @@ from dynamo.testing.faults.network import Episode
 CHANGE_MS = (200.0, 1500.0)
 CANCEL_MS = (5.0, 400.0)
 CANCELLED_SHARE = 0.2
+TARGET_MS = 4000.0
+"""Long enough for most bulk changes to end."""
+INTERRUPTION_MS = (2.0, 50.0, 500.0, 2500.0)
+"""Bounds within which a change is typically proposed, holding, copying and handing over."""
 NEW_TABLES: tuple[dict[str, Any], ...] = (
     {},
     {"conflict_rule": "strong"},
@@ -52,6 +58,7 @@ class MemberFaults:
         "table move",
         "undone move",
         "workers",
+        "target",
     )
     """For the strong scenario, regions and workers. One or two replicas do not survive every disk
     fault."""
@@ -61,6 +68,7 @@ class MemberFaults:
         self._cluster = cluster
         self.rng: Random = cluster.world.rng("member faults")
         self._request_id = 0
+        self._has_target = False
 
     def join(self) -> Episode | None:
         """Add a spare node."""
@@ -106,6 +114,54 @@ class MemberFaults:
         if self.rng.random() < CANCELLED_SHARE:
             return self.rng.uniform(*CANCEL_MS), self._cancel
         return self.rng.uniform(*CHANGE_MS), lambda: None
+
+    def target(self) -> Episode | None:
+        """Commit a random list of members. A second operator may cancel it, or commit another."""
+        if self._has_target:
+            return None
+        rng, self._has_target = self.rng, True
+
+        def interrupt() -> None:
+            if self._has_target:
+                self.rng = rng
+                rng.choice((self._cancel, self._send_target, self._send_target))()
+
+        def end() -> None:
+            self._has_target = False
+
+        self._send_target()
+        for _ in range(rng.choice((0, 0, 1, 2))):
+            self._cluster.world.at(rng.uniform(0, rng.choice(INTERRUPTION_MS)), interrupt)
+        return TARGET_MS, end
+
+    def _send_target(self) -> None:
+        operator, rng = self._choose_member(), self.rng
+        if operator is None or operator.core is None:
+            return
+        ring, nodes = operator.core.topology.ring, self._cluster.config.nodes
+        zones, listed = rng.choice(("a", "ab", "abc")), list[ListedNode]()
+        for region, n in [(at.name, at.n_max) for at in ring.regions] or [("", ring.n_max)]:
+            alive = [
+                at
+                for at in nodes
+                if at.region == region and not self._cluster.machines[at.name].is_dead
+            ]
+            new, least = (
+                [at for at in alive if at.name not in ring.names],
+                min(max(n, 3), len(alive)),
+            )
+            pool = new if len(new) >= least and rng.random() < 0.5 else alive
+            for node in rng.sample(pool, rng.randint(least, len(pool))):
+                zone, weight = rng.choice(zones), rng.choice((0.5, 1.0, 1.0, 2.0))
+                host, workers = (
+                    rng.choice((node.name, zone)),
+                    rng.randint(1, len(node.list_workers())),
+                )
+                settings = NewNode(node.name, host, zone, weight, node.address, node.port)
+                listed.append(ListedNode(settings, region, workers))
+        removed = {node.name for node in nodes}.difference(each.node.name for each in listed)
+        action, fields = encode_command(SetMembers(tuple(listed), tuple(sorted(removed))))
+        self.send_command(operator, action, *fields)
 
     def cancelled_change(self) -> Episode | None:
         """Request a change, and shortly afterwards cancel whichever change is running."""

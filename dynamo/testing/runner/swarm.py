@@ -84,6 +84,12 @@ def add_crossed_clients(config: ScenarioConfig) -> ScenarioConfig:
     )
 
 
+def add_targets(config: ScenarioConfig) -> ScenarioConfig:
+    """Add random lists of members, with enough spares to replace every member of a small ring."""
+    kinds = config.kinds + ("target",) * len(config.kinds)
+    return config._replace(kinds=kinds, spares=max(2, min(config.nodes, 8 - config.nodes)))
+
+
 def describe_config(config: ScenarioConfig) -> str:
     """Summarize a configuration in one line."""
     tables = ", ".join(

@@ -1,7 +1,7 @@
 """Losses in few words, for `dynamo doctor` and the console."""
 
 from collections.abc import Sequence
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from dynamo.toolkit.health.losses import INDEXES, Domain, Impact, Loss, TableImpact
 
@@ -73,6 +73,33 @@ def summarize_losses(losses: Sequence[Loss]) -> list[Scenario]:
         widened = tuple(map(_widen, before.effects, effects))
         merged[key] = Scenario((*before.domains, domain), widened, blocks_changes)
     return list(merged.values())
+
+
+def format_losses(losses: Sequence[Loss], partitions: int, limit: int = NAMES_SHOWN) -> list[str]:
+    """Return a heading for each scenario, and a line for each of its effects."""
+    lines = []
+    for scenario in summarize_losses(losses):
+        effects = [
+            f"  {each.effect} {each.describe_extent(partitions)}: "
+            + format_names(each.tables, limit)
+            for each in scenario.effects
+        ]
+        if scenario.blocks_changes:
+            effects.append("  no table or member changes")
+        heading = f"Loss of {scenario.describe_domains(limit)}:"
+        lines += [heading, *effects] if effects else [f"{heading} no effect"]
+    return lines
+
+
+def describe_loss(loss: Loss) -> dict[str, Any]:
+    """Return a loss as JSON fields."""
+    impacts = [
+        {"tables": [*tables], **impact._asdict(), "through": [*through]}
+        for tables, impact, through in loss.impacts
+    ]
+    kind, name, nodes = loss.domain
+    domain = {"kind": kind, "name": name, "nodes": [*nodes]}
+    return {**domain, "impacts": impacts, "blocks_changes": loss.blocks_changes}
 
 
 def _list_effects(impacts: Sequence[TableImpact]) -> tuple[TableEffect, ...]:

@@ -20,6 +20,7 @@ from dynamo.toolkit.health.losses import (
     list_user_tables,
 )
 from dynamo.toolkit.health.machines import Machine, find_unknown_machines, is_loopback_only
+from dynamo.toolkit.health.ring_settings import check_ring_settings
 from dynamo.toolkit.health.workers import check_partitions
 from dynamo.util.quantities import format_count
 
@@ -32,6 +33,7 @@ def check_redundancy(cluster: ClusterReport) -> Iterator[Finding]:
     tables, model = list_user_tables(cluster), LossModel(cluster)
     yield from _check_sizes(cluster, tables)
     yield from check_partitions(cluster)
+    yield from check_ring_settings(cluster)
     unknown = find_unknown_machines(cluster)
     groups = {group for table in cluster.tables for group in table.quorum_groups}
     shared = [at for at in unknown if any(model.count_concentrated(at.nodes, n, 2) for n in groups)]

@@ -270,6 +270,15 @@ class NodeStatus(Struct, frozen=True):
         return self.in_sync_age_ms if group.has_comparisons else 0
 
 
+class RingSettings(Struct, frozen=True):
+    """What a node's own configuration asks of the ring. An empty label asks nothing."""
+
+    host: str = ""
+    zone: str = ""
+    weight: float = 1.0
+    workers: int = 1
+
+
 class HostFacts(Struct, frozen=True):
     """A node's process, settings and machine."""
 
@@ -305,6 +314,9 @@ class HostFacts(Struct, frozen=True):
     """The old and new host of each member that it has lately accepted on another one."""
     limits: dict[str, int] = {}
     """The section `limits`; empty in releases before 0.5.0."""
+    ring_settings: RingSettings | None = None
+    cluster_id_digest: str = ""
+    """These two are absent in releases before 0.8.0."""
 
 
 class TrafficSample(Struct, frozen=True, array_like=True):

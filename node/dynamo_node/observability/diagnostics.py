@@ -7,8 +7,9 @@ from typing import Any
 
 import msgspec
 
+from dynamo.config import digest_cluster_id
 from dynamo.messages.diagnostics import DiagnosticsRequest
-from dynamo.toolkit.health.reports import Diagnostics, HostFacts, UpkeepStatus
+from dynamo.toolkit.health.reports import Diagnostics, HostFacts, RingSettings, UpkeepStatus
 from dynamo.toolkit.process import real_time as time
 from dynamo.wire.version import installed_version
 from dynamo_node.network.descriptors import open_files_limit
@@ -65,6 +66,7 @@ class DiagnosticsSource:
 
     def _read_host(self) -> HostFacts:
         node, me, storage = self._node, self._me, self._node.engine.figures()
+        own, _, workers = node.ring_settings
         return HostFacts(
             wall_ms=time.time_ns() // 1_000_000,
             uptime_s=time.monotonic() - self._started_s,
@@ -88,6 +90,8 @@ class DiagnosticsSource:
             certificate_expiry_s=node.tls.credentials.expiry if node.tls else {},
             tls_reload_failed=bool(node.tls and node.tls.reload_error),
             limits=vars(node.config.limits),
+            ring_settings=RingSettings(own.host, own.zone, own.weight, workers),
+            cluster_id_digest=digest_cluster_id(node.config.id),
             machine=self._machine,
             refused_peer=node.identity.describe_refusal(time.monotonic() * 1000),
             moved_peers=node.identity.describe_moves(time.monotonic() * 1000),

@@ -19,8 +19,9 @@ from dynamo.config import ClusterConfig, ConfigError
 from dynamo.errors import ProtocolViolation
 from dynamo.kernel.node_core import WAS_MEMBER, build_initial_topology
 from dynamo.membership.founding import Found, Founding, Rebuild, Running, Wait, Waiting
+from dynamo.membership.reconfiguration.candidates import describe_node
 from dynamo.messages.admin.codec import build_request
-from dynamo.messages.admin.commands import JoinNode, NewNode
+from dynamo.messages.admin.commands import JoinNode, ListedNode
 from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.model.workers import index_of
@@ -75,6 +76,13 @@ class AutoStart:
         self._logged = ("", 0.0)
         self._listener_problem = describe_loopback_listener(self._me)
 
+    def describe_settings(self) -> ListedNode:
+        """Return the node's settings for the ring, with the overrides of its command line."""
+        node, _, workers = describe_node(self._me)
+        return ListedNode(
+            node._replace(host=self._host or node.host, zone=self._zone), self._region, workers
+        )
+
     async def find_origin(self, is_fresh: bool) -> Origin:
         """Wait until the node may found the cluster or has found it running.
 
@@ -107,14 +115,12 @@ class AutoStart:
             return deciding.result()
 
     async def join(self, node: Node) -> None:
-        """Ask the members to add this node, until it is one. Only one change can run at a time.
+        """Ask the members to add this node, until it is one. Others that wait join with it.
 
         It may have joined and been removed between two attempts, and must then stay out.
         """
         me = self._me
-        host = self._host or me.configured_host
-        joiner = NewNode(me.name, host, self._zone, me.weight, me.address, me.port)
-        command = JoinNode(joiner, self._region, len(me.list_workers()))
+        command = JoinNode(*self.describe_settings())
         while not _has_joined(node):
             hellos, failures = await self._survey(node.core.members())
             reason = "; ".join(failures) or "no member is running"

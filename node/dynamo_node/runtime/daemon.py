@@ -21,6 +21,7 @@ from dynamo_node.api.servers import run_servers
 from dynamo_node.config.layout import list_differences
 from dynamo_node.network import descriptors
 from dynamo_node.network.tls import NodeTls
+from dynamo_node.runtime.announcer import Announcer
 from dynamo_node.runtime.assembly import Origin, OriginFinder, running_node
 from dynamo_node.runtime.auto_start import AutoOptions, AutoStart, StoppedWhileWaiting
 from dynamo_node.runtime.directory import HasLeft
@@ -80,6 +81,12 @@ async def serve(
         except StoppedWhileWaiting:
             return
         node.serves_only_as_member = starter is not None
+        if starter is not None:
+            node.ring_settings = starter.describe_settings()
+        if parent is None and (starter is not None or join is not None):
+            announcer = Announcer(node, is_automatic=starter is not None)
+            await announcer.announce()  # before /health tells a script that it may commit
+            _run_beside(stack, node, announcer.run())
         # Killing one worker is tried first, and must have time to take effect.
         hung_after_s = min(HUNG_AFTER_S, liveness.timeout_s / 2) if liveness else HUNG_AFTER_S
         workers = None if parent else NodeWorkers(node, hung_after_s)

@@ -17,6 +17,7 @@ from dynamo.membership.topology import Topology
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TopologyResponse
 from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
+from dynamo.protocol import PROTOCOL_MIN
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message, reason_of
 from dynamo.wire.tls import Credentials
 from dynamo_node.network.tls import NodeTls
@@ -89,9 +90,12 @@ async def ask(
     request: Message,
     expected: type[Response],
     tls: NodeTls | Credentials | None,
+    protocol: int = PROTOCOL_MIN,
 ) -> Response:
     """Send one request to the node at HOST:PORT and return the response. Raises CannotStart."""
     async with _connect(seed, config, tls) as (link, received):
+        if link.version < protocol:
+            raise CannotStart(f"the node at {seed} lacks protocol {protocol}; upgrade it")
         link.send(request)
         raw = await received
         if isinstance(raw, str):

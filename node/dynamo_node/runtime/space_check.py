@@ -39,7 +39,7 @@ from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.join import ask
 from dynamo_node.runtime.node import Node
 
-CHECKED_ACTIONS = ("join", "leave", "replace", "weight", "hosts", "alter table")
+CHECKED_ACTIONS = ("join", "leave", "replace", "weight", "hosts", "members", "alter table")
 CHECKS_MAX = 8
 """Commands that are checked at once. Further ones are answered with `busy`."""
 COUNT_WAIT_S = 1.0

@@ -28,10 +28,15 @@ from dynamo.testing.runner.strong_scenario import (
     draw_resize_config,
     draw_strong_config,
 )
-from dynamo.testing.runner.swarm import add_crossed_clients, describe_config, draw_config
+from dynamo.testing.runner.swarm import (
+    add_crossed_clients,
+    add_targets,
+    describe_config,
+    draw_config,
+)
 
 COLD_SHARE, WORKERS_SHARE, OLDER_SHARE, BURST_SHARE = 0.25, 0.15, 0.3, 0.3
-CROSSED_SHARE = 0.3
+CROSSED_SHARE, TARGETS_SHARE = 0.3, 0.2
 NODES_WITH_WORKERS = 4
 """Larger clusters get no workers, because the work grows with the square of the machines."""
 WARM_KEYS = 2
@@ -121,6 +126,10 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
     if rng.random() < WORKERS_SHARE and allows_workers and cluster.nodes <= NODES_WITH_WORKERS:
         kinds = (*cluster.kinds, "workers", "workers")
         cluster = cluster._replace(workers=2, spares=1, deaths=0, kinds=kinds)
+    allows_targets = family is not Family.REQUESTS and protocol == PROTOCOL_MAX
+    is_light = cluster.workers == 1 and not (cluster.wrong_clock or cluster.crossed_clients)
+    if allows_targets and is_light and Random(f"{seed} targets").random() < TARGETS_SHARE:
+        cluster = add_targets(cluster)
     names = [f"n{at + 1}" for at in range(cluster.nodes)]
     old_nodes = rng.sample(names, rng.randint(1, len(names))) if protocol < PROTOCOL_MAX else ()
     releases = Releases(protocol, tuple(sorted(old_nodes)))

@@ -39,6 +39,7 @@ def _build(action: str, fields: tuple, undo: Step, *setup: Step, shape=FIVE) -> 
     )
 
 
+_STAYING = [(f"n{at + 1}", "", "", 1.0, "127.0.0.1", 7400 + at) for at in range(4)]
 _JOIN = _change("join", *_N6)
 _INIT, _ADD = _change("init region", "eu"), _change("add region", "us", *_N6)
 _NEW_TABLE = {"create table": _create_table}
@@ -47,6 +48,12 @@ CASES = [
     _build("join", _N6, _change("leave", "n6"), shape=SPARE),
     _build("leave", ("n5",), _change("join", *_N5)),
     _build("replace", ("n5", *_N6), _change("replace", "n6", *_N5), shape=SPARE),
+    _build(
+        "members",
+        ((*_STAYING, _N6), ("n5",)),
+        _change("members", (*_STAYING, _N5), ("n6",)),
+        shape=SPARE,
+    ),
     _build("weight", ("n5", 2.0), _change("weight", "n5", 1.0)),
     _build("workers", ("n5", 1), _change("workers", "n5", 2), shape=FIVE._replace(workers=2)),
     _build("hosts", ("n5", "other", None), _change("hosts", "n5", "n5", None)),

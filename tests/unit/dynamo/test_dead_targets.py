@@ -14,6 +14,7 @@ from membership_cluster import (
     populated_cluster,
 )
 
+from dynamo.membership.reconfiguration.change import HANDOVER_MS
 from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
 
@@ -73,17 +74,18 @@ def test_retargeting_restarts_transfers() -> None:
     assert replace_member(cluster, N3, N5).verdict == "won"
     assert transfer_progress(cluster, N2)["copied"] == 0
     cluster.stop(N3)
-    cluster.pass_ms(COPY_MS)
+    cluster.pass_ms(COPY_MS + HANDOVER_MS)
     assert cluster.cores[N2].topology.members == (N2, N4, N5)
     assert not cluster.cores[N2].topology.is_joint
 
 
+@pytest.mark.slow
 def test_old_member_is_replaced_during_a_join() -> None:
     cluster = joining_cluster()
     cluster.stop(N3)
     cluster.add(N5)
     assert replace_member(cluster, N3, N5).verdict == "won"
-    cluster.pass_ms(COPY_MS)
+    cluster.pass_ms(COPY_MS + HANDOVER_MS)
     assert cluster.cores[N1].topology.members == (N1, N2, N4, N5)
     for key in KEYS:
         assert cluster.read(N5, key) == (b"old",)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.errors import InvalidRequest
-from dynamo_client.cli.region_file import read_region_nodes
+from dynamo_client.cli.cluster_file import read_region_nodes
 from dynamo_client.cli.table_move import plan_steps
 
 HOLDERS = {"eu": 3, "us": 3, "ap": 2}

@@ -34,7 +34,7 @@ NAMES = ("n1", "n2", "n3", "n4")
 HOME = "eu"
 """The region that the nodes of NAMES may become."""
 LATER_REGIONS = {"us": ["n5", "n6"], "ap": ["n7", "n8"]}
-ALL_NAMES = (*NAMES, *(name for names in LATER_REGIONS.values() for name in names))
+ALL_NAMES = tuple(f"n{number}" for number in range(1, 10))
 WORKER_PORTS = 3
 """The native ports of each node, and so the most workers that it can have."""
 GATEWAY_OFFSET = 50
@@ -67,6 +67,8 @@ class Deployment:
         """Each node's `limits` section, from its next start."""
         self.workers: dict[str, int] = {}
         """The same for `workers`."""
+        self.zones: dict[str, str] = {}
+        """The same for `zone`."""
         self.timing: dict[str, int] = {}
         """The same for the overrides of all nodes' `timing`."""
         self.size_limits: dict[str, int] = {}
@@ -154,6 +156,7 @@ class Deployment:
             name: build_node_config(self.directory, name, self._sites[name], "fsync")
             | {"limits": self.limits.get(name, {})}
             | ({"workers": self.workers[name]} if name in self.workers else {})
+            | ({"zone": self.zones[name]} if name in self.zones else {})
             for name in self.members
         }
         for region, names in self.regions.items():
@@ -187,6 +190,24 @@ class Deployment:
         self.members.remove(name)
         await self._stop(name)
         self.nodes[name].wipe()
+        await self.wait_for_nodes()
+
+    async def start_waiting(self, *names: str) -> None:
+        """Start new nodes that wait for `commit_members`."""
+        self.members += names
+        for name in names:
+            self.nodes[name].options = ("--join", ",".join(self.seeds))
+        await self.start_nodes(*names)
+        for name in names:
+            self.nodes[name].options = ("--auto",)
+
+    async def commit_members(self, *removed: str) -> None:
+        """Apply cluster.yml without these members, and wait until the data has moved."""
+        self.members = [name for name in self.members if name not in removed]
+        consent = ("--remove", ",".join(removed)) if removed else ()
+        await self.operator.member(
+            "commit", "--config", str(self._write_config()), *consent, "--wait"
+        )
         await self.wait_for_nodes()
 
     async def init_region(self) -> None:

@@ -43,6 +43,7 @@ class TableLoad:
         self.may_reopen = False
         """Whether the current event replaces the table, so that its handles may stay invalid."""
         self.counts = Counter[str]()
+        self.last_error = ""
         self._failed: Callable[[], Awaitable[Problem]] | None = None
         self._last_writes: dict[str, tuple[TableClient, float]] = {}
         """By key, the client and the time at which its write ended."""
@@ -199,4 +200,5 @@ class TableLoad:
         if self.may_reopen and isinstance(error, InvalidRequest):
             client.reopen()
         self.counts["errors"] += 1
+        self.last_error = problem
         return problem

@@ -21,7 +21,7 @@ from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_client import DynamoError
 
 PARTITIONS, REGIONAL_PARTITIONS = 16, 32
-"""Four for each possible member."""
+"""About four for each possible member."""
 REPEAT_WEIGHT = 0.15
 """The chance of an event that has occurred, relative to one that has not."""
 
@@ -51,7 +51,7 @@ async def run_sequence(plan: Plan, directory: Path, log: Log) -> Result:
         program = (*build_python_command(checkout), "-m", "dynamo_node")
     cluster = Deployment(
         directory,
-        REGIONAL_PARTITIONS if "add-region" in plan.events else PARTITIONS,
+        REGIONAL_PARTITIONS if {"add-region", "lose-zone"} & {*plan.events} else PARTITIONS,
         plan.patience_s,
         gateways=2,
         is_secure=plan.is_secure,
@@ -84,7 +84,7 @@ def choose_events(plan: Plan, scenario: Scenario) -> Iterator[Event]:
     available = [each for each in EVENTS.values() if plan.is_secure or not each.needs_security]
     for name in plan.events:
         event = ALL_EVENTS[name]
-        is_available = event in available or event in regions.EVENTS
+        is_available = event in available or name not in EVENTS
         if name in EVENTS and name not in regions.ALSO_WITH_REGIONS and scenario.cluster.regions:
             is_available = False
         if not is_available or not event.is_possible(scenario):

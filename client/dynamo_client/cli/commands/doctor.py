@@ -135,21 +135,11 @@ async def _fetch_recovery_tables(db: Database) -> dict[str, list[str]] | None:
 
 
 def _format_losses(cluster: "ClusterReport", losses: "list[Loss]", shows_all: bool) -> list[str]:
-    from dynamo.toolkit.health.loss_summary import NAMES_SHOWN, format_names, summarize_losses
+    from dynamo.toolkit.health.loss_summary import NAMES_SHOWN, format_losses, format_names
 
     limit, down = sys.maxsize if shows_all else NAMES_SHOWN, cluster.list_impaired()
     lines = [f"With {format_names(down, limit)} already down, rebuilding or sick:"] if down else []
-    for scenario in summarize_losses(losses):
-        effects = [
-            f"  {each.effect} {each.describe_extent(cluster.rings.ring.partitions)}: "
-            + format_names(each.tables, limit)
-            for each in scenario.effects
-        ]
-        if scenario.blocks_changes:
-            effects.append("  no table or member changes")
-        heading = f"Loss of {scenario.describe_domains(limit)}:"
-        lines += [heading, *effects] if effects else [f"{heading} no effect"]
-    return lines
+    return lines + format_losses(losses, cluster.rings.ring.partitions, limit)
 
 
 def _format_copies(copies: "list[TableCopies]", shows_all: bool) -> list[str]:
@@ -169,16 +159,6 @@ def _format_copies(copies: "list[TableCopies]", shows_all: bool) -> list[str]:
 
 def _copies_as_json(copies: "TableCopies") -> dict[str, Any]:
     return copies._asdict() | {"tables": [*copies.tables], "not_checked": [*copies.not_checked]}
-
-
-def _loss_as_json(loss: "Loss") -> dict[str, Any]:
-    impacts = [
-        {"tables": [*tables], **impact._asdict(), "through": [*through]}
-        for tables, impact, through in loss.impacts
-    ]
-    kind, name, nodes = loss.domain
-    domain = {"kind": kind, "name": name, "nodes": [*nodes]}
-    return {**domain, "impacts": impacts, "blocks_changes": loss.blocks_changes}
 
 
 async def _diagnose_settled(db: Database) -> "tuple[ClusterReport, Diagnosis]":
@@ -204,6 +184,7 @@ async def _diagnose_settled(db: Database) -> "tuple[ClusterReport, Diagnosis]":
 
 async def _examine(db: Database, shows_all: bool) -> CommandResult:
     from dynamo.toolkit.health.copies import report_copies
+    from dynamo.toolkit.health.loss_summary import describe_loss
     from dynamo.toolkit.health.losses import predict_losses
 
     cluster, diagnosis = await _diagnose_settled(db)
@@ -221,7 +202,7 @@ async def _examine(db: Database, shows_all: bool) -> CommandResult:
         "not_checked": {name: [*gap] for name, gap in diagnosis.unexamined.items()},
         "partitions": cluster.rings.ring.partitions,
         "copies": [*map(_copies_as_json, copies)],
-        "losses": [*map(_loss_as_json, losses)],
+        "losses": [*map(describe_loss, losses)],
     }
     lines = format_columns([(at, checks[at], diagnosis.describe_gap(at)) for at in checks])
     lines += _format_copies(copies, shows_all)

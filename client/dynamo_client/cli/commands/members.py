@@ -1,23 +1,12 @@
 """`dynamo member plan|commit|cancel|force` and `dynamo transfers`."""
 
-from typing import Annotated, Any
+from pathlib import Path
+from typing import Annotated
 
 import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, check_name
-from dynamo.membership.reconfiguration.plan import (
-    ChangePlan,
-    Hosts,
-    Join,
-    Leave,
-    MemberChange,
-    Replace,
-    Weight,
-    plan_change,
-    with_default_host,
-)
-from dynamo.membership.reconfiguration.system_replication import find_holders_without
 from dynamo.messages.admin.codec import encode_command
 from dynamo.messages.admin.commands import (
     CancelChange,
@@ -26,19 +15,16 @@ from dynamo.messages.admin.commands import (
     MemberCommand,
     NewNode,
     ReplaceNode,
+    RingCommand,
     SetHosts,
     SetWeight,
 )
 from dynamo.model.types import NodeId
 from dynamo.model.workers import WORKERS_MAX
-from dynamo.ring import Member
 from dynamo.ring.hosts import Location
 from dynamo_client._cluster.seeds import parse_seeds
-from dynamo_client._cluster.view import View
 from dynamo_client.cli import member_change
 from dynamo_client.cli.application import app
-from dynamo_client.cli.output import DONE
-from dynamo_client.cli.plan_space import describe_space
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
 from dynamo_client.cli.usage import MemberGroup
@@ -46,7 +32,7 @@ from dynamo_client.database import Database
 
 member = typer.Typer(
     cls=MemberGroup,
-    help="Add, remove, replace or reweight nodes, or set their hosts.",
+    help="Change the members to those of a cluster.yml, or change one of them.",
     no_args_is_help=True,
 )
 plan = typer.Typer(
@@ -67,16 +53,19 @@ Host = Annotated[
     str,
     typer.Option(
         metavar="H",
-        help="Host for replica placement (default: that of a member with the same address, "
-        "or else the node's name).",
+        help="Host for replica placement (default: that in the node's configuration, of a member "
+        "with the same address, or the node's name).",
     ),
 ]
-Zone = Annotated[str, typer.Option(metavar="Z", help="Zone for replica placement.")]
+Zone = Annotated[
+    str, typer.Option(metavar="Z", help="Zone for replica placement (default: the node's own).")
+]
 RegionOption = Annotated[
     str, typer.Option(metavar="R", help="The joining node's region, if the cluster has several.")
 ]
 WeightOption = Annotated[
-    float, typer.Option(metavar="X", help="Share of the data relative to others.")
+    float | None,
+    typer.Option(metavar="X", help="Relative share of the data (default: the node's own)."),
 ]
 WeightArgument = Annotated[
     float, typer.Argument(metavar="X", help="Relative to others; 0 drains it.")
@@ -102,11 +91,40 @@ WorkersOption = Annotated[
         metavar="K",
         min=1,
         max=WORKERS_MAX,
-        help="The workers with which it enters the ring (default: 1, or those of the replaced "
-        "node). If its own setting differs, it moves its data again afterwards.",
+        help="The workers with which it enters the ring (default: the node's own). "
+        "If its own setting differs, it moves its data again afterwards.",
     ),
 ]
 Wait = Annotated[bool, typer.Option("--wait", help="Wait until the data has moved.")]
+ConfigFile = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="A cluster.yml whose nodes become the members.")
+]
+Removed = Annotated[
+    list[str] | None,
+    typer.Option(metavar="NODE[,…]", help="Confirm the removal of members that FILE omits."),
+]
+
+
+@plan.callback(invoke_without_command=True)
+def plan_config(context: typer.Context, config: ConfigFile = None, remove: Removed = None) -> None:
+    if file := _choose_file(context, config, has_options=bool(remove)):
+        from dynamo_client.cli.member_file import plan_file  # Imported late: it loads the checks.
+
+        run(context, lambda db: plan_file(db, file, _split_names(remove)))
+
+
+@commit.callback(invoke_without_command=True)
+def commit_config(
+    context: typer.Context,
+    config: ConfigFile = None,
+    remove: Removed = None,
+    epoch: OnEpoch = None,
+    wait: Wait = False,
+) -> None:
+    if file := _choose_file(context, config, has_options=bool(remove) or epoch is not None or wait):
+        from dynamo_client.cli.member_file import commit_file
+
+        run(context, lambda db: commit_file(db, file, _split_names(remove), epoch, wait))
 
 
 @plan.command(name="join")
@@ -115,18 +133,18 @@ def plan_join(
     node: NewName,
     host: Host = "",
     zone: Zone = "",
-    weight: WeightOption = 1.0,
+    weight: WeightOption = None,
     address: PlannedAddress = "",
     region: RegionOption = "",
 ) -> None:
     """Plan adding a node."""
-    _show_plan(context, Join(_build_member(node, host, zone, weight), region), address)
+    _show_plan(context, JoinNode(_build_node(node, host, zone, address), region), weight)
 
 
 @plan.command(name="leave")
 def plan_leave(context: typer.Context, node: Node) -> None:
     """Plan removing a node."""
-    _show_plan(context, Leave(NodeId(node)))
+    _show_plan(context, LeaveNode(node))
 
 
 @plan.command(name="replace")
@@ -136,23 +154,23 @@ def plan_replace(
     node: NewName,
     host: Host = "",
     zone: Zone = "",
-    weight: WeightOption = 1.0,
+    weight: WeightOption = None,
     address: PlannedAddress = "",
 ) -> None:
     """Plan replacing a dead node, even during another change."""
-    _show_plan(context, Replace(NodeId(dead), _build_member(node, host, zone, weight)), address)
+    _show_plan(context, ReplaceNode(dead, _build_node(node, host, zone, address)), weight)
 
 
 @plan.command(name="weight")
 def plan_weight(context: typer.Context, node: Node, share: WeightArgument) -> None:
     """Plan changing a node's share of the data."""
-    _show_plan(context, Weight(NodeId(node), share))
+    _show_plan(context, SetWeight(node, share))
 
 
 @plan.command(name="hosts")
 def plan_hosts(context: typer.Context, locations: Locations = None) -> None:
     """Plan changing the hosts and zones of members."""
-    _show_plan(context, Hosts(_parse_locations(locations or [])))
+    _show_plan(context, SetHosts(_parse_locations(locations or [])))
 
 
 @commit.command(name="join")
@@ -162,22 +180,25 @@ def commit_join(
     address: Address,
     host: Host = "",
     zone: Zone = "",
-    weight: WeightOption = 1.0,
+    weight: WeightOption = None,
     epoch: OnEpoch = None,
     wait: Wait = False,
     region: RegionOption = "",
     workers: WorkersOption = None,
 ) -> None:
     """Add a node. Start it with `dynamo-node run --join` first."""
-    joiner = NewNode(node, host, zone, weight, *_parse_address(address))
-    _commit(context, JoinNode(joiner, region, workers or 0), epoch, wait)
+    joiner = NewNode(node, host, zone, 1.0, *_parse_address(address))
+    _commit(context, JoinNode(joiner, region, workers or 0), epoch, wait, weight)
 
 
 @commit.command(name="leave")
 def commit_leave(
     context: typer.Context, node: Node, epoch: OnEpoch = None, wait: Wait = False
 ) -> None:
-    """Remove a node. Stop it once its data has moved."""
+    """Remove a node. Stop it once its data has moved.
+
+    A node that cannot be reached can be removed during another change, which then starts over.
+    """
     _commit(context, LeaveNode(node), epoch, wait)
 
 
@@ -189,19 +210,18 @@ def commit_replace(
     address: Address,
     host: Host = "",
     zone: Zone = "",
-    weight: WeightOption = 1.0,
+    weight: WeightOption = None,
     epoch: OnEpoch = None,
     wait: Wait = False,
     workers: WorkersOption = None,
 ) -> None:
     """Replace a dead node.
 
-    NODE may be a node that died while joining, or any member that is not leaving. A replacement is
-    the only change that is allowed while another membership change is in progress. That other
-    change then continues with NEW in place of NODE.
+    NODE may be a node that died while joining, or any member that is not leaving. A change in
+    progress starts over with NEW in place of NODE. If NEW has joined already, NODE just leaves.
     """
-    successor = NewNode(node, host, zone, weight, *_parse_address(address))
-    _commit(context, ReplaceNode(dead, successor, workers=workers or 0), epoch, wait)
+    successor = NewNode(node, host, zone, 1.0, *_parse_address(address))
+    _commit(context, ReplaceNode(dead, successor, workers=workers or 0), epoch, wait, weight)
 
 
 @commit.command(name="weight")
@@ -265,16 +285,43 @@ def transfers(
     run(context, lambda db: member_change.transfers(db, wait))
 
 
-def _commit(context: typer.Context, command: MemberCommand, epoch: int | None, wait: bool) -> None:
-    run(context, lambda db: member_change.commit(db, *encode_command(command), epoch, wait))
+def _commit(
+    context: typer.Context,
+    command: MemberCommand,
+    epoch: int | None,
+    wait: bool,
+    weight: float | None = None,
+) -> None:
+    async def action(db: Database) -> CommandResult:
+        sent = command
+        if isinstance(sent, JoinNode | ReplaceNode):
+            sent = await member_change.apply_own_settings(db, sent, weight)
+        return await member_change.commit(db, *encode_command(sent), epoch, wait)
+
+    run(context, action)
 
 
-def _build_member(node: str, host: str, zone: str, weight: float) -> Member:
+def _choose_file(context: typer.Context, config: Path | None, *, has_options: bool) -> Path | None:
+    """Return None if a subcommand describes the change."""
+    if context.invoked_subcommand is None and config is None:
+        context.fail("give --config FILE, or a command such as `join`")
+    if context.invoked_subcommand is not None and (config or has_options):
+        name = context.invoked_subcommand
+        context.fail(f"`{name}` takes no --config or --remove, and its options go after it")
+    return config
+
+
+def _split_names(values: list[str] | None) -> list[str]:
+    return [name.strip() for value in values or () for name in value.split(",")]
+
+
+def _build_node(node: str, host: str, zone: str, address: str) -> NewNode:
     try:
         check_name("the joining node", node)
     except ConfigError as error:
         raise typer.BadParameter(str(error), param_hint="NEW") from None
-    return Member(NodeId(node), host, zone, weight)
+    located = _parse_address(address) if address else ("", 0)
+    return NewNode(node, host, zone, 1.0, *located)
 
 
 def _parse_locations(texts: list[str]) -> tuple[Location, ...]:
@@ -301,46 +348,12 @@ def _parse_address(address: str) -> tuple[str, int]:
     return seed
 
 
-def _show_plan(context: typer.Context, change: MemberChange, address: str = "") -> None:
-    joins_at = _parse_address(address)[0] if address else ""
+def _show_plan(context: typer.Context, command: RingCommand, weight: float | None = None) -> None:
+    from dynamo_client.cli.member_plan import show_plan  # Imported late: it loads the checks.
 
     async def action(db: Database) -> CommandResult:
-        placed, view = change, db.view()
-        if isinstance(change, Join | Replace):
-            addresses = {**view.addresses, change.member.node: (joins_at, 0)}
-            placed = with_default_host(change, view.rings.both, addresses)
-        ring, notes = view.ring, list[str]()
-        if not ring.regions and (n := _find_lowered_n(change, view)):
-            ring = ring.at(ring.epoch, n)
-            notes.append(f"the system tables first drop to N={n}")
-        change_plan = plan_change(placed, ring, db.target())
-        match change:
-            case Leave(leaver) | Replace(leaver, _):
-                notes += await member_change.warn_of_lost_copies(db, leaver)
-        space, lines = await describe_space(db, change_plan)
-        report = {**_as_json(change_plan), **space}
-        return CommandResult(DONE, report, [*change_plan.show(), *lines], tuple(notes))
+        if isinstance(command, JoinNode | ReplaceNode):
+            return await show_plan(db, await member_change.apply_own_settings(db, command, weight))
+        return await show_plan(db, command)
 
     run(context, action)
-
-
-def _find_lowered_n(change: MemberChange, view: View) -> int | None:
-    """Return the N to which the nodes would lower the system tables for this change, if any."""
-    match change:
-        case Leave(node) | Weight(node, 0):
-            return find_holders_without(node, view.ring, view.tables.values())
-    return None
-
-
-def _as_json(change_plan: ChangePlan) -> dict[str, Any]:
-    head, *_ = change_plan.show()
-    return {
-        "change": head.partition(": ")[0],
-        "epoch": change_plan.before.epoch,
-        "copies": change_plan.copies,
-        "moves": [
-            {"partition": move.partition, "before": [*move.before], "after": [*move.after]}
-            for move in change_plan.moves
-        ],
-        "not_satisfied": [*change_plan.unsatisfied],
-    }

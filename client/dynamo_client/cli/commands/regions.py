@@ -52,7 +52,7 @@ def add(
     """
     if find_spec("yaml") is None:
         raise InvalidRequest(f"reading cluster.yml needs PyYAML; {format_install_line('node')}")
-    from dynamo_client.cli.region_file import read_region_nodes
+    from dynamo_client.cli.cluster_file import read_region_nodes
 
     def submit(db: Database) -> Awaitable[str]:
         return db.add_region(

@@ -79,7 +79,7 @@ def test_a_cursor_expires_when_all_owners_of_a_write_leave() -> None:
 
 @pytest.mark.compiled
 @pytest.mark.slow
-def test_a_cursor_expires_when_all_owners_are_new() -> None:
+def test_a_cursor_reads_all_new_owners_from_their_start() -> None:
     """The cursor has no position for them, and no other node sees their writes."""
     cluster = MembershipCluster(partitions=32)
     _, cursor = page(cluster, N1, b"")
@@ -95,4 +95,5 @@ def test_a_cursor_expires_when_all_owners_are_new() -> None:
         if {N4, N5, N6} == set(ring.preference_list(cluster.place(key)[0], 3))
     )
     cluster.put_ok(N1, key, b"new")
-    assert ask(cluster, N4, cursor).code == Code.CURSOR_TOO_OLD
+    _, cursor = page(cluster, N4, cursor)
+    assert page(cluster, N4, cursor)[0] == [key]

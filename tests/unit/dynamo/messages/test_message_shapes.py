@@ -187,6 +187,7 @@ SAMPLES: list[Any] = [
     fitness.FitnessReport(fitness.FITNESS_REPORT, 25, 3, True),
     health.RegionProbe(health.REGION_PROBE, 25),
     health.RegionHealth(health.REGION_HEALTH, 25, 3, True, (0, 1700)),
+    c.AnnounceNode(c.ANNOUNCE_NODE, 25, ("n9", "", "a", 1.0, "127.0.0.1", 7408, "", 1), False, 1),
     c.ConfirmEpoch(c.CONFIRM_EPOCH, 25),
     c.EpochConfirmed(c.EPOCH_CONFIRMED, 25),
     c.JoinQuery(c.JOIN_QUERY, 25, 3),

@@ -15,6 +15,7 @@ from dynamo_bench.chaos.lifecycle.events import (
     tables,
     upgrade,
     volumes,
+    zones,
 )
 
 TOPICS = (
@@ -34,4 +35,4 @@ TOPICS = (
 )
 EVENTS = {event.name: event for topic in TOPICS for event in topic.EVENTS}
 """Those that a sequence without regions draws from."""
-ALL_EVENTS = EVENTS | {event.name: event for event in regions.EVENTS}
+ALL_EVENTS = EVENTS | {event.name: event for event in (*regions.EVENTS, *zones.EVENTS)}

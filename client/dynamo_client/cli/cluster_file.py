@@ -1,9 +1,9 @@
-"""Read a new region's nodes from its cluster.yml."""
+"""Read the nodes of a cluster.yml."""
 
 import re
 from dataclasses import fields
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from dynamo.config import ConfigError, NodeConfig
 from dynamo.errors import InvalidRequest
@@ -12,12 +12,18 @@ from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.source import read_text
 from dynamo.toolkit.inputs.yaml_files import parse_yaml
 
-_RING_KEYS = ("port", "address", "host", "zone", "weight", "region")
+_RING_KEYS = ("port", "address", "host", "zone", "weight", "region", "workers")
 """The settings that the other members need. The nodes themselves check the rest of the file."""
 
 
-def read_region_nodes(file: Path, region: str) -> list[NodeConfig]:
-    """Return the file's nodes of a region; all of them if none names one. Raises InvalidRequest."""
+class ClusterFile(NamedTuple):
+    identity: dict[str, Any]
+    """The section `cluster`."""
+    nodes: list[NodeConfig]
+
+
+def read_cluster_file(file: Path) -> ClusterFile:
+    """Raises InvalidRequest."""
     try:
         root = parse_yaml(read_text(file), str(file), lambda path: path.endswith(".weight")).value
     except OSError as error:
@@ -38,6 +44,12 @@ def read_region_nodes(file: Path, region: str) -> list[NodeConfig]:
             nodes.append(NodeConfig(NodeId(name), **known))
         except ConfigError as error:
             raise InvalidRequest(f"{file}: {error}") from error
+    return ClusterFile(_find_section(file, root, "cluster"), nodes)
+
+
+def read_region_nodes(file: Path, region: str) -> list[NodeConfig]:
+    """Return the file's nodes of a region; all of them if none names one. Raises InvalidRequest."""
+    nodes = read_cluster_file(file).nodes
     if any(node.region for node in nodes):
         for node in nodes:  # a slip must not leave a node out
             if node.region != region and _simplify(node.region) in ("", _simplify(region)):

@@ -1,0 +1,70 @@
+"""`dynamo member plan`: what a change moves, whether it fits, and what the result survives."""
+
+from typing import Any
+
+from dynamo.membership.reconfiguration.plan import ChangePlan
+from dynamo.membership.reconfiguration.system_replication import find_lowered_n
+from dynamo.membership.reconfiguration.targets import Addresses, MemberView, plan_ring
+from dynamo.messages.admin.commands import RingCommand
+from dynamo.model.workers import group_by_node
+from dynamo.ring.joint import Rings, leaving
+from dynamo.toolkit.health.findings import ClusterReport
+from dynamo.toolkit.health.loss_summary import describe_loss, format_losses, format_names
+from dynamo.toolkit.health.losses import Loss, predict_losses
+from dynamo.toolkit.health.workers import merge_reports
+from dynamo_client.cli.member_change import list_candidates, warn_of_lost_copies
+from dynamo_client.cli.output import DONE
+from dynamo_client.cli.plan_space import describe_space
+from dynamo_client.cli.result import CommandResult
+from dynamo_client.database import Database
+
+
+async def fetch_view(db: Database) -> MemberView:
+    """Ask every member. Raises Unavailable."""
+    nodes = (await db.status())["nodes"]
+    down = [name for name, node in nodes.items() if node["state"] == "unreachable"]
+    return MemberView(db.view().rings, db.view().addresses, down, list_candidates(nodes))
+
+
+async def show_plan(db: Database, command: RingCommand) -> CommandResult:
+    """Run the planner of the nodes. Raises InvalidRequest, Unavailable."""
+    view, notes = await fetch_view(db), list[str]()
+    ring = view.rings.ring
+    if n := find_lowered_n(command, ring, db.view().tables.values()):
+        view = view._replace(rings=Rings(ring.at(ring.epoch, n), view.rings.target))
+        notes.append(f"the system tables first drop to N={n}")
+    plan, joining = plan_ring(command, view)
+    if view.latest.members != ring.members:
+        notes.append("a change is under way; this plan counts from the ring before it")
+    notes += await warn_of_lost_copies(db, *leaving(ring, plan.target))
+    receivers = {node for move in plan.moves for node in move.gaining if node in view.down}
+    if down := [*group_by_node(sorted(receivers))]:
+        notes.append(
+            f"warning: {format_names(down)} cannot be reached, but must receive data; the change "
+            "waits until you start, remove or replace them"
+        )
+    space, lines = await describe_space(db, plan)
+    losses = _predict_losses(db, plan, {**view.addresses, **joining})
+    lines += ["afterwards, with every member up:", *format_losses(losses, ring.partitions)]
+    report = {**_as_json(plan), **space, "waits_for": down, "losses": [*map(describe_loss, losses)]}
+    return CommandResult(DONE, report, [*plan.show(), *lines], tuple(notes))
+
+
+def _predict_losses(db: Database, plan: ChangePlan, addresses: Addresses) -> list[Loss]:
+    located = {str(name): addresses[name][0] for name in plan.target.names if name in addresses}
+    located = {name: address for name, address in located.items() if address}
+    cluster = ClusterReport(Rings(plan.target), [*db.view().tables.values()], {}, located)
+    return predict_losses(merge_reports(cluster))
+
+
+def _as_json(change_plan: ChangePlan) -> dict[str, Any]:
+    return {
+        "change": change_plan.summary,
+        "epoch": change_plan.before.epoch,
+        "copies": change_plan.copies,
+        "moves": [
+            {"partition": move.partition, "before": [*move.before], "after": [*move.after]}
+            for move in change_plan.moves
+        ],
+        "not_satisfied": [*change_plan.unsatisfied],
+    }

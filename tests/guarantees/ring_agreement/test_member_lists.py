@@ -1,0 +1,251 @@
+"""A list of members as one change: consent, dead members, waiting nodes and change streams."""
+
+import pytest
+from membership_cluster import CART, KEYS, MembershipCluster, address_of
+
+from dynamo.errors import Code
+from dynamo.membership.reconfiguration.candidates import EXPIRY_MS, GATHER_LISTED_MS, GATHER_MS
+from dynamo.membership.reconfiguration.plan import list_nodes
+from dynamo.messages.membership import ANNOUNCE_NODE, AnnounceNode
+from dynamo.messages.stream import WATCH, WATCH_RESPONSE, Watch
+
+pytestmark = pytest.mark.slow
+
+
+def node(number, zone="", weight=1.0):
+    return f"n{number}", "", zone, weight, *address_of(f"n{number}")
+
+
+def commit(cluster, nodes, removed=(), via="n1"):
+    listed = tuple(node(each) if isinstance(each, int) else each for each in nodes)
+    return cluster.admin(via, "members", listed, tuple(f"n{each}" for each in removed))
+
+
+def build(founders=3, spares=0, zones=""):
+    cluster = MembershipCluster(founders)
+    if zones:
+        commit(cluster, [node(*each) for each in enumerate(zones, 1)])
+        finish(cluster)
+    for key in KEYS:
+        cluster.put_ok("n1", key, b"v")
+    for number in range(founders + 1, founders + spares + 1):
+        cluster.add(f"n{number}")
+    return cluster
+
+
+def finish(cluster, via="n1", step=lambda: None):
+    for _ in range(100):
+        cluster.pass_ms(250, 125)
+        step()
+        if not (topology := cluster.cores[via].topology).is_joint:
+            return topology
+    raise AssertionError(cluster.cores[via].kernel.status()["change"])
+
+
+def assert_on_every_owner(cluster, ring):
+    for key in KEYS:
+        partition, item = cluster.place(key)
+        assert all(cluster.stores[at].get(item) for at in ring.preference_list(partition, 3))
+
+
+def announce(cluster, settings, is_automatic=False, group_size=1):
+    message = AnnounceNode(ANNOUNCE_NODE, cluster.next_id(), settings, is_automatic, group_size)
+    return cluster.ask("n1", message)
+
+
+class Stream:
+    def __init__(self, cluster):
+        self.cluster, self.cursor, self.keys = cluster, b"", set()
+        self.poll("n1")
+
+    def poll(self, via):
+        """Read to the end, and return the code of a failure."""
+        while True:
+            request = Watch(
+                WATCH, self.cluster.next_id(), deadline_ms=1, table=CART, cursor=self.cursor
+            )
+            page = self.cluster.ask(via, request)
+            if page.kind != WATCH_RESPONSE:
+                return page.code
+            self.cursor = page.cursor
+            self.keys.update(page.keys)
+            if not page.left:
+                return None
+
+
+def test_any_mix_is_one_change_and_a_repeat_is_none():
+    cluster = build(4, 3)
+    wanted = [node(1, "a"), node(2, "b", 2.0), node(5, "c"), node(6, "a"), node(7, "c")]
+    for _ in range(2):
+        assert commit(cluster, wanted, (3, 4))[2:4] == ("won", 2)
+    ring = finish(cluster).ring
+    assert [(at.node, at.zone, at.weight) for at in ring.members] == [
+        (at[0], *at[2:4]) for at in wanted
+    ]
+    assert commit(cluster, wanted[::-1], (3, 4))[2:4] == ("won", 3)
+    assert_on_every_owner(cluster, ring)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "removed", "reason"),
+    [
+        ([1, 2, 3], (), "--remove n4"),
+        ([1, 2, 3, 4], (4,), "both listed and removed"),
+        ([1, 2, 3, 4, 4], (), "listed twice"),
+        ([1, 2], (3, 4), "fewer than the 3"),
+        ([], (1, 2, 3, 4), "0 members"),
+        ([1, 2, 3, 4, ("n5", *node(1)[1:])], (), "n1 already uses"),
+        ([1, 2, 3, 4, 5, ("n6", *node(5)[1:])], (), "already uses"),
+        ([1, 2, 3, node(4, "\x1b")], (), "printable"),
+        ([1, 2, 3, node(4, "", float("nan"))], (), "finite"),
+        ([1, 2, 3, (*node(4), "eu")], (), "has no regions"),
+        ([1, 2, 3, (*node(4), "", -1)], (), "workers"),
+    ],
+)
+def test_an_invalid_list_changes_nothing(nodes, removed, reason):
+    response = commit(MembershipCluster(4), nodes, removed)
+    assert (response.verdict, response.epoch) == ("refused", 1)
+    assert reason in response.text
+
+
+def test_a_list_waits_for_the_upgrade():
+    response = commit(MembershipCluster(3, old_release=("n3",)), [1, 2, 3, 4])
+    assert response.verdict == "refused"
+    assert "upgrade finalize" in response.text
+
+
+def test_a_stuck_change_takes_a_new_address_or_the_old_list():
+    cluster = build()
+    commit(cluster, [1, 2, 3, (*node(4)[:5], 9)])
+    commit(cluster, [1, 2, 3, 4])
+    assert cluster.cores["n1"].members()["n4"] == address_of("n4")
+    assert commit(cluster, [1, 2, 3], (4,)).verdict == "won"
+    assert cluster.cores["n1"].topology.target is None
+    assert cluster.cores["n1"].topology.ring.owners == cluster.ring.owners
+
+
+@pytest.mark.parametrize("is_one_command", [False, True])
+def test_two_dead_nodes_leave_without_force(is_one_command):
+    cluster = build(5, zones="abccc")
+    schema, stream = cluster.cores["n1"].topology.schema, Stream(cluster)
+    cluster.stop("n4"), cluster.stop("n5")
+    assert "no majority" in commit(cluster, [1, 4, 5], (2, 3)).text
+    if is_one_command:
+        commit(cluster, [1, 2, 3], (4, 5))
+    else:
+        cluster.admin("n1", "leave", "n4")
+        (blocker,) = cluster.cores["n1"].kernel.status()["change"]["blockers"]
+        assert "`dynamo member commit leave n5`" in blocker
+        assert cluster.admin("n1", "leave", "n3").verdict == "refused"
+        cluster.admin("n1", "leave", "n5")
+    topology = finish(cluster, step=lambda: stream.poll("n1"))
+    assert (topology.members, topology.schema, topology.given_up) == (
+        ("n1", "n2", "n3"),
+        schema,
+        (),
+    )
+    assert_on_every_owner(cluster, topology.ring)
+    assert stream.poll("n1") is None
+
+
+def test_too_few_sources_need_force_which_spares_other_tables():
+    cluster = build(5)
+    assert cluster.admin("n1", "create table", "safe", {"w": 3}).verdict == "won"
+    cluster.stop("n4"), cluster.stop("n5")
+    commit(cluster, [1, 2, 3], (4, 5))
+    cluster.pass_ms(8000, 500)
+    assert "member force n4 n5" in cluster.cores["n1"].kernel.status()["change"]["blockers"][0]
+    assert cluster.admin("n1", "force", "n4", "n5").verdict == "won"
+    assert_on_every_owner(cluster, finish(cluster).ring)
+    core = cluster.cores["n1"]
+    assert core.kernel.state.rewinds.find_time_ms(CART)
+    assert not core.kernel.state.rewinds.find_time_ms(core.config.table("safe").id)
+
+
+def test_a_running_stream_outlives_every_member_and_a_paused_one_is_told():
+    cluster, written = build(3, 3), set()
+    running, paused = Stream(cluster), Stream(cluster)
+    commit(cluster, [4, 5, 6], (1, 2, 3))
+    assert paused.poll("n4") is None
+
+    def step():
+        cluster.put_ok("n4", key := b"new-%d" % len(written), b"v")
+        written.add(cluster.place(key)[1])
+        assert running.poll("n4") is None
+
+    assert_on_every_owner(cluster, finish(cluster, "n4", step).ring)
+    assert running.keys >= written
+    assert paused.poll("n4") == Code.CURSOR_TOO_OLD
+
+
+@pytest.mark.parametrize("steps", [[4, 3], [3]])
+def test_a_saved_cursor_outlives_w_members_only_if_they_leave_in_turn(steps):
+    cluster = build(5)
+    stream = Stream(cluster)
+    for size in steps:
+        commit(cluster, range(1, size + 1), range(size + 1, 6))
+        finish(cluster)
+    assert stream.poll("n1") == (None if steps[1:] else Code.CURSOR_TOO_OLD)
+
+
+def test_growth_moves_each_replica_once_and_keeps_a_saved_cursor():
+    cluster = build(3, 5)
+    stream = Stream(cluster)
+    commit(cluster, range(1, 9))
+    assert len(finish(cluster).ring.gains(cluster.ring, 3)) == 16 * 3 * 5 // 8
+    for key in KEYS:
+        cluster.put_ok("n1", key, b"later")
+    assert stream.poll("n1") is None
+    assert stream.keys == {cluster.place(key)[1] for key in KEYS}
+
+
+@pytest.mark.parametrize("command", [("join",), ("replace", "n3")])
+@pytest.mark.parametrize(("given", "zone"), [("", "own"), ("other", "other")])
+def test_a_node_keeps_its_zone_unless_the_command_names_one(command, given, zone):
+    cluster = MembershipCluster()
+    announce(cluster, node(4, "own"))
+    cluster.admin("n1", *command, *node(4, given))
+    assert list_nodes(cluster.cores["n1"].topology.target)["n4"].member.zone == zone
+
+
+@pytest.mark.parametrize("has_finished", [False, True])
+def test_a_successor_that_has_joined_replaces_only_a_dead_node(has_finished):
+    cluster = build(3, 1)
+    cluster.stop("n3")
+    cluster.join("n1", "n4")
+    if has_finished:
+        finish(cluster)
+    assert cluster.admin("n1", "replace", "n2", *node(4)).verdict == "refused"
+    assert cluster.admin("n1", "replace", "n3", *node(4)).verdict == "won"
+    assert finish(cluster).members == ("n1", "n2", "n4")
+
+
+def test_automatic_nodes_join_together():
+    cluster = MembershipCluster()
+    announce(cluster, node(9), True)
+    cluster.pass_ms(EXPIRY_MS, 500)
+    announce(cluster, node(4, "a"), True, 2)
+    cluster.pass_ms(2 * GATHER_MS, 500)
+    assert cluster.join("n1", "n4").verdict == "busy"
+    announce(cluster, node(5, "b"), True, 2)
+    announce(cluster, node(6))
+    announce(cluster, (*node(7), "elsewhere"), True)
+    cluster.pass_ms(GATHER_MS, 500)
+    assert cluster.join("n1", "n4").verdict == "won"
+    joined = cluster.cores["n1"].topology.target.members[3:]
+    assert [(each.node, each.zone) for each in joined] == [("n4", "a"), ("n5", "b")]
+
+
+def test_a_listed_node_that_never_starts_only_delays_the_others():
+    cluster = MembershipCluster()
+    for _ in range(4):
+        announce(cluster, node(4), True, 2)
+        cluster.pass_ms(GATHER_LISTED_MS / 4, 500)
+    assert cluster.join("n1", "n4").verdict == "won"
+
+
+@pytest.mark.parametrize("settings", [(), ("n 4", *node(4)[1:]), node(4, "z" * 999)])
+def test_a_malformed_announcement_is_refused(settings):
+    cluster = MembershipCluster()
+    assert announce(cluster, settings).verdict == "refused"
+    assert "candidates" not in cluster.cores["n1"].kernel.status()
