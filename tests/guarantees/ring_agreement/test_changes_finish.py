@@ -11,6 +11,7 @@ from membership_cluster import KEYS, N1, N2, N3, N5, MembershipCluster, address_
 
 from dynamo.config import builtin
 from dynamo.messages.kv import ReplicaPage
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo_client.cli import member_change
 
 pytestmark = pytest.mark.slow
@@ -102,7 +103,13 @@ def test_the_commands_name_the_blocking_table(monkeypatch):
     async def status():
         return {"nodes": {N1: {"state": "serving", "ring_epoch": 2, "change": get_change(cluster)}}}
 
-    view = SimpleNamespace(ring=cluster.ring, tables={"cart": cluster.config.tables[0]})
-    db = SimpleNamespace(status=status, view=lambda: view)
+    async def fetch_topology(db):
+        return cluster.cores[N1].topology
+
+    async def active_protocol():
+        return PROTOCOL_MAX
+
+    monkeypatch.setattr("dynamo_client.cli.force_preview.fetch_topology", fetch_topology)
+    db = SimpleNamespace(status=status, active_protocol=active_protocol)
     for command in member_change.transfers(db, False), member_change.force(db, [], False):
         assert any("blocked by table cart" in line for line in asyncio.run(command).lines)

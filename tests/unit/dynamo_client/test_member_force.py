@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+from membership_cluster import MembershipCluster
 
 from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST
 from dynamo.protocol import PROTOCOL_MAX
@@ -22,6 +23,9 @@ class FakeDatabase:
     def view(self):
         return SimpleNamespace(ring=None, tables={})
 
+    async def active_protocol(self):
+        return PROTOCOL_MAX
+
     async def status(self):
         common = {"ring_epoch": 1, "address": "127.0.0.1:1", "reason": "refused"}
         return {"nodes": {name: {"state": state, **common} for name, state in STATES.items()}}
@@ -37,8 +41,13 @@ class FakeDatabase:
         return SimpleNamespace(verdict="won", epoch=1001, text="forced")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("yes", [False, True])
-async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, capsys):
+async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, capsys, monkeypatch):
+    async def fetch_topology(db):
+        return MembershipCluster(4).first
+
+    monkeypatch.setattr("dynamo_client.cli.force_preview.fetch_topology", fetch_topology)
     db = FakeDatabase(capsys)
     result = await force(db, ["n2", "n3", "n4"], yes)
     assert result.status == (DONE if yes else NOT_APPLIED)
