@@ -52,7 +52,7 @@ async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, cap
     result = await force(db, ["n2", "n3", "n4"], yes)
     assert result.status == (DONE if yes else NOT_APPLIED)
     assert result.json["quarantined"] == {"n2": ["/n2/damaged-1"], "n3": [], "n4": None}
-    found, unchecked = db.printed_before_change.splitlines() if yes else result.lines[-2:]
+    *_, found, unchecked = db.printed_before_change.splitlines() if yes else result.lines
     assert all(part in found for part in ("/n2/damaged-1", "`dynamo-node recover`"))
     assert unchecked.startswith("n4 could not be checked")
 
