@@ -73,7 +73,7 @@ def list_candidates(nodes: dict[str, dict[str, Any]]) -> dict[str, Candidate]:
 
 
 async def apply_own_settings(
-    db: Database, command: JoinNode | ReplaceNode, weight: float | None
+    db: Database, command: JoinNode | ReplaceNode, *, has_weight: bool
 ) -> JoinNode | ReplaceNode:
     """Fill in the weight and the workers, which the command's wire form cannot omit."""
     node, ring = command.node, db.target() or db.ring()
@@ -88,7 +88,7 @@ async def apply_own_settings(
             "first or pass --zone, or else check it later with `dynamo doctor`"
         )
         print_text((), [warning])
-    return replace(command, node=node if weight is None else node._replace(weight=weight))
+    return command if has_weight else replace(command, node=node)
 
 
 async def warn_of_lost_copies(db: Database, *leavers: str) -> list[str]:

@@ -10,7 +10,11 @@ import pytest
 from typer.testing import CliRunner
 
 from dynamo.config import builtin
-from dynamo_client.cli import app
+from dynamo.membership.reconfiguration import candidates
+from dynamo.messages.membership import ADMIN_RESPONSE, ANNOUNCE_NODE
+from dynamo.toolkit.process.ports import reserve_port
+from dynamo_client import connect
+from dynamo_client.cli import app, member_change
 from dynamo_node import LocalCluster
 from dynamo_node.config.loader import render
 
@@ -59,6 +63,19 @@ async def test_doctors_command_restores_a_lost_zone():
         await run(cluster, *shlex.split(command), "--wait")
         assert cluster.node("n1").core.topology.ring.members[3].zone == "a"
         assert await find_commands() == []
+
+
+async def test_a_waiting_node_supplies_its_settings_and_is_awaited(monkeypatch):
+    monkeypatch.setattr(candidates, "EXPIRY_MS", float("inf"))
+    monkeypatch.setattr(member_change, "JOIN_PATIENCE_S", 0)
+    async with LocalCluster(config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        settings = "n5", "h", "b", 2.0, "127.0.0.1", reserve_port()
+        await db.ask("n1", ANNOUNCE_NODE, ADMIN_RESPONSE, settings, True, 1)
+        for options, weight in ((), 2), (("--weight", 1), 1):
+            _, plan = await run(cluster, "member", "plan", "join", "n5", *options)
+            assert plan["change"] == f"join n5 (host h, zone b, weight {weight})"
+        status, report = await run(cluster, "transfers", "--wait")
+        assert (status, report["joining"]) == (1, ["n5"])
 
 
 @pytest.mark.parametrize("words", ["--wait", "--wait leave n4", "--config c.yml leave n4"])

@@ -64,8 +64,11 @@ RegionOption = Annotated[
     str, typer.Option(metavar="R", help="The joining node's region, if the cluster has several.")
 ]
 WeightOption = Annotated[
-    float | None,
-    typer.Option(metavar="X", help="Relative share of the data (default: the node's own)."),
+    float,
+    typer.Option(
+        metavar="X",
+        help="Relative share of the data. A running node's own setting replaces the default.",
+    ),
 ]
 WeightArgument = Annotated[
     float, typer.Argument(metavar="X", help="Relative to others; 0 drains it.")
@@ -133,12 +136,12 @@ def plan_join(
     node: NewName,
     host: Host = "",
     zone: Zone = "",
-    weight: WeightOption = None,
+    weight: WeightOption = 1.0,
     address: PlannedAddress = "",
     region: RegionOption = "",
 ) -> None:
     """Plan adding a node."""
-    _show_plan(context, JoinNode(_build_node(node, host, zone, address), region), weight)
+    _show_plan(context, JoinNode(_build_node(node, host, zone, weight, address), region))
 
 
 @plan.command(name="leave")
@@ -154,11 +157,11 @@ def plan_replace(
     node: NewName,
     host: Host = "",
     zone: Zone = "",
-    weight: WeightOption = None,
+    weight: WeightOption = 1.0,
     address: PlannedAddress = "",
 ) -> None:
     """Plan replacing a dead node, even during another change."""
-    _show_plan(context, ReplaceNode(dead, _build_node(node, host, zone, address)), weight)
+    _show_plan(context, ReplaceNode(dead, _build_node(node, host, zone, weight, address)))
 
 
 @plan.command(name="weight")
@@ -180,15 +183,15 @@ def commit_join(
     address: Address,
     host: Host = "",
     zone: Zone = "",
-    weight: WeightOption = None,
+    weight: WeightOption = 1.0,
     epoch: OnEpoch = None,
     wait: Wait = False,
     region: RegionOption = "",
     workers: WorkersOption = None,
 ) -> None:
     """Add a node. Start it with `dynamo-node run --join` first."""
-    joiner = NewNode(node, host, zone, 1.0, *_parse_address(address))
-    _commit(context, JoinNode(joiner, region, workers or 0), epoch, wait, weight)
+    joiner = NewNode(node, host, zone, weight, *_parse_address(address))
+    _commit(context, JoinNode(joiner, region, workers or 0), epoch, wait)
 
 
 @commit.command(name="leave")
@@ -210,7 +213,7 @@ def commit_replace(
     address: Address,
     host: Host = "",
     zone: Zone = "",
-    weight: WeightOption = None,
+    weight: WeightOption = 1.0,
     epoch: OnEpoch = None,
     wait: Wait = False,
     workers: WorkersOption = None,
@@ -220,8 +223,8 @@ def commit_replace(
     NODE may be a node that died while joining, or any member that is not leaving. A change in
     progress starts over with NEW in place of NODE. If NEW has joined already, NODE just leaves.
     """
-    successor = NewNode(node, host, zone, 1.0, *_parse_address(address))
-    _commit(context, ReplaceNode(dead, successor, workers=workers or 0), epoch, wait, weight)
+    successor = NewNode(node, host, zone, weight, *_parse_address(address))
+    _commit(context, ReplaceNode(dead, successor, workers=workers or 0), epoch, wait)
 
 
 @commit.command(name="weight")
@@ -285,20 +288,19 @@ def transfers(
     run(context, lambda db: member_change.transfers(db, wait))
 
 
-def _commit(
-    context: typer.Context,
-    command: MemberCommand,
-    epoch: int | None,
-    wait: bool,
-    weight: float | None = None,
-) -> None:
+def _commit(context: typer.Context, command: MemberCommand, epoch: int | None, wait: bool) -> None:
     async def action(db: Database) -> CommandResult:
         sent = command
         if isinstance(sent, JoinNode | ReplaceNode):
-            sent = await member_change.apply_own_settings(db, sent, weight)
+            sent = await member_change.apply_own_settings(db, sent, has_weight=_has_weight(context))
         return await member_change.commit(db, *encode_command(sent), epoch, wait)
 
     run(context, action)
+
+
+def _has_weight(context: typer.Context) -> bool:
+    source = context.get_parameter_source("weight")
+    return source is not None and source.name != "DEFAULT"
 
 
 def _choose_file(context: typer.Context, config: Path | None, *, has_options: bool) -> Path | None:
@@ -315,13 +317,13 @@ def _split_names(values: list[str] | None) -> list[str]:
     return [name.strip() for value in values or () for name in value.split(",")]
 
 
-def _build_node(node: str, host: str, zone: str, address: str) -> NewNode:
+def _build_node(node: str, host: str, zone: str, weight: float, address: str) -> NewNode:
     try:
         check_name("the joining node", node)
     except ConfigError as error:
         raise typer.BadParameter(str(error), param_hint="NEW") from None
     located = _parse_address(address) if address else ("", 0)
-    return NewNode(node, host, zone, 1.0, *located)
+    return NewNode(node, host, zone, weight, *located)
 
 
 def _parse_locations(texts: list[str]) -> tuple[Location, ...]:
@@ -348,12 +350,17 @@ def _parse_address(address: str) -> tuple[str, int]:
     return seed
 
 
-def _show_plan(context: typer.Context, command: RingCommand, weight: float | None = None) -> None:
+def _show_plan(context: typer.Context, command: RingCommand) -> None:
     from dynamo_client.cli.member_plan import show_plan  # Imported late: it loads the checks.
 
     async def action(db: Database) -> CommandResult:
         if isinstance(command, JoinNode | ReplaceNode):
-            return await show_plan(db, await member_change.apply_own_settings(db, command, weight))
+            return await show_plan(
+                db,
+                await member_change.apply_own_settings(
+                    db, command, has_weight=_has_weight(context)
+                ),
+            )
         return await show_plan(db, command)
 
     run(context, action)
