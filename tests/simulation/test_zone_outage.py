@@ -144,6 +144,34 @@ def test_backups_and_restores_continue(tmp_path: Path, caplog: pytest.LogCapture
     simulate(scenario, NINE)
 
 
+def test_streams_and_backups_outlast_the_removal_of_the_zone(tmp_path: Path) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        cluster, stock = simulation.cluster, db.strong("stock")
+        spare = [b"spare %d" % number for number in range(40)]
+        keys = sorted([*KEYS, *spare])
+        await asyncio.gather(*(stock.put(key, "old") for key in keys))
+        await simulation.passing(500)
+        changes = stock.watch()
+        await changes.begin()
+        async with archiving(db, tmp_path) as archiver:
+            lost = (await lose_zone(simulation, db)).domain.nodes
+            kept = [at for at in cluster.config.nodes if at.name not in lost]
+            listed = tuple((at.name, at.name, at.zone, 1.0, at.address, at.port) for at in kept)
+            assert (await db.change_members("members", listed, lost)).verdict == "won"
+            while cluster.topology.is_joint:
+                await stock.put(key := spare.pop(), "new", timeout_ms=3000)
+                assert (await anext(changes)).key == key
+                await simulation.passing(200)
+            await fill(stock, "new")
+            await expect_changes(changes)
+            await stock.put(b"last", "new")
+            at = await archiver.flush()
+        assert len(await backups.list_periods(db, tmp_path)) == 1
+        assert await restore(db, tmp_path, "stock", at) == {*keys, b"last"}
+
+    simulate(scenario, NINE)
+
+
 def test_two_missing_owners_of_a_partition_stop_the_restore_points(tmp_path: Path) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         async with archiving(db, tmp_path) as archiver:
