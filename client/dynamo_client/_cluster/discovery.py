@@ -79,17 +79,17 @@ async def wait_for_dials(links: ConnectionPool, peers: list[Peer]) -> None:
                 await asyncio.gather(*(links.wait_for_dial(peer) for peer in undecided))
 
 
-async def catch_up(router: Router, timeout_ms: int) -> None:
+async def catch_up(router: Router, seed_timeout_ms: int = 0) -> None:
     """Adopt the newest epoch that the members, or else the other seeds, announce in handshakes.
 
     The first seed may be behind, and stays so if it has left the cluster but still runs. The
-    members that it names may all have left too.
+    members that it names may all have left too. Without `seed_timeout_ms`, no seed is dialed.
     """
     while True:
         epoch, peers = router.view.ring.epoch, router.list_local_peers()
         has_majority = 2 * sum(peer.link is not None for peer in peers) > len(peers)
-        if not has_majority and _find_newer(router.links, epoch) is None:
-            await _dial_other_seeds(router.links, epoch, timeout_ms)
+        if seed_timeout_ms and not has_majority and _find_newer(router.links, epoch) is None:
+            await _dial_other_seeds(router.links, epoch, seed_timeout_ms)
         if (newer := _find_newer(router.links, epoch)) is not None:
             with suppress(DynamoError):
                 router.adopt(
