@@ -11,10 +11,7 @@ from typing import Any
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
 from dynamo_shop.domain.json_messages import format_amount, to_json
 from dynamo_shop.domain.money import Money, as_message
-from dynamo_shop.domain.products.categories import (
-    join_categories,
-    split_categories,
-)
+from dynamo_shop.domain.products.categories import join_categories, split_categories
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.storefront.editing import Values, parse_fields, require_money
 from dynamo_shop.gateway.storefront.forms import Form

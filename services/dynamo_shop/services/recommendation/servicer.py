@@ -24,10 +24,7 @@ from dynamo_protos.shop.recommendation_pb2 import ModelVersions, Recommendations
 from dynamo_shop.domain.errors import Indeterminate, InvalidArgument, LimitExceeded, PeerFailed
 from dynamo_shop.domain.experiments import METHOD_EXPERIMENT, METHODS
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.products.categories import (
-    fold_category,
-    is_for_sale,
-)
+from dynamo_shop.domain.products.categories import fold_category, is_for_sale
 from dynamo_shop.domain.products.groups import drop_variants
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.settings import Feature

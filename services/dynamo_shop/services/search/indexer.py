@@ -13,9 +13,7 @@ import structlog
 
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, search_pb2
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.domain.products.categories import (
-    is_for_sale,
-)
+from dynamo_shop.domain.products.categories import is_for_sale
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.services.search.index import ProductIndex

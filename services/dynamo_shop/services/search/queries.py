@@ -11,6 +11,7 @@ import tantivy
 from tantivy import Occur, Query
 
 from dynamo_protos.shop import catalog_pb2, search_pb2
+from dynamo_shop.domain.products.categories import fold_category
 from dynamo_shop.domain.products.results import ALL_FACET_VALUES, FACET_VALUES
 from dynamo_shop.services.search.facets import (
     FacetCounter,
@@ -81,6 +82,7 @@ class _CatalogCounts:
         self.total: GroupCount | None = None
         self.facets: dict[int, FacetCounts] = {}
         """By the number of values."""
+        self.spellings: dict[str, str] | None = None
 
 
 class IndexReader:
@@ -136,6 +138,7 @@ class IndexReader:
         for limit in (FACET_VALUES, ALL_FACET_VALUES):
             self._count_catalog(limit)
         self._count_catalog_total()
+        self._find_spellings()
 
     def search(
         self, criteria: Criteria, best_sellers: Sequence[int], omit_facets: bool = False
@@ -260,13 +263,14 @@ class IndexReader:
         filtered = list(_group_filters(criteria))
         shared = self._count(text, criteria, None, summary.total)
         for facet in FACETS:
+            spellings = self._find_spellings() if facet == "categories" else {}
             own = [group for group in filtered if group.facet == facet]
             prefixes, found = tuple(group.prefix for group in own), []
             for group in own if "" in prefixes else [None, *own]:
                 counts = self._count(text, criteria, group, summary.total) if group else shared
                 found += [
                     search_pb2.FacetCount(
-                        value=value,
+                        value=spellings.get(value, value),
                         count=n,
                         grouped_count=counts.groups[facet][value].groups,
                         estimated=counts.groups[facet][value].is_estimate,
@@ -292,6 +296,14 @@ class IndexReader:
         if limit not in self._catalog.facets:
             self._catalog.facets[limit] = self._facets.count_catalog(FACETS, limit)
         return self._catalog.facets[limit]
+
+    def _find_spellings(self) -> dict[str, str]:
+        """Map folded categories to the most frequent of their other spellings, if they have any."""
+        if self._catalog.spellings is None:
+            terms = self._searcher.terms_with_prefix("category_spellings", "", Query.all_query())
+            ranked = sorted((count, term) for term, count in terms if count)
+            self._catalog.spellings = {fold_category(term): term for _, term in ranked}
+        return self._catalog.spellings
 
     def _count_catalog_total(self) -> GroupCount:
         if self._catalog.total is None:

@@ -13,9 +13,7 @@ import tantivy
 from tantivy import Filter, TextAnalyzerBuilder, Tokenizer
 
 from dynamo_protos.shop import catalog_pb2
-from dynamo_shop.domain.products.categories import (
-    fold_category,
-)
+from dynamo_shop.domain.products.categories import fold_category
 
 BOOSTS = {"name": 2.0, "brand_name": 1.5, "details": 1.0, "description": 1.0}
 """The stemmed text fields, and the weight of a match in each."""
@@ -64,6 +62,7 @@ def build_schema() -> tantivy.Schema:
         builder.add_text_field(name, tokenizer_name="words", index_option="basic")
     for name in (*FACETS, "unavailable_in", "currency", "grouped", "sold_out"):
         builder.add_text_field(name, fast=True, tokenizer_name="raw", index_option="basic")
+    builder.add_text_field("category_spellings", tokenizer_name="raw", index_option="basic")
     for name in KEYS:
         builder.add_integer_field(name, indexed=name in ("key", "group_key"), fast=True)
     builder.add_float_field("price", fast=True)
@@ -111,6 +110,7 @@ def build_document(
         document.add_text(field, text if text.isascii() else split(text))
     exact: dict[str, Iterable[str]] = {
         "categories": map(fold_category, product.categories),
+        "category_spellings": [each for each in product.categories if each != fold_category(each)],
         "brands": [product.brand],
         "attributes": [f"{name}:{value}" for name, value in product.attributes.items()],
         "currency": [product.price.currency_code],

@@ -22,9 +22,7 @@ from dynamo_protos.shop import search_pb2, search_pb2_grpc
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed, ShopError
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import from_message
-from dynamo_shop.domain.products.categories import (
-    fold_category,
-)
+from dynamo_shop.domain.products.categories import fold_category
 from dynamo_shop.domain.products.listings import apply_listing, parse_market
 from dynamo_shop.domain.products.results import RESULTS_SHOWN_MAX
 from dynamo_shop.domain.settings import Feature

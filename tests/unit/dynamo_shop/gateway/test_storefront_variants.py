@@ -82,4 +82,4 @@ async def test_a_category_is_the_same_however_it_was_entered(web: Web) -> None:
         sam.url = "/search?category=Food,+drink"
         await sam.reload_until("2 products")
         found = await web.call("search.Search")
-    assert {each.value: each.count for each in found.categories} == {"food, drink": 2, "cups": 1}
+    assert {each.value: each.count for each in found.categories} == {"Food, Drink": 2, "Cups": 1}

@@ -10,10 +10,7 @@ from starlette.responses import Response
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_protos.shop.search_pb2 import FacetCount
 from dynamo_shop.domain.money import Money, as_message
-from dynamo_shop.domain.products.categories import (
-    fold_category,
-    is_for_sale,
-)
+from dynamo_shop.domain.products.categories import fold_category, is_for_sale
 from dynamo_shop.domain.products.groups import drop_variants, group_key_of
 from dynamo_shop.domain.products.results import ALL_FACET_VALUES, FACET_VALUES
 from dynamo_shop.gateway.errors import HttpError
@@ -178,9 +175,10 @@ def _build_facets(view: View, found: Any) -> dict[str, list[Filter]]:
     lists = {"category": found.categories, "brand": found.brands, "attribute": found.attributes}
     for name, counted in lists.items():
         active = view.query.getlist(name)
-        if name == "category":
-            active = [*map(fold_category, active)]
         counts = {each.value: each for each in counted}
+        if name == "category":
+            spellings = {fold_category(value): value for value in counts}
+            active = [spellings.get(fold_category(value), value) for value in active]
         for value in dict.fromkeys([*counts, *active]):
             heading, _, label = value.partition(":") if name == "attribute" else (name, "", value)
             toggled = sorted(set(active) ^ {value})
