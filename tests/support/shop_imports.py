@@ -77,6 +77,6 @@ class Merchant:
 
 
 @asynccontextmanager
-async def running_merchant(folder: Path) -> AsyncIterator[Merchant]:
-    async with back_office("catalog", "inventory") as office:
+async def running_merchant(folder: Path, *services: str) -> AsyncIterator[Merchant]:
+    async with back_office("catalog", "inventory", *services) as office:
         yield Merchant(office, folder)

@@ -131,7 +131,7 @@ def import_products(
         typer.echo(f"warning: {problem}", err=True)
     if compare:
         _print_products(contents)
-        asyncio.run(_compare(file, contents, address))
+        asyncio.run(_compare(file, contents, address, reset_stock))
         return
     if dry_run:
         typer.echo("a dry run checks only the file; --compare adds the shop's warnings", err=True)
@@ -236,10 +236,12 @@ def _print_summary(counts: Counter[str]) -> None:
             typer.echo(f"{counts[name]:,} {text}")
 
 
-async def _compare(file: Path, contents: FileContents, address: str) -> None:
+async def _compare(file: Path, contents: FileContents, address: str, reset_stock: bool) -> None:
     currencies = (await _ask_shop(address)).known_currency_codes
     async with Peers(address) as peers:
-        loader = ProductLoader(peers, default_stock=None, reset_stock=False, currencies=currencies)
+        loader = ProductLoader(
+            peers, default_stock=None, reset_stock=reset_stock, currencies=currencies
+        )
         try:
             await loader.compare(contents, contents.options.progress)
         finally:

@@ -11,6 +11,7 @@ from dynamo_shop.tools.importer.guards import strip_guard
 from dynamo_shop.tools.importer.ignored import classify_ignored
 from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.rows import BadRow, Row
+from dynamo_shop.tools.importer.shelves import EXPORTED_STOCK
 from dynamo_shop.tools.importer.statuses import FLAGS
 
 _NAMES = {
@@ -32,6 +33,7 @@ _NAMES = {
     "stock": "stock,variant inventory qty,inventory quantity,quantity,qty,inventory,"
     "stock quantity,on hand,on hand (current),quantity on hand,qty on hand,bestand,"
     "quantity to sell on facebook",
+    EXPORTED_STOCK: EXPORTED_STOCK,
     "new count": "on hand (new)",
     "available": "available,available (not editable),available quantity,quantity available,"
     "qty available,available stock",
@@ -163,7 +165,7 @@ class Columns:
             (name for name, signs in _SIGNATURES.items() if {*map(fold_name, signs)} & {*names}), ""
         )
         self.is_export = {*map(fold_name, EXPORT_TITLES.values())} <= {*names}
-        """Whether the file has every column of the shop's own export."""
+        """Whether the file has every product column of the shop's own export."""
         is_sheet = not {"type", "parent", "visibilityincatalog", "attribute1value(s)"} & {*names}
         if self.platform == "woocommerce" and is_sheet and _SHEET_SIGNS & {*names}:
             self.platform = ""

@@ -14,6 +14,7 @@ from dynamo_shop.tools.importer.columns import EXPORT_TITLES
 from dynamo_shop.tools.importer.exported import AMOUNTS, list_options, render_cells
 from dynamo_shop.tools.importer.guards import guard_text, strip_guard
 from dynamo_shop.tools.importer.lookups import CatalogLookup, StockLookup
+from dynamo_shop.tools.importer.shelves import EXPORTED_STOCK
 from dynamo_shop.tools.importer.spools import open_scratch
 
 Cell: TypeAlias = str | Decimal
@@ -42,7 +43,8 @@ class CatalogExport:
         """Yield the header and the products. Variants omit the description of their first row."""
         numbers = range(1, self._option_columns + 1)
         options = [f"option {number} {part}" for number in numbers for part in ("name", "value")]
-        yield [*EXPORT_TITLES.values(), *options]
+        fields = [*EXPORT_TITLES, *options, EXPORTED_STOCK]
+        yield [EXPORT_TITLES.get(field, field) for field in fields]
         first: dict[str, str] = {}
         for (text,) in self._database.execute("SELECT cells FROM products ORDER BY family, id"):
             row = json.loads(text)
@@ -50,18 +52,17 @@ class CatalogExport:
                 first = row
             elif row["description"] == first["description"]:
                 row["description"] = ""
-            yield [_build_cell(field, row.get(field, "")) for field in (*EXPORT_TITLES, *options)]
+            yield [_build_cell(field, row.get(field, "")) for field in fields]
 
     async def _add(self, ids: Sequence[str]) -> None:
         """The stock is a count of the shelf, as `--reset-stock` and the editor expect it."""
         await self._catalog.prefetch(ids)
-        # In this order, a concurrent sale is not counted twice.
-        unpacked, stocks = await self._stocks.count_unpacked(ids), await self._stocks.read(ids)
-        for id, stock in zip(ids, stocks, strict=True):
+        for id, shelf in zip(ids, await self._stocks.read_shelves(ids), strict=True):
             stored, record = await self._catalog.get(id)
             if stored is None or stored.product.removed:
                 continue
-            row = render_cells(stored, record) | {"stock": str(stock.on_hand + unpacked.get(id, 0))}
+            row = render_cells(stored, record)
+            row |= {"stock": str(shelf.units), EXPORTED_STOCK: shelf.render()}
             for number, (_, name, value) in enumerate(list_options(stored.product), 1):
                 row |= {f"option {number} name": name, f"option {number} value": value}
                 self._option_columns = max(self._option_columns, number)

@@ -23,8 +23,10 @@ from dynamo_shop.tools.importer.batching import BATCH, BatchSizer, call_once
 from dynamo_shop.tools.importer.contents import FileContents
 from dynamo_shop.tools.importer.lookups import READ_BATCH, CatalogLookup, StockLookup
 from dynamo_shop.tools.importer.planning import Plan, Planner, Step
+from dynamo_shop.tools.importer.priced_categories import PricedCategories
 from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.rows import BadRow
+from dynamo_shop.tools.importer.shelves import reconcile_count
 from dynamo_shop.tools.importer.unrecorded import describe_count_risk
 from dynamo_shop.util.concurrency import for_each
 
@@ -48,7 +50,7 @@ class ProductLoader:
     ) -> None:
         self._catalog = peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._inventory = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
-        self._stocks = StockLookup(peers)
+        self._stocks, self._categories = StockLookup(peers), PricedCategories(peers)
         self._lookup, self._currencies = CatalogLookup(peers), currencies
         self._default_stock, self._reset_stock = default_stock, reset_stock
         self._request_id, self._sizer = secrets.token_hex(16), BatchSizer()
@@ -60,8 +62,11 @@ class ProductLoader:
 
     async def compare(self, contents: FileContents, progress: Progress) -> None:
         """Make the plan, and write nothing. Raises PeerFailed or InvalidArgument."""
-        planner = Planner(contents, self._lookup, self._default_stock, self._currencies)
+        planner = Planner(
+            contents, self._lookup, self._categories, self._default_stock, self._currencies
+        )
         self.plan = await planner.plan(progress)
+        await self._reconcile_exported_counts(contents)
         await self._warn_of_counts(describe_count_risk(contents.columns))
         check_problems(len(self.plan.problems), contents.options.skips_invalid)
 
@@ -77,6 +82,27 @@ class ProductLoader:
 
         steps = progress.track("products imported", self.plan.steps, len(self.plan.steps))
         await for_each(_split_steps(steps), load_batch, CONCURRENT_BATCHES)
+
+    async def _reconcile_exported_counts(self, contents: FileContents) -> None:
+        plan = self.plan
+        waiting = ((at, plan.steps[at], shelf) for at, shelf in plan.exported_counts)
+        while batch := list(islice(waiting, BATCH)):
+            shelves = await self._stocks.read_shelves([s.product.product_id for _, s, _ in batch])
+            for (at, step, exported), current in zip(batch, shelves, strict=True):
+                if step.stock is None:
+                    continue
+                is_new = step.outcome == "created"
+                try:
+                    count, note = reconcile_count(
+                        step.stock, exported, current, is_new=is_new, resets=self._reset_stock
+                    )
+                except BadRow as error:
+                    plan.problems.append(contents.columns.describe(step.line, error))
+                    plan.steps[at] = Step(step.line, "invalid", step.product)
+                    continue
+                plan.steps[at] = step._replace(stock=count)
+                if note:
+                    plan.notes.add(note, step.line)
 
     async def _warn_of_counts(self, warning: str) -> None:
         """Units or sales show that an earlier import did not overrule the product's count."""

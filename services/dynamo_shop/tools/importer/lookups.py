@@ -1,5 +1,6 @@
 """What an import reads from the shop. Every method may raise PeerFailed or InvalidArgument."""
 
+from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
 from dynamo_protos.shop import (
@@ -15,6 +16,7 @@ from dynamo_shop.domain.products.samples import read_sample_products
 from dynamo_shop.runtime.peers import Peers, call_peer, call_with_retries, ignore_reasons
 from dynamo_shop.tools.importer.batching import CALL_TIMEOUT_MS, STALL_MS, BatchSizer, call_once
 from dynamo_shop.tools.importer.records import Known, decode_record
+from dynamo_shop.tools.importer.shelves import Shelf
 from dynamo_shop.util.concurrency import split_batches
 from dynamo_shop.util.deadline import Deadline
 
@@ -100,6 +102,14 @@ class StockLookup:
             )
             stocks += found.stocks
         return stocks
+
+    async def read_shelves(self, ids: Sequence[str]) -> list[Shelf]:
+        # In this order, a concurrent sale is not counted twice.
+        unpacked = Counter(await self.count_unpacked(ids))
+        return [
+            Shelf(each.on_hand + unpacked[each.product_id], unpacked[each.product_id], each.sold)
+            for each in await self.read(ids)
+        ]
 
     async def count_unpacked(self, ids: Sequence[str]) -> Mapping[str, int]:
         """Return the sold units that are still on the shelf; none without a warehouse service."""

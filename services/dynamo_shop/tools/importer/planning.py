@@ -22,10 +22,12 @@ from dynamo_shop.tools.importer.merchant import SKU_CHARS, check_row_product
 from dynamo_shop.tools.importer.names import fold_words, strip_options
 from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.platforms.woocommerce import OVERRIDDEN
+from dynamo_shop.tools.importer.priced_categories import PricedCategories
 from dynamo_shop.tools.importer.prices import PERIOD
 from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.records import ImportRecord, Known
 from dynamo_shop.tools.importer.rows import NO_VARIANTS, BadRow, Row
+from dynamo_shop.tools.importer.shelves import EXPORTED_STOCK, Shelf, parse_shelf
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict, open_scratch
 from dynamo_shop.tools.importer.twins import TwinFinder, fold_options, hash_platform_key
 from dynamo_shop.tools.importer.unrecorded import describe_count_risk, describe_draft_risk
@@ -76,6 +78,8 @@ class Plan:
     """The number of products whose rows have a sale that has yet to start or end."""
     unrecorded_counts: Spool[int] = field(default_factory=Spool)
     """The steps with a count that a missing stock status may have overruled."""
+    exported_counts: Spool[tuple[int, Shelf]] = field(default_factory=Spool)
+    """The steps with a count from an export, and the shelf at that time."""
 
 
 class Planner:
@@ -85,10 +89,11 @@ class Planner:
         self,
         contents: FileContents,
         lookup: CatalogLookup,
+        categories: PricedCategories,
         default_stock: int | None,
         currencies: Collection[str] | None,
     ) -> None:
-        self._contents, self._lookup = contents, lookup
+        self._contents, self._lookup, self._categories = contents, lookup, categories
         self._default_stock, self._currencies = default_stock, currencies
         self._plan = Plan()
         self._taken = SpooledDict[str]()
@@ -251,6 +256,7 @@ class Planner:
     ) -> Step:
         (product, stock), row, stored = parsed, origin.row, known.stored
         id, record = product.product_id, known.record
+        shelf = row.parse(EXPORTED_STOCK, parse_shelf)
         if stored is None and row.shares_sku and not record.left_out_by:
             record = record._replace(
                 left_out_by=(await self._lookup.get(origin.other_id)).record.left_out_by
@@ -268,6 +274,8 @@ class Planner:
         else:
             first = await self._find_sibling(row.first_sku)
             update = context.update(stored, product, first, await self._joins(row, product, stored))
+            if not self._contents.columns.is_export:
+                await self._categories.keep_parts(stored.product, update.product)
             if only := _list_changed(stored, update):
                 check_row_product(update.product)
             if "name" in only:
@@ -276,6 +284,9 @@ class Planner:
             self._check_currency(update.product)
         is_changed = not known.sold or bool({"name", "attributes", "group_id"} & {*only})
         self._check_distinct(update.product, row, is_changed)
+        old = stored.product if stored else None
+        for warning in await self._categories.list_warnings(old, update.product):
+            self._plan.notes.add(warning, row.line)
         if known.sold:
             self._track_description(row, known.sold, update.product)
         record = context.remember(product, update.product)
@@ -289,6 +300,8 @@ class Planner:
         is_unrecorded = stored is not None and not known.record.is_complete
         if stock and is_unrecorded and self._count_risk:
             self._plan.unrecorded_counts.append(len(self._plan.steps))
+        if shelf and stock is not None:
+            self._plan.exported_counts.append((len(self._plan.steps), shelf))
         stock = self._default_stock if stock is None else stock
         self._plan.without_stock += stored is None and stock is None
         self._plan.scheduled += bool(update.changes and row.cells.keys() & PERIOD)

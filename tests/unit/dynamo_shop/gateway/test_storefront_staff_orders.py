@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from shop_catalog import background_work, eventually
 from shop_gateway import RECIPIENT, Web
+from shop_imports import running_merchant
 from shop_pages import PATIENT, Shopper, enter_card, running_storefront, without_services
 
 from dynamo_protos.shop import inventory_pb2
@@ -15,6 +16,7 @@ from dynamo_shop.domain.order_numbers import derive_order_number
 from dynamo_shop.gateway.storefront.pages.staff import order_list
 from dynamo_shop.runtime.flags import refresh_config
 from dynamo_shop.tools.importer.batching import call_once
+from dynamo_shop.tools.importer.exporting import CatalogExport, write_csv
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.loading import ProductLoader
 from dynamo_shop.tools.importer.options import ReadOptions
@@ -152,6 +154,20 @@ async def test_shelf_count_includes_the_units_that_await_packing(tmp_path: Path)
             await other.open("/staff/products/mug/edit")
             await other.submit("/edit", name="Cup")
             assert (await other.submit("/edit", 422, stock="5")).invalid_fields == ["stock"]
+
+
+async def test_an_export_offers_unpacked_units_in_no_shop(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web, running_merchant(tmp_path) as other:
+        unsold = await count_on_hand(web) - 2
+        await buy_as_guest(web)
+        await (export := CatalogExport(web.gateway.peers)).read()
+        with (file := tmp_path / "export.csv").open("wb") as output:
+            write_csv(export.list_rows(), output)
+        for reset in (False, True):
+            await other.load_file(file, reset=reset)
+            loader = ProductLoader(web.gateway.peers, default_stock=None, reset_stock=reset)
+            await loader.load(read_product_file(file, None, None, ReadOptions()))
+            assert (await other.read())["mug"].units == await count_on_hand(web) == unsold
 
 
 async def test_refunded_item_is_not_picked_returned_or_restocked(tmp_path: Path) -> None:

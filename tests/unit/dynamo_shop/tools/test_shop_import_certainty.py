@@ -177,3 +177,27 @@ def test_an_ignored_cell_about_money_gets_a_warning(
     (file := tmp_path / "in.csv").write_text(f"name,price,{title}\nA,1,{harmless}\nB,1,{costly}")
     (warning,) = (note for note in read_product_file(file, None, None).notes if "warning" in note)
     assert warning.startswith(f"line 3: warning: the column {title} ")
+
+
+async def test_no_tax_rate_or_promotion_changes_silently(tmp_path: Path) -> None:
+    async with running_merchant(tmp_path, "pricing", "currency") as merchant:
+        call, whole = merchant.office.call, "food, beverages & tobacco"
+        await merchant.load("sku,name,price,category", f'tea,Tea,10,"{whole}"')
+        rate = {"country": "DE", "category": "Food", "percent": "7"}
+        await call("pricing.PutTaxTable", rates=[rate])
+        half = {"kind": "PROMOTION_KIND_PERCENTAGE", "percent": "50", "categories": ["Gifts"]}
+        await call("pricing.PutPromotion", promotion_id="p", name="Half", **half)
+        header = "Handle,Title,Variant SKU,Variant Price,Product Category"
+        for outcome in ("updated", "unchanged"):
+            assert await merchant.load(header, f'tea,Tea,tea,10,"{whole}"') == (
+                {outcome: 1},
+                [],
+                [],
+            )
+            assert {whole, "food"} <= {*(await merchant.read())["tea"].product.categories}
+        (missed,) = (await merchant.load(header, f'jam,Jam,jam,4,"{whole}"')).notes
+        assert "'Food' names only a part" in missed
+        lost, gained = (await merchant.load("sku,category", "tea,gifts", "jam,jars")).notes
+        assert lost.startswith("line 2: warning")
+        assert "'Food' no longer covers" in lost
+        assert "'Half' now covers" in gained
