@@ -2,7 +2,7 @@
 
 import re
 import unicodedata
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 
@@ -31,3 +31,15 @@ def join_categories(names: Iterable[str]) -> str:
     """Return a text that `split_categories` splits into these categories."""
     normalized = (unicodedata.normalize("NFKC", name) for name in names)
     return ", ".join(re.sub(r"[\\,>|;]", r"\\\g<0>", name) for name in normalized)
+
+
+def rejoin_categories(names: Sequence[str], existing: Collection[str]) -> list[str]:
+    """Undo the split of an existing category at its commas, unless all its parts exist too."""
+    joined, known = list(names), {*map(fold_category, existing)}
+    for whole in sorted(existing, key=len, reverse=True):
+        parts = [*map(fold_category, split_categories(whole))]
+        if len(parts) > 1 and not known.issuperset(parts):
+            for at in range(len(joined)):
+                if [*map(fold_category, joined[at : at + len(parts)])] == parts:
+                    joined[at : at + len(parts)] = [whole]
+    return joined

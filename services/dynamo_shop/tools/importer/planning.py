@@ -46,6 +46,7 @@ _TWIN = (
     "this may be the product {0!r} under another SKU; write {0!r} as the SKU to change it, "
     "or add that product's row to the file if they are different products"
 )
+_RESTORED = "warning: the product was removed, and this export puts it on sale again"
 _NAMESAKE = "warning: a product with this name and another SKU is in the shop, and stays on sale"
 
 T = TypeVar("T")
@@ -300,6 +301,8 @@ class Planner:
         is_unrecorded = stored is not None and not known.record.is_complete
         if stock and is_unrecorded and self._count_risk:
             self._plan.unrecorded_counts.append(len(self._plan.steps))
+        if shelf and stored and not known.sold:
+            self._plan.notes.add(_RESTORED, row.line)
         if shelf and stock is not None:
             self._plan.exported_counts.append((len(self._plan.steps), shelf))
         stock = self._default_stock if stock is None else stock

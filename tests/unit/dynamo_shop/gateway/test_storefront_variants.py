@@ -83,3 +83,18 @@ async def test_a_category_is_the_same_however_it_was_entered(web: Web) -> None:
         await sam.reload_until("2 products")
         found = await web.call("search.Search")
     assert {each.value: each.count for each in found.categories} == {"Food, Drink": 2, "Cups": 1}
+
+
+async def test_promotions_and_tax_accept_a_category_as_pages_show_it(web: Web) -> None:
+    await web.call("catalog.PutProduct", product=product("tea", "Tea", categories=["Food, Drink"]))
+    sam = await Shopper(web).register("sam", "staff")
+    async with background_work(web.shop, "search"):
+        sam.url = "/search?category=Food,+drink"
+        await sam.reload_until("1 product")
+        await sam.open("/staff/promotions")
+        await sam.submit("/promotions", name="Tea", percent="5", categories="Cups, food, drink")
+    (promotion,) = (await web.call("pricing.ListPromotions")).promotions
+    assert promotion.categories == ["Cups", "Food, Drink"]
+    await sam.open("/staff/tax")
+    await sam.submit("/staff/tax", country="France", category=r"Food\, Drink", percent="5")
+    assert (await web.call("pricing.GetTaxTable")).rates[0].category == "Food, Drink"

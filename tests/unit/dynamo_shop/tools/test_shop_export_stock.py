@@ -48,3 +48,10 @@ async def test_an_edited_count_is_refused_once_units_were_packed(merchant: Merch
     assert (await merchant.read())["mug"].units == 10
     await merchant.load_file(edit(file, b"? 0 unpacked of 0 sold", b""), reset=True)
     assert (await merchant.read())["mug"].units == 15
+
+
+async def test_an_old_export_warns_that_it_restores_a_product(merchant: Merchant) -> None:
+    file = await merchant.export()
+    await merchant.load("sku,status", "mug,discontinued")
+    (note,) = (await merchant.load_file(file)).notes
+    assert "on sale again" in note

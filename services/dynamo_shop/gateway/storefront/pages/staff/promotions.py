@@ -7,6 +7,7 @@ from starlette.responses import Response
 from dynamo_protos.shop.pricing_pb2 import Promotion
 from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.domain.json_messages import to_json
+from dynamo_shop.domain.products.categories import rejoin_categories
 from dynamo_shop.gateway.errors import HttpError, not_found
 from dynamo_shop.gateway.storefront.editing import merge_edits
 from dynamo_shop.gateway.storefront.page import build_action, declare_staff_page, find_route
@@ -61,6 +62,8 @@ async def _store(view: View, base: Promotion, changed: set[str]) -> Response:
     options = await _list_options(view) if view.form["shipping_options"] else []
     try:
         edits = parse_promotion(view.form, changed, _choose_currencies(view, base), options)
+        if len(names := edits.get("categories", ())) > 1:
+            edits["categories"] = rejoin_categories(names, await _list_categories(view))
         await view.run(PUT_PROMOTION, **to_json(base) | edits)
     except HttpError as error:
         error.fields = reword_problems(error.fields)
@@ -80,6 +83,11 @@ async def _render(view: View, edited: Promotion, listed: list[Promotion]) -> Res
         benefits=BENEFITS,
         now_ms=wall_ms(),
     )
+
+
+async def _list_categories(view: View) -> list[str]:
+    found = await view.attempt(view.visit.call("search.Search", limit=1, all_facet_values=True))
+    return [each.value for each in found.categories] if found else []
 
 
 async def _list_options(view: View) -> list[str]:

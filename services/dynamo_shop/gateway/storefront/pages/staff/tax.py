@@ -32,7 +32,8 @@ async def show_tax(view: View) -> Response:
 async def save_rate(view: View) -> Response:
     form, table = view.form, await view.run(GET_TAX)
     rate = TaxRate(
-        **form.pick("state", "postal_prefix", "category"),
+        **form.pick("state", "postal_prefix"),
+        category=form["category"].replace("\\,", ","),  # the product editor escapes commas
         country=find_country(form["country"]) or form["country"],
         percent=form.read_percent("percent"),
         included=bool(form["included"]),
