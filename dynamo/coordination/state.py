@@ -83,6 +83,7 @@ class CoordinatorState:
         "config",
         "confirmations",
         "epoch",
+        "evicted",
         "fenced",
         "freshness",
         "held_hints",
@@ -103,6 +104,7 @@ class CoordinatorState:
         "rings",
         "shared_ids",
         "store",
+        "survivors_since",
         "tables",
         "timing",
         "versions",
@@ -165,8 +167,11 @@ class CoordinatorState:
         """The earlier majorities of strong tables whose N has changed, by id."""
         self.ring_since: int = rings.epoch if previous is None else previous.find_ring_since(rings)
         """A stream that was drained in this epoch or later needs only the owners in `ring`."""
+        self.evicted: frozenset[NodeId] = frozenset()
+        self.survivors_since: dict[int, int] = {}
+        """By strong table, an epoch since which only one eviction has changed its owners."""
         self.rewinds: Rewinds = NO_REWINDS
-        self.epoch = rings.epoch
+        self.epoch: int = rings.epoch
         """The epoch that clients see. `ring` keeps the base epoch across revisions."""
         self.window = RetryWindow(config.limits.operations_max, config.limits.retry_window_ms)
 

@@ -97,7 +97,7 @@ class TableOwnership(NamedTuple):
     (strong tables)."""
     resized: OldMajorities = ()
     evicted: AbstractSet[NodeId] = frozenset()
-    """For a strong table that is not being resized, the members of evicted regions."""
+    """The members of evicted regions; empty unless the table is strong."""
     bulk_epoch: int = -1
     """The last epoch that may have been a change of several nodes."""
 
@@ -155,7 +155,7 @@ def advance_cursor(
     positions |= kept
     lost = numbers.keys() - positions.keys()
     if all(until <= cursor.whole for until, _ in ownership.resized):
-        # An eviction resizes the tables that had replicas in the region, so this one had none.
+        # An eviction resizes a table unless each version is on a majority of the other owners.
         lost = {actor for actor in lost if node_of(actor) not in ownership.evicted}
     whole, gone, gone_nodes = cursor.whole, cursor.gone + len(lost), cursor.gone_nodes
     if lost and workers.has_workers([*numbers, *responses]):

@@ -23,7 +23,7 @@ import msgpack
 
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, Limits
-from dynamo.model.cursors import OldMajorities
+from dynamo.model.cursors import NUMBER_MAX, OldMajorities
 from dynamo.model.effective_tables import (
     find_placement,
     get_settings,
@@ -278,9 +278,10 @@ class Schema(NamedTuple):
         )
 
     def list_old_majorities(self) -> dict[int, OldMajorities]:
-        """Return the history of each resized table, by id."""
+        """Return the history of each resized table, by id. A running recopy has no end yet."""
         found: dict[int, OldMajorities] = {}
-        for id, epoch, size in self.resized:
+        recopies = [(each.table, NUMBER_MAX, each.w) for each in self.resizes if each.is_recopy]
+        for id, epoch, size in (*self.resized, *recopies):
             found[id] = (*found.get(id, ()), (epoch, size))
         return found
 

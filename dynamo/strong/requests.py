@@ -89,6 +89,8 @@ class CoordinatorView(Protocol):
     tables: dict[TableId, TableConfig]
     resized: dict[int, OldMajorities]
     ring_since: int
+    evicted: frozenset[NodeId]
+    survivors_since: dict[int, int]
     rewinds: Rewinds
     metrics: Metrics
     store: RecordStore

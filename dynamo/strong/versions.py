@@ -21,7 +21,7 @@ from dynamo.messages.versions import (
     StrongVersions,
     VersionsResponse,
 )
-from dynamo.model.cursors import Cursor, decode_cursor, find_position, has_same_owners, node_of
+from dynamo.model.cursors import NUMBER_MAX, Cursor, decode_cursor, find_position, has_same_owners, node_of
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot
@@ -114,9 +114,7 @@ class VersionReader:
         key, epoch = query.request.key, state.rings.epoch
         voter_set = self._proposer.voter_set(key)
         resized = state.resized.get(table_of_key(key), ())
-        former = frozenset(map(node_of, cursor.numbers))
-        if cursor.whole <= epoch and has_same_owners(cursor.whole, state.ring_since, resized):
-            former = frozenset()
+        former = self._find_former_owners(cursor, table_of_key(key))
         gone = former.difference(state.rings.members)
         known, mark = Ballot(*message.known), Ballot(*message.mark)
         query.chain = VersionChain(
@@ -145,6 +143,18 @@ class VersionReader:
             )
             for node in sorted(query.pending)
         ]
+
+    def _find_former_owners(self, cursor: Cursor, table: int) -> frozenset[NodeId]:
+        """Return the nodes that may have logged a version that the current owners have not."""
+        state, whole = self._state, cursor.whole
+        resized, named = state.resized.get(table, ()), frozenset(map(node_of, cursor.numbers))
+        if whole > state.rings.epoch:
+            return named
+        has_survivors = whole >= state.survivors_since.get(table, NUMBER_MAX)
+        if has_survivors or has_same_owners(whole, state.ring_since, resized):
+            return frozenset()
+        # An eviction resizes a table unless each version is on a majority of the other owners.
+        return named if any(until > whole for until, _ in resized) else named - state.evicted
 
     def _retry(self, id: int, now_ms: float) -> list[Effect]:
         query = self._open.pop(id, None)

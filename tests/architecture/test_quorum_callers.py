@@ -20,7 +20,6 @@ DECISION = re.compile(
 )
 NOT_DECISIONS = {
     ("dynamo.coordination.load_meter", "count_majority("): "weighs a vote in the load report",
-    ("dynamo.coordination.reads.watch", ".is_settling"): "judges a cursor after an eviction",
     ("dynamo.coordination.reads.watch", "rings.target"): "hands a cursor over to the new owners",
     ("dynamo.coordination.state", "rings.target"): "describes the ring to clients",
     ("dynamo.records.sessions", "// 2 + 1"): "halves a token",

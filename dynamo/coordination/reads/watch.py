@@ -53,6 +53,7 @@ from dynamo.model.cursors import (
     advance_cursor,
     decode_cursor,
     encode_cursor,
+    find_least_majority,
     find_position,
     node_of,
 )
@@ -114,14 +115,13 @@ class WatchCoordinator(Component):
         state: CoordinatorState,
         restores: Restores,
         joined: Callable[[NodeId], int],
-        evicted: Iterable[NodeId] = (),
         *,
         is_handing_over: Callable[[], bool],
         history: RingHistory,
         has_former_regions: bool,
     ) -> None:
         """`joined` returns the epoch in which a member joined, or 0 for a founder."""
-        self._joined, self._evicted = joined, frozenset(evicted)
+        self._joined = joined
         self._is_handing_over, self._has_former_regions = is_handing_over, has_former_regions
         self._history = history
         target = state.rings.target
@@ -307,7 +307,7 @@ class WatchCoordinator(Component):
             grown = encode_cursor(watch.cursor._replace(numbers={**watch.cursor.numbers, **starts}))
             return [Send(watch.source, WatchResponse(WATCH_RESPONSE, request.id, (), grown, 1))]
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
-        owning, handover = self._find_ownership(request.table), None
+        owning, handover = self._discount_eviction(self._find_ownership(request.table), watch), None
         if self._bulk_target is not None:
             target = self._find_ownership(request.table, self._bulk_target)
             handover = Handover(target, watch.began_in_handover, self._history.owners_epoch)
@@ -345,7 +345,7 @@ class WatchCoordinator(Component):
         state, key = self._state, (id, target is not None)
         if key not in self._ownership:
             table = state.tables[id]
-            owning = _build_ownership(target or state.ring, table, self._evicted)
+            owning = _build_ownership(target or state.ring, table, state.evicted)
             # The members of a region leave together, but own nothing by then.
             if not (self._has_former_regions and table.is_global):
                 owning = owning._replace(bulk_epoch=self._history.bulk_epoch)
@@ -366,6 +366,15 @@ class WatchCoordinator(Component):
         is_small = count_nodes(members - joined) <= SMALL_CLUSTER_NODES
         is_needed = is_small or not self._find_ownership(watch.request.table).covered(known)
         return joined - known if resumes and is_needed and watch.region is None else set()
+
+    def _discount_eviction(self, owning: TableOwnership, watch: _PendingWatch) -> TableOwnership:
+        """Require more of the remaining owners instead of the evicted ones, if that suffices."""
+        state, whole = self._state, watch.cursor.whole
+        if whole < state.survivors_since.get(watch.request.table, NUMBER_MAX):
+            return owning
+        copies = find_least_majority(owning.resized, whole + 1, owning.n)
+        needed = max(owning.needed, owning.n - copies + 1)
+        return owning._replace(needed=needed, resized=())
 
     def _fail(self, id: int, failure: Failure) -> list[Decision]:
         watch = self._open.pop(id)
@@ -402,5 +411,4 @@ def _build_ownership(
     quorum = count_needed(table, table.r_overlapping)
     if not table.is_strong:
         return TableOwnership(ring.epoch, n, quorum, fewest)
-    evicted = frozenset() if table.is_settling else evicted
     return TableOwnership(ring.epoch, n, quorum, fewest, quorum, evicted=evicted)
