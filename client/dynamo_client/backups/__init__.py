@@ -228,16 +228,19 @@ async def mark_restored(db: Database, *, one_instant: bool = False) -> None:
       snapshot. The indexes are then kept. If that is not so, index queries may miss items.
     """
     if as_flag("one_instant", one_instant):
-        await _wait_for_indexes(db)  # the copies may hold the unfinished work of an earlier rewind
+        # An earlier rewind may not have discarded its torn indexes yet.
+        await _wait_for_resets(db, with_indexes=False)
     await restore_control.decide(db, MarkRestored(bool(one_instant)), is_done=lambda _: False)
     await restore_control.fetch_topology(db)
-    await _wait_for_indexes(db)
+    await _wait_for_resets(db, with_indexes=True)
 
 
-async def _wait_for_indexes(db: Database) -> None:
+async def _wait_for_resets(db: Database, *, with_indexes: bool) -> None:
+    """A table can be described only once it has been reset (`transactions.upkeep.rewind`)."""
     for name in await retry_transient(db.transactions.list_tables):
         with suppress(UnknownTable):
-            while (await retry_transient(partial(db.transactions.describe_table, name))).building:
+            describe = partial(db.transactions.describe_table, name)
+            while (await retry_transient(describe)).building and with_indexes:
                 await asyncio.sleep(POLL_S)
 
 

@@ -259,6 +259,23 @@ def test_a_context_from_a_lost_boot_replaces_no_later_write(tmp_path):
     run_on_table(Sibling, scenario, nodes=5)
 
 
+def test_an_unfinished_index_does_not_delay_the_rewind_of_copies_from_one_instant():
+    async def scenario(table):
+        db, indexes = table.client.db, (Index("shelf", "shelf"),)
+        await db.transactions.create_table("orders")
+        info = await db.transactions.alter_table(
+            "orders", lambda spec: spec._replace(indexes=indexes), wait=False
+        )
+        assert info.building
+        marking = asyncio.create_task(backups.mark_restored(db, one_instant=True))
+        await table.simulation.passing(2000)
+        assert table.cluster.topology.schema.rewinds.time_ms
+        async with run_upkeep(table.simulation, Counter()):
+            await marking
+
+    run_on_table(Sibling, scenario)
+
+
 def test_plain_tables_serve_a_running_client_without_a_command():
     async def scenario(table):
         db, images = table.client.db, {}
