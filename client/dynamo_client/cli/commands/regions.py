@@ -94,8 +94,9 @@ def evict(
     """Permanently remove a lost region, so that the others resume full service.
 
     Stop its nodes first: writes that they accept are never merged. Local tables lose what the
-    region had not replicated (see `dynamo region status`). Global tables lose nothing, and serve
-    requests while they are recopied.
+    region had not replicated (see `dynamo region status`). Global tables lose nothing without
+    --accept-loss, and serve requests while they are recopied. Let the consumers of change streams
+    catch up before you restart nodes or make further changes, or their cursors may expire.
     """
 
     async def submit(db: Database) -> str:
