@@ -21,7 +21,14 @@ from dynamo.messages.versions import (
     StrongVersions,
     VersionsResponse,
 )
-from dynamo.model.cursors import NUMBER_MAX, Cursor, decode_cursor, find_position, has_same_owners, node_of
+from dynamo.model.cursors import (
+    NUMBER_MAX,
+    Cursor,
+    decode_cursor,
+    find_position,
+    has_same_owners,
+    node_of,
+)
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot

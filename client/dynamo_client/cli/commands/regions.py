@@ -95,8 +95,8 @@ def evict(
 
     Stop its nodes first: writes that they accept are never merged. Local tables lose what the
     region had not replicated (see `dynamo region status`). Global tables lose nothing without
-    --accept-loss, and serve requests while they are recopied. Let the consumers of change streams
-    catch up before you restart nodes or make further changes, or their cursors may expire.
+    --accept-loss, and serve requests while they are recopied. Their change streams may end, but
+    those of strong tables normally continue if they catch up before any restart or further change.
     """
 
     async def submit(db: Database) -> str:
