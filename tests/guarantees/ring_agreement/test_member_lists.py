@@ -6,8 +6,11 @@ from membership_cluster import CART, KEYS, MembershipCluster, address_of
 from dynamo.errors import Code
 from dynamo.membership.reconfiguration.candidates import EXPIRY_MS, GATHER_LISTED_MS, GATHER_MS
 from dynamo.membership.reconfiguration.plan import list_nodes
+from dynamo.messages.kv import FAILED
 from dynamo.messages.membership import ANNOUNCE_NODE, AnnounceNode
 from dynamo.messages.stream import WATCH, WATCH_RESPONSE, Watch
+from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
+from dynamo.repair.handoff.transfers import Transfers
 
 pytestmark = pytest.mark.slow
 
@@ -106,6 +109,32 @@ def test_an_invalid_list_changes_nothing(nodes, removed, reason):
     response = commit(MembershipCluster(4), nodes, removed)
     assert (response.verdict, response.epoch) == ("refused", 1)
     assert reason in response.text
+
+
+def test_requests_do_not_wait_for_the_copying(monkeypatch):
+    monkeypatch.setattr(Transfers, "_pick_source", lambda *_: None)
+    cluster = build(3, 3)
+    ledger = cluster.config.table("ledger").id
+
+    def put(via, key, value):
+        operation = cluster.put_message(key, value).operation
+        request = StrongPut(
+            STRONG_PUT, cluster.next_id(), 0, 0, ledger, key, b"", -1, value, operation
+        )
+        assert cluster.ask(via, request).kind != FAILED
+
+    for key in KEYS:
+        put("n1", key, b"v")
+    commit(cluster, [4, 5, 6], (1, 2, 3))
+    cluster.pass_ms(500)
+    for key, via in zip(KEYS, ["n1", "n4"] * 8, strict=False):
+        request = StrongGet(STRONG_GET, cluster.next_id(), 0, 0, ledger, key, b"")
+        assert cluster.ask(via, request).payload == b"v"
+        assert cluster.read(via, key) == (b"v",)
+        put(via, key, b"later")
+        cluster.put_ok(via, key, b"later")
+    assert not cluster.cores["n1"].topology.is_pending
+    assert cluster.cores["n1"].kernel.status()["change"]["ready"] == 0
 
 
 def test_a_list_waits_for_the_upgrade():
