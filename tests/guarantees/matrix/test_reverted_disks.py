@@ -20,6 +20,7 @@ from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.faults.scheduler import FaultScheduler
 from dynamo_client import Unavailable, backups
 from dynamo_client.backups.continuous.replay import open_point
+from dynamo_client.backups.snapshots.coverage import EXPOSED, MAY_HAVE_DELETED
 from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
 from dynamo_client.backups.sources import open_source
 
@@ -305,21 +306,29 @@ def test_a_backup_during_the_rebuild_has_no_deleted_value(
     run_on_table(kind, scenario, **SHORT_DAYS)
 
 
+@pytest.mark.parametrize(
+    ("sloppy", "started"), [(False, ["n2", "n5"]), (True, ["n2", "n5"]), (True, ["n2"])]
+)
 def test_a_backup_during_the_rebuild_of_a_zone_has_no_deleted_value(
     monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    sloppy: bool,
+    started: list[str],
 ) -> None:
     async def scenario(table: SimulatedTable) -> None:
         revert(table, await collect_after_image(table, "n2", "n5"))
         monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
-        for node in "n2", "n5":
+        for node in started:
             table.machines[node].start()
         await table.simulation.passing(5000)
         async with read_snapshot(table.client.db) as (manifest, records):
             saved = b"".join([record async for _, record in records])
-        assert all("rebuilding" in manifest.lacking[node] for node in ("n2", "n5"))
+        assert all("rebuilding" in manifest.lacking[node] for node in started)
         assert [key for key in GONE + KEPT if key.encode() in saved] == KEPT
 
-    run_on_table(Sibling, scenario, nodes=5, zones=("a", "b", "c"), sloppy=False, **SHORT_DAYS)
+    run_on_table(Sibling, scenario, nodes=5, zones=("a", "b", "c"), sloppy=sloppy, **SHORT_DAYS)
+    assert EXPOSED in caplog.text or not sloppy
+    assert MAY_HAVE_DELETED not in caplog.text
 
 
 @pytest.mark.rotating

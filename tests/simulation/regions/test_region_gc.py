@@ -19,7 +19,10 @@ from dynamo.records.codec import decode_record
 from dynamo.repair.anti_entropy.sync_status import SyncStatus
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.passes.puller import Puller
+from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo_client import Database
+from dynamo_client.backups.snapshots.coverage import MAY_HAVE_DELETED
+from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -300,3 +303,25 @@ def test_a_revert_in_one_region_revives_nothing_in_any(reverted: list[str]) -> N
         assert not count_copies(b"gone")
 
     RegionSimulation(0, build_shape(cart, stock, nodes=4, partitions=8)).run(scenario)
+
+
+def test_a_backup_warns_if_it_must_read_reverted_nodes(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        machines = [simulation.cluster.machines[node] for node in ("eu1", "us1")]
+        await eu.table("cart").put("gone", 1)
+        images = [machine.disk.image() for machine in machines]
+        await eu.table("cart").delete("gone")
+        await simulation.passing(4000)
+        monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)
+        for machine, image in zip(machines, images, strict=True):
+            machine.lose_disk(image)
+            machine.start()
+        await simulation.passing(5000)
+        async with read_snapshot(eu) as (manifest, _):
+            assert "rebuilding" in manifest.lacking["eu1"]
+
+    cart = replace(CART, regions=(("eu", 3), ("us", 3)))
+    RegionSimulation(0, build_shape(cart, nodes=6, partitions=8)).run(scenario)
+    assert MAY_HAVE_DELETED in caplog.text

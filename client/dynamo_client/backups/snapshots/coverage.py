@@ -15,6 +15,10 @@ from dynamo.model.workers import count_nodes
 from dynamo_client._cluster.view import View
 
 EXPOSED = "a write that only the missing nodes acknowledged, as fallback nodes, is not included"
+MAY_HAVE_DELETED = (
+    "a rebuilding node had to be read; if its disk was reverted, deleted values may be included, "
+    "so take a full backup after the rebuild"
+)
 
 
 class Requirement(NamedTuple):
@@ -32,7 +36,7 @@ class Coverage:
         self._view = view
         self.lacking: dict[str, str] = {}
         """The nodes whose data could not be read completely, with the reasons."""
-        self._unreadable: set[NodeId] = set()
+        self.unreadable: set[NodeId] = set()
         self.rebuilding: dict[NodeId, frozenset[int]] = {}
         self._uncovered: dict[tuple[Placement, int], int] = {}
         tables = () if view.ring.regions else view.tables.values()
@@ -49,8 +53,8 @@ class Coverage:
 
     def add_unreadable(self, node: NodeId, reason: str) -> None:
         """Count on none of a node's data. Raises Unavailable if a write could then be missed."""
-        if node not in self._unreadable:
-            self._unreadable.add(node)
+        if node not in self.unreadable:
+            self.unreadable.add(node)
             self.lacking[node] = reason
             self._check()
 
@@ -95,8 +99,8 @@ class Coverage:
         """A new owner that is still copying has the writes that it acknowledged itself."""
         rings = self._view.rings
         missing = sum(
-            node in self._unreadable or partition in self.rebuilding.get(node, ())
+            node in self.unreadable or partition in self.rebuilding.get(node, ())
             for node in rings.ring.preference_list(partition, owners)
         )
         new_owners = rings.target.preference_list(partition, owners) if rings.target else ()
-        return max(missing, len(self._unreadable.intersection(new_owners))) < copies
+        return max(missing, len(self.unreadable.intersection(new_owners))) < copies

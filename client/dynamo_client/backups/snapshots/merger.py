@@ -37,7 +37,7 @@ class Merger:
     skipped: frozenset[str]
     """The tables of other regions."""
     keeps_ballots: bool
-    lacking: frozenset[str]
+    unreadable: frozenset[NodeId]
     rebuilding: Mapping[NodeId, frozenset[int]]
     """The partitions that are incomplete on each node."""
     owners: Mapping[Placement, Sequence[tuple[NodeId, ...]]]
@@ -78,6 +78,21 @@ class Merger:
             return hash_ballot(key, max(Acceptor.decoded(copy).accepted for copy in copies))
         return fingerprint(key, record)
 
+    def needs_rebuilding_owners(
+        self, views: ViewReader, table: TableConfig, partition: int
+    ) -> bool:
+        """Return whether W owners of a partition are unreadable or have yet to rebuild it.
+
+        Fallback nodes do not count: their hints are read, or else the table is reported as exposed.
+        """
+        unreadable = self.unreadable | views.unreadable.keys()
+        missing = [
+            node
+            for node in self.owners[table.placement][partition]
+            if node in unreadable or partition in self.rebuilding.get(node, ())
+        ]
+        return count_nodes(missing) >= table.w_least
+
     def _take(
         self, views: ViewReader, run: SortedRun, upto: ItemKey | None
     ) -> list[tuple[ItemKey, bytes]]:
@@ -85,16 +100,12 @@ class Merger:
         rows, partitions = run.take_through(upto), self.rebuilding.get(run.area.node)
         if run.area.prefix or not partitions:
             return rows
-        lacking = self.lacking | views.unreadable.keys()
 
         @cache
         def is_needed(id: TableId, partition: int) -> bool:
             if partition not in partitions or (table := self.tables.get(id)) is None:
                 return True
-            holders = lacking  # As a fallback node, any of them may have had a write's other copy.
-            if table.is_strong or not table.sloppy:
-                holders = lacking.intersection(self.owners[table.placement][partition])
-            return count_nodes(holders) >= table.w_least
+            return self.needs_rebuilding_owners(views, table, partition)
 
         return [row for row in rows if is_needed(table_of_key(row[0]), partition_of_key(row[0]))]
 

@@ -62,7 +62,7 @@ from dynamo_client.backups.regions.survey import (
     list_away,
     wait_for_arrivals,
 )
-from dynamo_client.backups.snapshots.coverage import EXPOSED, Coverage
+from dynamo_client.backups.snapshots.coverage import EXPOSED, MAY_HAVE_DELETED, Coverage
 from dynamo_client.backups.snapshots.manifest import (
     VERSION_FLOOR,
     Manifest,
@@ -323,6 +323,7 @@ async def open_snapshot(
                     manifest = begun.manifest
                     with _blame_closed_links(nodes):
                         yield begun
+                    _warn_of_rebuilding_sources(begun, nodes)
                     break
             finally:
                 await nodes.end_all()
@@ -336,6 +337,24 @@ async def open_snapshot(
         warn("backup", gap)
     if tables := nodes.coverage.find_exposed_tables():
         warn(", ".join(tables), EXPOSED)
+
+
+def _warn_of_rebuilding_sources(snapshot: Snapshot, nodes: SnapshotSources) -> None:
+    """With regions or during a ring change, a snapshot can succeed although it lacks W owners."""
+    merger, ring = snapshot.merger, snapshot.view.rings.ring
+    tables = {
+        table.name
+        for node in merger.rebuilding.keys() & {area.node for area in merger.areas}
+        for table in merger.tables.values()
+        if any(
+            merger.needs_rebuilding_owners(nodes, table, partition)
+            for partition in merger.rebuilding[node].intersection(
+                ring.primaries_of(node, table.placement)
+            )
+        )
+    }
+    if tables:
+        warn(", ".join(sorted(tables)), MAY_HAVE_DELETED)
 
 
 @contextmanager
@@ -394,7 +413,7 @@ async def _begin_snapshot(
         window=view.window,
         skipped=frozenset(skipped),
         keeps_ballots=keeps_ballots,
-        lacking=frozenset(nodes.coverage.lacking),
+        unreadable=frozenset(nodes.coverage.unreadable),
         rebuilding=nodes.coverage.rebuilding,
         owners={
             n: [view.rings.owners(PartitionId(at), n) for at in range(view.ring.partitions)]
