@@ -1,6 +1,7 @@
 """The watermark is a true bound, and recovers. `WatermarkChecker` runs in every scenario."""
 
 from dataclasses import replace
+from itertools import product
 
 import pytest
 from simulated_shipping import CART, DOCUMENT, TWO_REGIONS, WITH_FALLBACKS, ShippingSimulation
@@ -25,6 +26,29 @@ async def measure_lag_ms(simulation: ShippingSimulation, node: str = "us1") -> i
         lags.append(simulation.clock.wall_ms() - simulation.get_watermark_ms(node, "eu"))
         await simulation.passing(50)
     return max(lags)
+
+
+def test_the_watermark_waits_for_a_zone_that_is_cut_off() -> None:
+    """The zone has one owner of each partition, and has not heard that the table is now strict."""
+
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        cluster = simulation.cluster
+        zone = {at.name for at in cluster.config.nodes if (at.region, at.zone) == ("eu", "b")}
+        (owner,) = zone.intersection(simulation.list_owners_in("eu", CART, b"k"))
+        await simulation.wait_for_watermark()
+        for node, other in product(sorted(zone), sorted(cluster.machines.keys() - zone)):
+            cluster.network.silence(node, other)
+            cluster.network.silence(other, node)
+        await simulation.passing(2000)
+        await (await simulation.connect_in("us")).alter_table("cart", sloppy=False)
+        await simulation.put(owner, CART, b"k", b"v")
+        written_ms = simulation.clock.wall_ms()
+        await simulation.passing(6000)
+        assert set(simulation.list_holders(CART, b"k")) <= zone
+        assert simulation.get_watermark_ms("us1", "eu") < written_ms
+
+    shape = WITH_FALLBACKS._replace(zones=("a", "b", "c"), tables=(CART,), partitions=16)
+    ShippingSimulation(shape=shape).run(scenario)
 
 
 def test_a_destroyed_region_loses_only_writes_after_the_watermark() -> None:
