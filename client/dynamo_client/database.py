@@ -47,6 +47,7 @@ from dynamo_client._cluster.failover import RegionMonitor
 from dynamo_client._cluster.regions import Regions, parse_regions
 from dynamo_client._cluster.resumption import Resumption
 from dynamo_client._cluster.router import Router
+from dynamo_client._cluster.seed_vote import SeedVote
 from dynamo_client._cluster.seeds import EMBEDDED, Seed, parse_seeds, split_seeds
 from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._cluster.urls import find_url
@@ -1025,7 +1026,15 @@ class Database:
         monitor = RegionMonitor(router)
         self._stack.push_async_callback(monitor.close)
         await monitor.open()
+        vote = None
+        if len(self._seeds) > 1 and not self._cluster:
+            vote = SeedVote(links)
+            self._stack.push_async_callback(vote.close)
         await wait_for_dials(links, router.list_local_peers())
+        if vote is not None and (cluster := await vote.decide()) != links.cluster:
+            await self._stack.aclose()
+            self._cluster = cluster
+            return await self._connect()
         await catch_up(router, self._connect_timeout_ms)
         if clock.is_in_doubt and len(view.rings.members) > 1:
             await router.sample_clocks()

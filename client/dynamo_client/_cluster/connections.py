@@ -19,7 +19,7 @@ from random import Random
 from types import TracebackType
 from typing import Protocol
 
-from dynamo.errors import ProtocolViolation, WrongCluster
+from dynamo.errors import DynamoError, ProtocolViolation, WrongCluster
 from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.model.types import NodeId
 from dynamo.operations.backoff import Backoff
@@ -85,6 +85,8 @@ class ConnectionPool:
         """Members that are linked through another node (`dynamo_client._cluster.relays`)."""
         self.seeds: dict[Seed, NodeId | None] = {}
         """Every seed that was dialed, with the node that last answered there."""
+        self.seed_clusters: dict[Seed, bytes] = {}
+        """The fingerprint with which each seed last answered."""
         self.prepare_link: Callable[[Link], None] | None = None
         """Called for each new link to a member."""
         self.on_linked: Callable[[NodeId, Hello], None] = lambda *_: None
@@ -102,10 +104,11 @@ class ConnectionPool:
         """Members whose first dial since `keep`, or since their link was lost, has not ended."""
         self.is_administrative = is_administrative.get()
         limits = LinkLimits(handshake_timeout_ms=dial_timeout_ms, goodbye_timeout_ms=200)
+        self._build_hello: Callable[[object], Hello] = lambda _: client_hello(access_key)._replace(
+            region=region, is_administrative=self.is_administrative
+        )
         callbacks = Callbacks(
-            lambda _: client_hello(access_key)._replace(
-                region=region, is_administrative=self.is_administrative
-            ),
+            self._build_hello,
             self._on_open,
             self._on_messages,
             self._on_lost,
@@ -143,6 +146,18 @@ class ConnectionPool:
         if self.is_kept(peer.node) and peer.route == seed:
             self._restart_redial(peer)
         return peer
+
+    async def identify_seed(self, seed: Seed) -> None:
+        """Add a seed to `seed_clusters` if it answers, without keeping a link to it."""
+        callbacks = Callbacks(
+            self._build_hello,
+            lambda link, _: link.close("the seed is identified"),
+            lambda *_: None,
+            lambda *_: None,
+        )
+        with suppress(OSError, DynamoError):
+            if hello := (await self.dial_with(seed, callbacks)).their_hello:
+                self.seed_clusters[seed] = hello.cluster
 
     def keep(self, node: NodeId, address: tuple[str, int]) -> Peer:
         """Keep a link to the node from now on. A changed address is dialed at once."""
@@ -322,6 +337,8 @@ class ConnectionPool:
     async def _dial_once(self, host: str, port: int) -> Peer:
         link = await self._set.dial(host, port)
         hello = link.their_hello
+        if hello is not None and (seed := Seed(host, port)) in self.seeds:
+            self.seed_clusters[seed] = hello.cluster
         if hello is not None and hello.cluster != self.cluster:
             raise WrongCluster(
                 f"{hello.name} belongs to cluster {hello.cluster.hex()}, not {self.cluster.hex()}; "
