@@ -42,6 +42,7 @@ class SeedVote:
         return cluster
 
     async def close(self) -> None:
+        """Stop asking the seeds."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -38,12 +38,13 @@ def test_the_watermark_waits_for_a_zone_that_is_cut_off() -> None:
         await simulation.wait_for_watermark()
         for node, other in product(sorted(zone), sorted(cluster.machines.keys() - zone)):
             cluster.network.silence(node, other)
-            cluster.network.silence(other, node)
-        await simulation.passing(2000)
+            for connection in cluster.network.between(node, other):
+                connection.break_("cut off", (0.0, 0.0))
+        await simulation.passing(500)
         await (await simulation.connect_in("us")).alter_table("cart", sloppy=False)
         await simulation.put(owner, CART, b"k", b"v")
         written_ms = simulation.clock.wall_ms()
-        await simulation.passing(6000)
+        await simulation.passing(4000)
         assert set(simulation.list_holders(CART, b"k")) <= zone
         assert simulation.get_watermark_ms("us1", "eu") < written_ms
 

@@ -13,6 +13,8 @@ from dynamo.wire import LinkSet
 from dynamo_client import WrongCluster, connect
 from dynamo_client._cluster import seed_vote
 
+pytestmark = pytest.mark.slow
+
 WARNING = "belong to different clusters"
 
 
