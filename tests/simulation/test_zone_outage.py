@@ -144,6 +144,25 @@ def test_backups_and_restores_continue(tmp_path: Path, caplog: pytest.LogCapture
     simulate(scenario, NINE)
 
 
+def test_no_strong_write_fails_while_three_nodes_become_nine() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        cluster, stock = simulation.cluster, db.strong("stock")
+        await fill(stock, "old")
+        listed = tuple(
+            (at.name, "", at.zone, 1.0, at.address, at.port) for at in cluster.config.nodes
+        )
+        assert (await db.change_members("members", listed, ())).verdict == "won"
+        while cluster.topology.is_joint:
+            await asyncio.gather(
+                *(stock.put(key, "new", timeout_ms=1000) for key in sorted(KEYS)[:8])
+            )
+            await simulation.passing(100)
+        assert len(cluster.topology.members) == 9
+        assert [(await stock.get(key)).value for key in sorted(KEYS)[7:9]] == ["new", "old"]
+
+    simulate(scenario, NINE._replace(nodes=3, spares=6))
+
+
 def test_streams_and_backups_outlast_the_removal_of_the_zone(tmp_path: Path) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         cluster, stock = simulation.cluster, db.strong("stock")

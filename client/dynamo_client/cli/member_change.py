@@ -54,9 +54,10 @@ async def commit(
     if wait:
         wanted = (db.target() or db.ring()).members
         await wait_for_completion(db)
-        await db.tables()  # It fetches the final ring.
+        with suppress(DynamoError):  # A slow node must not make a finished change look failed.
+            await db.tables()  # It fetches the final ring.
         report["epoch"] = db.ring().epoch
-        if action == SetMembers.action and db.ring().members != wanted:
+        if action == SetMembers.action and (db.target() or db.ring()).members != wanted:
             note = "another command has cancelled or changed the target; see `dynamo ring`"
             return CommandResult(NOT_APPLIED, report, [response.text], (note,))
         return CommandResult(DONE, report, [response.text])

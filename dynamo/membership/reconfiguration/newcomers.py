@@ -15,6 +15,7 @@ from collections.abc import Set as AbstractSet
 
 from dynamo.membership.topology import Topology, with_pending
 from dynamo.model.types import NodeId
+from dynamo.model.workers import count_nodes
 from dynamo.ring.joint import leaving
 from dynamo.ring.quorums import count_needed
 
@@ -81,7 +82,9 @@ def _find_joining(topology: Topology) -> set[NodeId]:
 
 
 def _lacks_spare(topology: Topology, up: AbstractSet[NodeId]) -> bool:
-    """Return whether a member of both rings is down, or a table needs all of its owners."""
+    """Return whether several nodes join, a staying one is down, or a table needs all its owners."""
+    if count_nodes(_find_joining(topology)) > 1:
+        return True
     for table in topology.schema.effective_tables():
         if count_needed(table, max(table.r, table.w)) >= table.n:
             return True

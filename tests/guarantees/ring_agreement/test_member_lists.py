@@ -81,11 +81,12 @@ def test_any_mix_is_one_change_and_a_repeat_is_none():
     wanted = [node(1, "a"), node(2, "b", 2.0), node(5, "c"), node(6, "a"), node(7, "c")]
     for _ in range(2):
         assert commit(cluster, wanted, (3, 4))[2:4] == ("won", 2)
+    assert cluster.cores["n1"].topology.is_pending
     ring = finish(cluster).ring
     assert [(at.node, at.zone, at.weight) for at in ring.members] == [
         (at[0], *at[2:4]) for at in wanted
     ]
-    assert commit(cluster, wanted[::-1], (3, 4))[2:4] == ("won", 3)
+    assert commit(cluster, wanted[::-1], (3, 4))[2:4] == ("won", 4)
     assert_on_every_owner(cluster, ring)
 
 
