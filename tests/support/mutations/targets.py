@@ -31,7 +31,7 @@ MUTATIONS = {
         "A write of a bulk change is on too few of the old owners, or of the new.",
         ((Rings, "_list_sides", _count_both_rings_as_one),),
         _TARGETS,
-        seed=2,
+        seed=3,
     ),
     "transfers skip departing owners": Mutation(
         "New owners lack a write that their only source has missed.",
