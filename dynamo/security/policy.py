@@ -2,7 +2,7 @@
 
 Invariant (Bieniusa et al. 2012): each fact is added under a dot of its own, and the version vector
 covers every dot ever seen. A fact that is covered but absent was removed, so no merge brings back a
-revoked key or grant, and removals need no tombstones.
+revoked key or grant. `removals` deals with the additions that a removal has not seen.
 """
 
 from collections.abc import Iterable, Mapping
@@ -75,7 +75,15 @@ class SharedTokens(_Fact, frozen=True):
     until_ms: int
 
 
-Fact: TypeAlias = User | Role | Membership | Grant | Key | UserLimit | TableLimit | SharedTokens
+class Removal(_Fact, frozen=True):
+    """The tombstone of a fact, kept until every member has it. Needs protocol 16."""
+
+    digest: bytes
+
+
+Fact: TypeAlias = (
+    User | Role | Membership | Grant | Key | UserLimit | TableLimit | SharedTokens | Removal
+)
 Dot: TypeAlias = tuple[str, int]
 Version: TypeAlias = Mapping[str, int]
 FactT = TypeVar("FactT", bound=_Fact)
@@ -118,6 +126,12 @@ class Policy:
             for actor in (*self.version, *other.version)
         }
         return Policy(version, facts)
+
+    @cached_property
+    def without_removals(self) -> "Policy":
+        """The policy for backups and clients, which may be of a release without tombstones."""
+        facts = {dot: fact for dot, fact in self.facts.items() if not isinstance(fact, Removal)}
+        return Policy(self.version, facts)
 
     @cached_property
     def encoded(self) -> bytes:

@@ -4,7 +4,8 @@
 
 Invariant: a node announces only what it holds durably. Every node announces every change, so the
 policy spreads along any path of links. A command is acknowledged once all connected members hold
-it, and succeeds only if they are a majority.
+it, and succeeds only if they are a majority. An addition also waits for their policies, and fails
+if one of them has a removal that overrides it.
 
 A node that has just started may have missed a revocation. Until it has caught up with one peer it
 is not *current*, and serves only the administrators of cluster.yml. Two new nodes can catch up with
@@ -13,8 +14,9 @@ each other, so an empty policy denies a user only once every member has announce
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from dynamo.component import Component, Handler, OnDurable
 from dynamo.config import SecurityConfig
@@ -39,11 +41,20 @@ from dynamo.messages.security import (
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import count_nodes
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_16
 from dynamo.security.access_keys import redact
 from dynamo.security.commands import LIMIT_TABLE, Change, Planner, describe_policy
 from dynamo.security.peers import Peers
-from dynamo.security.policy import EMPTY_POLICY, Policy, TableLimit, Version, includes
+from dynamo.security.policy import (
+    EMPTY_POLICY,
+    Fact,
+    Policy,
+    Removal,
+    TableLimit,
+    Version,
+    includes,
+)
+from dynamo.security.removals import find_overridden, merge_policies, plan_removals
 from dynamo.security.signing_keys import describe_signer
 from dynamo.security.token_scopes import plan_handovers, remove_handovers
 from dynamo.security.transfer import find_leftovers, hash_secrets, plan_import
@@ -58,12 +69,17 @@ CONFIRM_MS: Final = 2000.0
 """How long a command waits for connected members, and a node for a peer's policy."""
 
 
-class _PendingCommand(NamedTuple):
+@dataclass
+class _PendingCommand:
     source: Source
     id: int
     version: Version
     until_ms: float
     result: dict[str, Any]
+    added: Sequence[Fact]
+    confirmations: dict[NodeId, Version] = field(default_factory=dict)
+    """The first version with this change that each member announced."""
+    is_overridden: bool = False
 
 
 class PolicyService(Component):
@@ -162,11 +178,11 @@ class PolicyService(Component):
         """Without authorization anybody may ask, so the secrets of earlier users stay here."""
         is_enabled = self._config.authorization != "disabled"
         policy = self.policy if message.with_secrets and is_enabled else hash_secrets(self.policy)
-        return [
-            _respond(
-                source, message.id, "done", result={"policy": remove_handovers(policy).encoded}
-            )
-        ]
+        removals = {dot: fact for dot, fact in policy.facts.items() if isinstance(fact, Removal)}
+        result = {"policy": remove_handovers(policy.without_removals).encoded}
+        if removals:
+            result["removals"] = Policy({}, removals).encoded
+        return [_respond(source, message.id, "done", result=result)]
 
     def _import(self, source: Source, message: PolicyImport, now: Instant) -> list[Effect]:
         is_enabled = self._config.authorization != "disabled"
@@ -194,17 +210,31 @@ class PolicyService(Component):
         if len(self._commands) >= COMMANDS_MAX:
             text = f"{self._peers.me} has too many open commands; retry"
             return [_respond(source, id, "busy", text)]
-        policy = self.policy.changed(self._actor, *change)
+        policy = self.policy.changed(self._actor, *self._add_tombstones(change))
         if change.added and len(policy.encoded) > POLICY_BYTES_MAX:
             text = f"the policy would exceed {POLICY_BYTES_MAX} bytes; remove unused keys or users"
+            if policy.find(Removal):
+                text += ", and reconnect or remove any member that is down"
             return [_respond(source, id, "refused", text)]
         if self._peers.versions.active >= PROTOCOL_11:
             added, ended = plan_handovers(self.policy, policy, now.wall_ms)
             policy = policy.changed(self._actor, added, ended) if added or ended else policy
         until_ms = now.monotonic_ms + CONFIRM_MS
-        self._commands.append(_PendingCommand(source, id, policy.version, until_ms, result))
+        self._commands.append(
+            _PendingCommand(source, id, policy.version, until_ms, result, change.added)
+        )
         self._adopt(policy)
         return []
+
+    def _add_tombstones(self, change: Change) -> Change:
+        """Also collect the earlier ones, if no member can have an addition that missed them."""
+        if self._peers.versions.active < PROTOCOL_16:
+            return change
+        tombstones = plan_removals(*change)
+        others = {*self._peers.members(), *self._announced} - {self._peers.me}
+        is_stable = all(self._announced.get(node) == self.policy.version for node in others)
+        obsolete = self.policy.find(Removal) if is_stable else tombstones
+        return Change([*change.added, *tombstones], [*change.removed, *obsolete])
 
     def _describe(self, source: Source, message: PolicyQuery, now: Instant) -> list[Effect]:
         result = {**describe_policy(self.policy), "admins": self._config.admins}
@@ -240,7 +270,11 @@ class PolicyService(Component):
         except InvalidRequest as error:
             return [Disconnect(source, str(error))]
         if not includes(self.policy.version, theirs.version):
-            self._adopt(self.policy.merged(theirs))
+            merged = merge_policies(self.policy, theirs, self._actor)
+            lost = find_overridden(self.policy, theirs).difference(merged.facts.values())
+            for command in self._commands:
+                command.is_overridden |= not lost.isdisjoint(command.added)
+            self._adopt(merged)
         self._fetch = None
         return self._proceed(now.monotonic_ms)
 
@@ -281,25 +315,38 @@ class PolicyService(Component):
 
     def _finish_commands(self, now_ms: float) -> list[Effect]:
         members, effects = self._peers.members(), list[Effect]()
-        held = {**self._announced, self._peers.me: self._durable}
         while self._commands:
-            source, id, version, until_ms, result = self._commands[0]
-            lacking = [node for node in members if not includes(held.get(node, {}), version)]
-            if now_ms < until_ms and not {self._peers.me, *self._peers.linked()}.isdisjoint(
+            command = self._commands[0]
+            lacking = [node for node in members if not self._check_confirmation(command, node)]
+            if now_ms < command.until_ms and not {self._peers.me, *self._peers.linked()}.isdisjoint(
                 lacking
             ):
                 break
             del self._commands[0]
             verdict, text = "done", ""
-            if 2 * count_nodes(lacking) >= count_nodes(members):
+            if command.is_overridden:
+                verdict = "open"
+                text = (
+                    f"a removal that {self._peers.me} had not seen overrode the change; check "
+                    "the users and roles, and repeat it if it is still needed"
+                )
+            elif 2 * count_nodes(lacking) >= count_nodes(members):
                 verdict = "open"
                 text = (
                     f"no majority confirmed the change ({', '.join(lacking)} did not); it is in "
                     f"effect on {self._peers.me} and spreads when they reconnect"
                 )
-            result = {**result, "unconfirmed": tuple(lacking)}
-            effects.append(_respond(source, id, verdict, text, result))
+            result = {**command.result, "unconfirmed": tuple(lacking)}
+            effects.append(_respond(command.source, command.id, verdict, text, result))
         return effects
+
+    def _check_confirmation(self, command: _PendingCommand, node: NodeId) -> bool:
+        """Return whether a member has the change, and no unknown removal that may override it."""
+        held = self._durable if node == self._peers.me else self._announced.get(node, {})
+        if not includes(held, command.version):
+            return False
+        first = command.confirmations.setdefault(node, held)
+        return not command.added or includes(self.policy.version, first)
 
 
 def load_policy(get_meta: Callable[[str], bytes | None]) -> Policy:

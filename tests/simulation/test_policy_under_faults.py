@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 _merged = Policy.merged
 
 
-def merge_by_union(self: Policy, other: Policy) -> Policy:
+def merge_by_union(self: Policy, other: Policy, actor: str) -> Policy:
     return Policy(_merged(self, other).version, {**self.facts, **other.facts})
 
 
@@ -54,12 +54,19 @@ def test_acknowledged_changes_survive(seeds: range, kinds: tuple[str, ...]) -> N
 @pytest.mark.parametrize(
     ("target", "name", "mutant"),
     [
-        (Policy, "merged", merge_by_union),
+        (replication, "merge_policies", merge_by_union),
+        (replication, "plan_removals", lambda added, removed: []),
         (Policy, "merged", merge_by_overwriting),
         (replication, "load_policy", lambda get_meta: replication.EMPTY_POLICY),
         (AuditService, "_own_heads", announce_before_sync),
     ],
-    ids=["removals undone", "concurrent changes lost", "policy not persisted", "head not durable"],
+    ids=[
+        "removals undone",
+        "retried additions return",
+        "concurrent changes lost",
+        "policy not persisted",
+        "head not durable",
+    ],
 )
 def test_the_checks_find_a_mutation(
     monkeypatch: pytest.MonkeyPatch, target: object, name: str, mutant: object

@@ -6,8 +6,7 @@ See design/backups.md#users-and-access-keys.
 """
 
 import asyncio
-from collections.abc import Iterable
-from functools import reduce
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
@@ -22,7 +21,8 @@ from dynamo.messages.security import (
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
 from dynamo.security.access_keys import is_hashed
-from dynamo.security.policy import ALL_TABLES, Key, Policy
+from dynamo.security.policy import ALL_TABLES, EMPTY_POLICY, Key, Policy
+from dynamo.security.removals import merge_policies
 from dynamo.toolkit.inputs.errors import warn
 from dynamo.util.quantities import format_count
 from dynamo_client.database import Database
@@ -98,11 +98,9 @@ async def _merge_policies(db: Database, nodes: list[NodeId], with_secrets: bool)
     """Ask every node, because one that was cut off may have missed a revocation."""
     failures: list[tuple[str, str]] = []
 
-    async def fetch(node: NodeId) -> Policy | None:
+    async def fetch(node: NodeId) -> Mapping[str, bytes] | None:
         try:
-            return Policy.decoded(
-                (await _ask(db, node, POLICY_EXPORT, with_secrets)).result["policy"]
-            )
+            return (await _ask(db, node, POLICY_EXPORT, with_secrets)).result
         except Unavailable as error:
             failures.append((node, str(error)))
             return None
@@ -111,7 +109,18 @@ async def _merge_policies(db: Database, nodes: list[NodeId], with_secrets: bool)
     if not policies:
         problem = "no node could supply the users and roles; try again"
         raise Failure(Code.NOT_SERVING, problem, causes=tuple(failures)).error()
-    return reduce(Policy.merged, policies)
+    return merge_exports(policies)
+
+
+def merge_exports(exports: Iterable[Mapping[str, bytes]]) -> Policy:
+    """Return the policy on which the nodes that sent these responses will converge."""
+    merged = EMPTY_POLICY
+    for export in exports:
+        policy = Policy.decoded(export["policy"])
+        removals = Policy.decoded(export.get("removals", EMPTY_POLICY.encoded))
+        policy = Policy(policy.version, {**policy.facts, **removals.facts})
+        merged = merge_policies(merged, policy, "backup")
+    return merged.without_removals
 
 
 async def _lacks_users(db: Database) -> bool:

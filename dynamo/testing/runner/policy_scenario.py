@@ -85,13 +85,28 @@ class PolicyScenario:
             self._send("revoke key", (id,), partial(self.revoked.append, id))
         else:
             key = AccessKey.generate(self._rng.randbytes(RANDOM_BYTES))
-            self._send("create key", ("alice", key.reveal()), partial(self.created.append, key.id))
+            self._create_key(key)
 
-    def _send(self, action: str, fields: tuple[object, ...], on_done: Callable[[], None]) -> None:
+    def _create_key(self, key: AccessKey, attempts: int = 3) -> None:
+        """Repeat a command that was not confirmed, as an operator would."""
+        retry = partial(self._create_key, key, attempts - 1) if attempts > 1 else None
+        on_done = partial(self.created.append, key.id)
+        self._send("create key", ("alice", key.reveal()), on_done, on_open=retry)
+
+    def _send(
+        self,
+        action: str,
+        fields: tuple[object, ...],
+        on_done: Callable[[], None],
+        *,
+        on_open: Callable[[], None] | None = None,
+    ) -> None:
         def then(response: Any) -> None:
             self._open -= 1
             if isinstance(response, PolicyResponse) and response.verdict == "done":
                 on_done()
+            elif isinstance(response, PolicyResponse) and response.verdict == "open" and on_open:
+                on_open()
 
         node = self._rng.choice(self._cluster.topology.members)
         if (process := self._cluster.accepting(node)) is not None:

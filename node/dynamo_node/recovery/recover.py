@@ -20,6 +20,7 @@ from dynamo.membership.upgrade import has_protocol_10
 from dynamo.model.types import Actor, NodeId, TableId
 from dynamo.model.workers import count_nodes
 from dynamo.repair.recovery.boot import IDENTITY, DiskState, boot
+from dynamo.security.removals import merge_policies
 from dynamo.security.replication import POLICY, load_policy
 from dynamo.storage.erasure import ERASURE
 from dynamo.storage.offline import Findings, OfflineStore, read_store, verify_store
@@ -199,7 +200,8 @@ class _Merger:
         if merged or self._current != current:
             self._put(metadata.merge_watermarks(self._engine.get_meta, source.states.get, topology))
         if (policy := load_policy(source.states.get)).version:
-            self._put({POLICY: load_policy(self._engine.get_meta).merged(policy).encoded})
+            present, actor = load_policy(self._engine.get_meta), f"recovery {time.time_ns()}"
+            self._put({POLICY: merge_policies(present, policy, actor).encoded})
         names = {table.id: table.name for table in old.topology.schema.tables}
         conflicting = {table.id for table in conflicts}
         omitted = tuple(
