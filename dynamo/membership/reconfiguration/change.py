@@ -274,7 +274,9 @@ class RingChange:
     def _list_silent_joiners(self) -> list[NodeId]:
         """Without tables they copy nothing, but need a report to become voters."""
         ring, target = self.topology.ring, self.topology.target
-        joining = leaving(target, ring) if target is not None and (ring.regions or self._is_bulk) else ()
+        joining = (
+            leaving(target, ring) if target is not None and (ring.regions or self._is_bulk) else ()
+        )
         return [node for node in joining if not self.has_epoch(node)]
 
     def _undelivered_hints(self) -> Iterator[tuple[NodeId, int]]:
