@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from simulated_loop import Simulation
+from simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.membership.reconfiguration.losses import describe_losses, find_losses
@@ -13,7 +13,7 @@ from dynamo.model.schema import founding_schema
 from dynamo.model.types import TableId
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.testing.runner.scenario import ScenarioConfig
-from dynamo_client import Database
+from dynamo_client import Database, Unavailable
 
 pytestmark = pytest.mark.slow
 
@@ -151,5 +151,17 @@ def test_the_majority_is_lost_while_a_table_changes_its_n(name: str) -> None:
         await command(world, db, "replace", "n2", "n4")
         await command(world, db, "replace", "n3", "n5")
         await check(world, db, surviving)
+
+    Simulation(1, SHAPE).run(scenario)
+
+
+def test_a_member_command_without_a_response_has_an_unknown_outcome() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        for node in simulation.cluster.machines:
+            simulation.cluster.network.silence(node, CLIENT)
+        with pytest.raises(Unavailable) as raised:
+            await db.change_members("weight", "n1", 2.0, timeout_ms=300)
+        assert simulation.cluster.topology.epoch > 1
+        assert raised.value.outcome == "unknown"
 
     Simulation(1, SHAPE).run(scenario)

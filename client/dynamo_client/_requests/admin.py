@@ -67,7 +67,10 @@ async def send_command(
     call = DirectCall(
         router.calls, peer, *kinds, now_ms + timeout_ms, body, is_repeatable=is_repeatable
     )
-    response: AdminResponse = await call.fetch()
+    try:
+        response: AdminResponse = await call.fetch()
+    except Unavailable as error:  # the command may have been decided anyway
+        raise error.failure._replace(unknown=True).error() from None
     await router.learn(response.epoch)
     return response
 

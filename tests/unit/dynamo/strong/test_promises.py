@@ -20,6 +20,7 @@ from dynamo.messages.strong import (
 )
 from dynamo.messages.versions import REPLICA_VERSIONS_REQUEST, ReplicaVersionsRequest
 from dynamo.model.keys import item_key
+from dynamo.model.rewinds import NO_REWINDS
 from dynamo.model.types import Instant
 from dynamo.ports import KeyWrites
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
@@ -65,7 +66,9 @@ class Owner:
 
     def __init__(self, protocol=PROTOCOL_MAX):
         self.store, self.granted, self.rejected, self._requests = CrashingStore(), [], [], []
-        self._view = SimpleNamespace(rings=RINGS, epoch=1, tables={1: TABLE}, protocol=protocol)
+        self._view = SimpleNamespace(
+            rings=RINGS, epoch=1, tables={1: TABLE}, protocol=protocol, rewinds=NO_REWINDS
+        )
         self.restart()
 
     def restart(self):
