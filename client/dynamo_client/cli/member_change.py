@@ -18,7 +18,9 @@ from dynamo.messages.admin.commands import JoinNode, LeaveNode, ReplaceNode, Set
 from dynamo.messages.membership import UNCHANGED, AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node, node_of, one_per_node
+from dynamo.ring.joint import leaving
 from dynamo.toolkit.health.reports import fetch_report
+from dynamo_client.cli.member_outcome import is_applied
 from dynamo_client.cli.output import DONE, NOT_APPLIED, print_text
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import choose_change_timeout_ms
@@ -40,7 +42,7 @@ async def commit(
     db: Database, action: str, fields: Sequence[object], epoch: int | None, wait: bool
 ) -> CommandResult:
     """Submit a change and, with `wait`, follow it to completion."""
-    match parse_if_valid(action, fields):
+    match command := parse_if_valid(action, fields):
         case LeaveNode(leaver) | ReplaceNode(leaver):
             print_text((), await warn_of_lost_copies(db, leaver))
         case SetMembers(removed=removed) if removed:
@@ -52,19 +54,30 @@ async def commit(
         verdict = f"{response.verdict}: {response.text}"
         return CommandResult(NOT_APPLIED, report, [], (verdict, *causes))
     if wait:
-        wanted = (db.target() or db.ring()).members
-        await wait_for_completion(db)
-        with suppress(DynamoError):  # A slow node must not make a finished change look failed.
-            await db.tables()  # It fetches the final ring.
+        note = await _check_outcome(db, command, await wait_for_completion(db))
         report["epoch"] = db.ring().epoch
-        if action == SetMembers.action and (db.target() or db.ring()).members != wanted:
-            note = "another command has cancelled or changed the target; see `dynamo ring`"
+        if note:
             return CommandResult(NOT_APPLIED, report, [response.text], (note,))
         return CommandResult(DONE, report, [response.text])
     notes = _format_unreachable(await _fetch_nodes(db))
     if action in REBALANCING_ACTIONS and (response.text != UNCHANGED or db.target()):
         notes.append("data is moving; follow it with `dynamo transfers --wait`")
     return CommandResult(DONE, report, [response.text], tuple(notes))
+
+
+async def _check_outcome(db: Database, command: object, final_epoch: int) -> str:
+    """Return why a change that has ended does not count as applied; empty if it does."""
+    deadline_s = time.monotonic() + SILENCE_S
+    while True:
+        with suppress(DynamoError):  # A slow node must not make a finished change look failed.
+            await db.tables()  # It fetches the ring.
+        if is_applied(command, db.ring()):
+            return ""
+        if db.ring().epoch >= final_epoch:
+            return "another command has cancelled or changed the target; see `dynamo ring`"
+        if time.monotonic() >= deadline_s:
+            return "the change has ended, but its result could not be fetched; see `dynamo ring`"
+        await asyncio.sleep(POLL_S)
 
 
 def list_candidates(nodes: dict[str, dict[str, Any]]) -> dict[str, Candidate]:
@@ -93,17 +106,31 @@ async def apply_own_settings(
 
 
 async def warn_of_lost_copies(db: Database, *leavers: str) -> list[str]:
-    """Return a warning for each node to be removed that is unreachable."""
-    with suppress(DynamoError):  # a failed check must not prevent the change
+    """Warn of unreachable nodes to be removed, including those that are leaving already."""
+    try:
         nodes = await _fetch_nodes(db) if leavers else {}
-        return [
-            f"warning: {leaver} cannot hand over its data, so removing it counts as a lost "
-            "disk; if another disk was lost while it was away, bring it back first "
-            "(`dynamo member cancel` undoes a removal in progress)"
-            for leaver in one_per_node(leavers)
-            if nodes.get(leaver, {}).get("state") == "unreachable"
-        ]
-    return []
+    except DynamoError:  # a failed check must not prevent the change
+        return []
+    removed = {*leavers, *leaving(db.ring(), db.target())}
+    down = one_per_node(at for at in nodes if at in removed and nodes[at]["state"] == "unreachable")
+    warnings = [
+        f"warning: {leaver} cannot hand over its data, so removing it counts as a lost "
+        "disk; if another disk was lost while it was away, bring it back first "
+        "(`dynamo member cancel` undoes a removal in progress)"
+        for leaver in down
+    ]
+    exposed = sorted(
+        table.name
+        for table in db.view().tables.values()
+        if table.sloppy and not table.is_strong and table.w_least <= len(down)
+    )
+    if exposed:
+        warnings.append(
+            f"warning: {', '.join(down)} may hold every copy of acknowledged writes to these "
+            f"sloppy tables: {', '.join(exposed)}. A node that is only cut off still accepts "
+            "writes: stop it first, or reconnect it to keep those writes"
+        )
+    return warnings
 
 
 async def _explain_undecided(db: Database) -> list[str]:
@@ -280,8 +307,8 @@ async def wait_for_copies(db: Database) -> None:
         await wait_for_completion(db)
 
 
-async def wait_for_completion(db: Database) -> None:
-    """Show a progress bar, or periodic lines, until no change is in progress."""
+async def wait_for_completion(db: Database) -> int:
+    """Show a progress bar, or periodic lines, until no change is in progress. Return the epoch."""
     # Imported late: Rich would add a fifth to the run time of `dynamo get`.
     from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn
 
@@ -308,6 +335,7 @@ async def wait_for_completion(db: Database) -> None:
                 reported_s = time.monotonic()
                 print_text((), [*_format_progress(change), *unreachable])
             await asyncio.sleep(POLL_S)
+    return max(int(node.get("ring_epoch", 0)) for node in nodes.values())
 
 
 async def _list_settling(db: Database) -> list[str]:

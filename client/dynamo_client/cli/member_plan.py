@@ -1,10 +1,15 @@
 """`dynamo member plan`: what a change moves, whether it fits, and what the result survives."""
 
+from collections.abc import Iterable
 from typing import Any
 
+from dynamo.errors import DynamoError
+from dynamo.membership.reconfiguration.blockers import describe_missing_sources
+from dynamo.membership.reconfiguration.change import RingChange, list_quorums
 from dynamo.membership.reconfiguration.plan import ChangePlan
 from dynamo.membership.reconfiguration.system_replication import find_lowered_n
 from dynamo.membership.reconfiguration.targets import Addresses, MemberView, plan_ring
+from dynamo.membership.topology import begin_change
 from dynamo.messages.admin.commands import RingCommand
 from dynamo.model.workers import group_by_node
 from dynamo.ring.joint import Rings, leaving
@@ -12,6 +17,7 @@ from dynamo.toolkit.health.findings import ClusterReport
 from dynamo.toolkit.health.loss_summary import describe_loss, format_losses, format_names
 from dynamo.toolkit.health.losses import Loss, predict_losses
 from dynamo.toolkit.health.workers import merge_reports
+from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.cli.member_change import list_candidates, warn_of_lost_copies
 from dynamo_client.cli.output import DONE
 from dynamo_client.cli.plan_space import describe_space
@@ -43,11 +49,41 @@ async def show_plan(db: Database, command: RingCommand) -> CommandResult:
             f"warning: {format_names(down)} cannot be reached, but must receive data; the change "
             "waits until you start, remove or replace them"
         )
+    blockers = await _find_missing_sources(db, plan, view) + describe_unstarted(joining, view)
+    notes += [f"warning: {line}" for line in blockers]
     space, lines = await describe_space(db, plan)
     losses = _predict_losses(db, plan, {**view.addresses, **joining})
     lines += ["afterwards, with every member up:", *format_losses(losses, ring.partitions)]
     report = {**_as_json(plan), **space, "waits_for": down, "losses": [*map(describe_loss, losses)]}
+    report["blockers"] = blockers
     return CommandResult(DONE, report, [*plan.show(), *lines], tuple(notes))
+
+
+def describe_unstarted(names: Iterable[str], view: MemberView) -> list[str]:
+    """Return a line for each of these nodes that is new and has not asked to join."""
+    answering = [name for name in view.latest.names if name not in view.down]
+    present = {*view.candidates, *view.rings.ring.names, *answering}
+    return [
+        f"{name} has not asked to join, and the change waits until it runs; if it was removed on "
+        "purpose, delete it from cluster.yml (`dynamo member cancel` undoes a join in progress)"
+        for name in names
+        if name not in present
+    ]
+
+
+async def _find_missing_sources(db: Database, plan: ChangePlan, view: MemberView) -> list[str]:
+    if not (view.down and plan.moves):
+        return []
+    unchecked = "could not check whether every table has enough reachable sources"
+    try:
+        topology = await fetch_topology(db)
+    except DynamoError as error:
+        return [f"{unchecked}: {error}"]
+    if topology.is_resizing or topology.ring.widest != plan.target.widest:
+        return [f"{unchecked}: a table's N changes first"]
+    joint = begin_change(topology, plan.target, plan.summary)
+    up = {*joint.members}.difference(view.down)
+    return describe_missing_sources(RingChange(joint, list_quorums(joint)), up)
 
 
 def _predict_losses(db: Database, plan: ChangePlan, addresses: Addresses) -> list[Loss]:

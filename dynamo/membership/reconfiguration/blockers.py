@@ -16,6 +16,12 @@ def describe_blockers(change: RingChange, up: Collection[NodeId]) -> list[str]:
     topology = change.topology
     if topology.is_resizing or all(node in up for node in topology.ring.names):
         return []
+    return describe_missing_sources(change, up) + _describe_missing_receivers(change, up)
+
+
+def describe_missing_sources(change: RingChange, up: Collection[NodeId]) -> list[str]:
+    """Return a line for each group of tables that has too few old owners `up`."""
+    topology = change.topology
     groups: dict[tuple[Quorum, int], list[str]] = {}
     for table in topology.schema.effective_tables():
         for quorum in list_table_quorums(table, topology):
@@ -32,19 +38,23 @@ def describe_blockers(change: RingChange, up: Collection[NodeId]) -> list[str]:
                 f"blocked by {_name_tables(names)} (N={count_owners(quorum.n)}, R={quorum.r}, "
                 f"W={copies}) until {nodes} can be reached; `{command}` {risk}"
             )
+    return lines
+
+
+def _describe_missing_receivers(change: RingChange, up: Collection[NodeId]) -> list[str]:
     receivers = {
         node
         for partition in change.moving()
         for node in change.list_receivers(partition)
-        if node not in up and node in topology.ring.names
+        if node not in up and node in change.topology.ring.names
     }
     if down := group_by_node(sorted(receivers)):
         commands = " and ".join(f"`dynamo member commit leave {node}`" for node in down)
-        lines.append(
+        return [
             f"blocked until {', '.join(down)} can be reached to receive data; remove a node that "
             f"is gone for good with {commands}, or replace it"
-        )
-    return lines
+        ]
+    return []
 
 
 def _find_awaited(

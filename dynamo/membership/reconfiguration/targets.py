@@ -82,6 +82,9 @@ def plan_ring(command: RingCommand, view: MemberView) -> tuple[ChangePlan, Addre
         return _plan_listed([ListedNode(command.node, command.region, command.workers)], kept, view)
     joining = [command.node] if isinstance(command, JoinNode | ReplaceNode) else []
     plan = plan_change(_build_edit(command, view), view.rings.ring, view.rings.target)
+    # After a `force`, the lost members may be the majority, and are replaced one at a time.
+    if _has_majority(view.rings.ring, view.down):
+        _require_majority(plan.target, view)
     return plan, _list_addresses(joining)
 
 
@@ -181,7 +184,7 @@ def _plan_listed(
         region = choose_region(node.name, region, view.latest)
         nodes.append(RingNode(_derive_host(node, nodes, view), region, workers or 1))
     plan = plan_change(Target(tuple(nodes)), ring, view.rings.target)
-    _require_majority(plan.target, [name for name in view.down if name in ring.names])
+    _require_majority(plan.target, view)
     return plan, joining
 
 
@@ -228,10 +231,15 @@ def _require_region(name: str, region: str, view: MemberView) -> None:
         )
 
 
-def _require_majority(target: Ring, down: Collection[str]) -> None:
+def _has_majority(ring: Ring, down: Collection[str]) -> bool:
+    groups = [one_per_node(each.members) for each in ring.regions] or [one_per_node(ring.names)]
+    return is_majority(groups, {*ring.names}.difference(down))
+
+
+def _require_majority(target: Ring, view: MemberView) -> None:
     """Dead members that receive nothing would let the change end, and then block all others."""
-    groups = [one_per_node(each.members) for each in target.regions] or [one_per_node(target.names)]
-    if not is_majority(groups, {*target.names}.difference(down)):
+    down = [name for name in view.down if name in view.rings.ring.names]
+    if not _has_majority(target, down):
         absent = one_per_node(name for name in target.names if name in down)
         raise InvalidRequest(
             f"the new members would have no majority, because {', '.join(absent)} cannot be "

@@ -160,6 +160,7 @@ def test_two_dead_nodes_leave_without_force(is_one_command):
     schema, stream = cluster.cores["n1"].topology.schema, Stream(cluster)
     cluster.stop("n4"), cluster.stop("n5")
     assert "no majority" in commit(cluster, [1, 4, 5], (2, 3)).text
+    assert "no majority" in cluster.admin("n1", "leave", "n3").text
     if is_one_command:
         commit(cluster, [1, 2, 3], (4, 5))
     else:

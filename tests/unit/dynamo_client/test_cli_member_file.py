@@ -10,11 +10,16 @@ import pytest
 from typer.testing import CliRunner
 
 from dynamo.config import builtin
+from dynamo.errors import InvalidRequest
 from dynamo.membership.reconfiguration import candidates
+from dynamo.membership.reconfiguration.change import RingChange
+from dynamo.messages.admin.commands import LeaveNode
 from dynamo.messages.membership import ADMIN_RESPONSE, ANNOUNCE_NODE
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo_client import connect
 from dynamo_client.cli import app, member_change
+from dynamo_client.cli.member_file import commit_file, plan_file
+from dynamo_client.cli.member_plan import show_plan
 from dynamo_node import LocalCluster
 from dynamo_node.config.loader import render
 
@@ -50,6 +55,59 @@ async def test_a_file_needs_the_clusters_identity_and_consent_to_remove(tmp_path
             status, report = await run(*commit, "--remove", "n4", "--wait")
             assert (status, report["epoch"]) == (0, 3)
         assert (await run(cluster, "member", "plan", "--config", file))[1]["change"] == "no change"
+
+
+async def test_an_outdated_file_undoes_nothing_silently(tmp_path, capsys):
+    file = tmp_path / "cluster.yml"
+    async with LocalCluster(config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        *kept, n4 = cluster.config.nodes
+        file.write_text(render(cluster.config))
+        assert (await member_change.commit(db, "weight", ("n4", 0.0), None, True)).status == 0
+        with pytest.raises(InvalidRequest, match="n4 is drained"):
+            await commit_file(db, file, (), None, False)
+        n5 = replace(builtin(5).nodes[4], port=reserve_port())
+        file.write_text(render(replace(cluster.config, nodes=(*kept, n5))))
+        assert "n5 has not asked" in (await plan_file(db, file, ())).json["blockers"][0]
+        await commit_file(db, file, ["n4"], None, False)
+        (warning,) = re.findall(".*(?:has not asked|stays at).*", capsys.readouterr().err)
+        assert "n5 has not asked" in warning
+        moved = replace(n4, port=reserve_port())
+        file.write_text(render(replace(cluster.config, nodes=(*kept, moved))))
+        with pytest.raises(InvalidRequest, match="n4 is leaving"):
+            await commit_file(db, file, ["n5"], None, False)
+        assert f"n4 stays at {n4.seed}" in capsys.readouterr().err
+
+
+async def test_removing_w_unreachable_nodes_names_the_tables_at_risk(capsys):
+    config = replace(builtin(5), partitions=16)
+    async with LocalCluster(config=config) as cluster, connect(cluster.seeds) as db:
+        await db.create_table("strict", sloppy=False)
+        await db.create_table("triple", w=3)
+        for name in "n4", "n5":
+            await cluster.stop(name)
+        await member_change.commit(db, "leave", ["n4"], None, False)
+        assert "cart" not in capsys.readouterr().err
+        plan = await show_plan(db, LeaveNode("n5"))
+        (warning,) = [note for note in plan.notes if "stop it first" in note]
+        assert re.findall("cart|strict|triple", warning) == ["cart"]
+        assert "member force n4 n5" in plan.json["blockers"][0]
+        await member_change.commit(db, "leave", ["n5"], None, False)
+        assert warning in capsys.readouterr().err
+
+
+async def test_a_wait_fails_after_a_cancel(monkeypatch):
+    async def cancel_and_wait(db, wait=member_change.wait_for_completion):
+        assert (await db.change_members("cancel")).verdict == "won"
+        return await wait(db)
+
+    monkeypatch.setattr(member_change, "wait_for_completion", cancel_and_wait)
+    monkeypatch.setattr(RingChange, "may_finish", lambda *_: False)
+    n5 = "n5", "h", "a", 1.0, "127.0.0.1", reserve_port()
+    commands = {"leave": ["n4"], "weight": ["n4", 0.0], "join": n5, "replace": ["n4", *n5]}
+    async with LocalCluster(config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        for action, fields in commands.items():
+            result = await member_change.commit(db, action, fields, None, True)
+            assert (result.status, "cancelled" in result.notes[0]) == (1, True)
 
 
 async def test_doctors_command_restores_a_lost_zone():

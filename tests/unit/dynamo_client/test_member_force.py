@@ -23,6 +23,11 @@ class FakeDatabase:
     def view(self):
         return SimpleNamespace(ring=None, tables={})
 
+    def ring(self):
+        return None
+
+    target = ring
+
     async def active_protocol(self):
         return PROTOCOL_MAX
 

@@ -117,7 +117,7 @@ def _submit(
     *,
     exists: bool,
     wait: bool,
-    follow: Callable[[Database], Awaitable[None]] = member_change.wait_for_completion,
+    follow: Callable[[Database], Awaitable[object]] = member_change.wait_for_completion,
 ) -> None:
     """`exists` says whether the ring has the region once the change has finished."""
 
