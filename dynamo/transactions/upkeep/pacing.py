@@ -26,7 +26,7 @@ STEPS_MAX = 64
 TURN_ITEMS = 16
 """Items checked locally between two turns of the event loop, by a job that keeps up."""
 DOUBLING_MS, DOUBLINGS = 500.0, 6
-LATENCY_FACTOR = 2.5
+LATENCY_FACTOR = 2.4
 """Raising it builds an index sooner beside clients, and raises their p99."""
 GROWTH = 1.2
 """The factor by which one batch is larger or smaller than the previous one."""
