@@ -25,15 +25,15 @@ OLD_RELEASE = r"(?<![\d.])0\.[1-6]\.0(?![\d.]\d)|[Pp]rotocol (?:9|1[0-4])\b"
 PARTS = {
     "architecture": (2_000, r"ARCHITECTURE"),
     "contributing": (1_500, r"CONTRIBUTING"),
-    "changelog": (9_000, r"CHANGELOG"),
-    "manual": (26_000, r"README|docs/(guide/|operate/|extensions/|[^/]+$)"),
+    "changelog": (7_500, r"CHANGELOG"),
+    "manual": (26_300, r"README|docs/(guide/|operate/|extensions/|[^/]+$)"),
     "generated reference": (34_000, r"docs/reference/(python|limits|metrics|configuration)\.md"),
     "written reference": (58_000, r"docs/reference/"),
-    "shop manual": (20_000, r"docs/shop/"),
+    "shop manual": (20_200, r"docs/shop/"),
     "design": (40_000, r"docs/internals/design/"),
     "other contributors' pages": (23_500, r""),
 }
-TOTAL_WORDS_MAX = 215_000
+TOTAL_WORDS_MAX = 212_000
 
 
 def list_markdown():
