@@ -34,7 +34,7 @@ from dynamo.model.types import ItemKey, OperationId, TableId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.key_locks import KeyLock
 from dynamo.operations.strong_pages import resolve_with_expiries
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_KEEP_EXPIRY
 from dynamo.records.restamping import may_restamp, restamp
 from dynamo.strong.increments import TTL_WITHOUT_CREATION
 from dynamo.strong.integers import is_int64
@@ -1163,7 +1163,7 @@ class StrongTable(Generic[V, MaybeV]):
     def _may_keep_expiry(self, place: ItemLocation) -> bool:
         """Return False if an owner is known to refuse it, which saves the refused request."""
         owners = self._operations.router.owners(place.partition, place.table.serving)
-        return all(peer.link is None or peer.link.version >= PROTOCOL_12 for peer in owners)
+        return all(peer.link is None or peer.link.version >= V_KEEP_EXPIRY for peer in owners)
 
     def _parse_item(self, response: StrongResponse) -> StrongItem:
         return self._item(response.payload, response.version, response.expires_ms)

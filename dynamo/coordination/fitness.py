@@ -22,7 +22,7 @@ from dynamo.model.outliers import PROBE_TIMEOUT_MS, Probe
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import node_of
 from dynamo.ports import BARRIER
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_FITNESS_PROBES
 
 SHARED_MS = 25.0
 """How long after its start a check answers further probes. Raising it hides short stalls; lowering
@@ -84,7 +84,7 @@ class FitnessService(Component):
         return [check for check in self._checks.values() if check.is_fit is None]
 
     def _can_probe(self, node: NodeId) -> bool:
-        return self._state.versions.links.get(node, PROTOCOL_MIN) >= PROTOCOL_12
+        return self._state.versions.links.get(node, PROTOCOL_MIN) >= V_FITNESS_PROBES
 
     def _on_probe(self, source: Source, probe: FitnessProbe, now: Instant) -> list[Decision]:
         is_client, now_ms = isinstance(source, int), now.monotonic_ms

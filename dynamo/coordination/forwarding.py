@@ -32,7 +32,7 @@ from dynamo.messages.kv import (
     failed,
 )
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_FITNESS_PROBES
 from dynamo.records.idempotency import is_keyed
 from dynamo.util.timers import TimerWheel
 
@@ -226,7 +226,7 @@ class Forwarder(Component):
         node = owners[0] if owners else state.peers.by_preference(increment.owners, now_ms)[0]
         wait_ms = CHECK_MS + state.peers.round_trips.to_node_ms(node)
         self._timers.add(min(now_ms + wait_ms, forward.until_ms), id)
-        can_probe = state.versions.links.get(node, PROTOCOL_MIN) >= PROTOCOL_12
+        can_probe = state.versions.links.get(node, PROTOCOL_MIN) >= V_FITNESS_PROBES
         has_time = now_ms + 2 * wait_ms < forward.until_ms - GRACE_MS
         if not (owners and can_probe and has_time) or now_ms < self._fit_until_ms.get(node, 0.0):
             return self._send_increment(id, node, now_ms)

@@ -62,7 +62,7 @@ from dynamo.model.load import (
 from dynamo.model.placements import count_majority
 from dynamo.model.stale_reads import StaleCounts
 from dynamo.model.types import ItemKey, TableId
-from dynamo.protocol import PROTOCOL_13, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_MAX, V_CATCH_UP_NOTICES
 
 PERIOD_MS: Final = 2000.0
 SAMPLES_PER_PERIOD: Final = 2000
@@ -395,7 +395,7 @@ class LoadMeter:
         stream.check_below = _MODULUS * stream.count / meter.reads_per_check
         if self._draw < stream.check_below and (item := find_item(raw, index)) is not None:
             weight = max(meter.reads_per_check, stream.count)
-            ignores_notices = stream.is_direct and self.find_version(source) < PROTOCOL_13
+            ignores_notices = stream.is_direct and self.find_version(source) < V_CATCH_UP_NOTICES
             self.on_read(SampledRead(item[0], item[1], item[2], weight, ignores_notices))
 
     def _begin_period(self, now_ms: float) -> None:

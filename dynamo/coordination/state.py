@@ -26,7 +26,7 @@ from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.watermarks import HeldHints, Watermarks
 from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_13, PROTOCOL_16, ProtocolVersions
+from dynamo.protocol import V_BULK_HANDOVER, V_CLOCK_HOLD, ProtocolVersions
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings, is_bulk_change
@@ -225,7 +225,7 @@ class CoordinatorState:
         ttl_ms = requested_ms or table.ttl_ms
         if ttl_ms <= 0:
             return ttl_ms
-        may_roll_back = self.protocol < PROTOCOL_13
+        may_roll_back = self.protocol < V_CLOCK_HOLD
         return ttl_ms + self.peers.clocks.measure_ttl_margin_ms(ttl_ms, may_roll_back=may_roll_back)
 
     def describe_cluster(
@@ -270,7 +270,7 @@ class CoordinatorState:
         if owners == old.owners:
             return self.ring_since
         # During a bulk change, a stream counts as drained only once it has been handed over.
-        has_handover = self.protocol >= PROTOCOL_16 and is_bulk_change(old, new)
+        has_handover = self.protocol >= V_BULK_HANDOVER and is_bulk_change(old, new)
         return old.epoch if has_handover and owners == new.owners else following.epoch
 
     def can_vouch(self, peer: NodeId) -> bool:

@@ -23,7 +23,7 @@ from dynamo.messages.anti_entropy import GcSafetyResponse
 from dynamo.messages.batch import ReplicaRecords
 from dynamo.model.types import Instant, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_14
+from dynamo.protocol import V_DOCUMENT_EXPIRY, V_REGISTER_GC, V_STRIPPED_VALUES
 from dynamo.repair.gc.document_check import DocumentCheck
 from dynamo.repair.gc.expiry_check import ExpiryCheck
 from dynamo.repair.gc.hint_expiry import HintExpiry
@@ -157,7 +157,10 @@ class GarbageCollection:
     def _may_expire_in(self, place: Place) -> bool:
         is_open = place.partition in self._ready and not self._is_restoring(place.table)
         state = self._state
-        if state.tables[place.table].conflict_rule == "crdt" and state.protocol >= PROTOCOL_14:
+        if (
+            state.tables[place.table].conflict_rule == "crdt"
+            and state.protocol >= V_DOCUMENT_EXPIRY
+        ):
             return is_open and self._is_restore_over()  # `DocumentCheck` covers both rings
         return is_open and self._may_expire()
 
@@ -168,10 +171,10 @@ class GarbageCollection:
     def _may_strip(self, place: Place) -> bool:
         """An earlier release would merge a stripped value and its touched copy into neither."""
         state = self._state
-        if state.protocol < PROTOCOL_14 or place.table not in state.tables:
+        if state.protocol < V_STRIPPED_VALUES or place.table not in state.tables:
             return False
         is_open = self._is_restore_over() and not self._is_restoring(place.table)
         return is_open and state.store.refusal() != MEMORY_FULL
 
     def _may_collect_registers(self) -> bool:
-        return self._is_stable() and self._state.protocol >= PROTOCOL_10
+        return self._is_stable() and self._state.protocol >= V_REGISTER_GC

@@ -42,7 +42,7 @@ from dynamo.model.effective_tables import get_settings, table_as_value
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.placements import restrict
 from dynamo.model.types import ItemKey, TableId
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_REGIONS, V_VIEW_MAJORITY
 from dynamo.ring.ring import Region
 
 NEEDS_COORDINATOR = "the table's quorum is not within this region; read through a coordinator"
@@ -62,7 +62,7 @@ def choose_fingerprint(core: NodeCore, protocol: int) -> bytes:
     The first slot keeps the true one, so clients stay connected through `region init`.
     """
     fingerprint, region = core.config.fingerprint(), core.kernel.state.region
-    if protocol >= PROTOCOL_11 or region is None or region.slot == 0:
+    if protocol >= V_REGIONS or region is None or region.slot == 0:
         return fingerprint
     return blake2b(fingerprint + region.name.encode(), digest_size=len(fingerprint)).digest()
 
@@ -97,7 +97,7 @@ class ReleasedClients:
         When a majority of its nodes repeat the view that it has, 0.2.0 concludes that a table
         which the view lacks does not exist.
         """
-        is_view = protocol == PROTOCOL_10 and isinstance(response, ClusterResponse)
+        is_view = protocol == V_VIEW_MAJORITY and isinstance(response, ClusterResponse)
         has_view = self._announces_epoch or self._core.reconfiguration.holds(client)
         return is_view and has_view and len(self._state.ring.regions) > 1
 

@@ -45,7 +45,7 @@ from dynamo.model.keys import table_of_key
 from dynamo.model.placements import count_in
 from dynamo.model.types import Instant, ItemKey, NodeId, TableId
 from dynamo.ports import UNKNOWN_TABLE
-from dynamo.protocol import PROTOCOL_13, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_PAGE_PROOFS
 from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.hints import HintStore
@@ -144,7 +144,7 @@ class ReplicaService(Component):
             is_sound_image and message.partition in self._reverted.intact
         )
         if (
-            protocol >= PROTOCOL_13
+            protocol >= V_PAGE_PROOFS
             and proves_absence
             and (verified := self._floors.encode_verified())
         ):
@@ -153,7 +153,7 @@ class ReplicaService(Component):
             message.partition in self._reverted.merged and not self._state.store.damaged_keys
         )
         omits_nothing = (page.whole or is_sound_image or is_merged) and page.kind == REPLICA_PAGE
-        if protocol >= PROTOCOL_13 and omits_nothing and not isinstance(message, RegisterScan):
+        if protocol >= V_PAGE_PROOFS and omits_nothing and not isinstance(message, RegisterScan):
             listed = self._state.tables if tables is None else tables
             page = attach_vectors(page, self._vectors, message.partition, listed)
         return [Send(source, page)]

@@ -22,7 +22,7 @@ from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import Get, OutcomeRequest, Put, failed
 from dynamo.messages.region_health import RegionProbe
 from dynamo.model.types import Instant, PartitionId
-from dynamo.protocol import PROTOCOL_10
+from dynamo.protocol import V_IDEMPOTENCY_KEYS
 from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed
 from dynamo.repair.recovery.rebuild import Rebuild
 
@@ -140,7 +140,7 @@ class RequestRouter:
         ) is not None:
             return [Send(source, failed(message.id, failure))]
         if (
-            state.versions.active < PROTOCOL_10
+            state.versions.active < V_IDEMPOTENCY_KEYS
             and not isinstance(message, Get)
             and is_keyed(message.operation)
         ):

@@ -25,7 +25,7 @@ from dynamo.messages.membership import (
 )
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import Instant, NodeId
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_NODE_TRANSACTIONS
 
 CHECKS_MAX = 256
 """Confirmations in progress. The oldest one fails when another begins."""
@@ -65,7 +65,7 @@ class EpochCheck(Component):
 
     def _begin(self, source: Source, request: ConfirmEpoch, now: Instant) -> list[Effect]:
         topology = self._reconfiguration.topology
-        if self._reconfiguration.upgrades.versions.active < PROTOCOL_11:
+        if self._reconfiguration.upgrades.versions.active < V_NODE_TRANSACTIONS:
             if not self._reconfiguration.is_voter:  # a new disk may not have the version yet
                 return [Send(source, failed(request.id, _UNCONFIRMED))]
             problem = "this needs protocol 11; run `dynamo upgrade finalize` first"

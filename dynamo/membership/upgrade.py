@@ -15,7 +15,7 @@ from dynamo.messages.membership import PROTOCOL_STATE, ProtocolState
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import one_per_node
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolVersions
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN, V_COMPRESSION, V_FINALIZE, ProtocolVersions
 
 ACTIVE_PROTOCOL = "active protocol"
 BOOTSTRAP_PROTOCOL = "bootstrap protocol"
@@ -24,7 +24,7 @@ BOOTSTRAP_PROTOCOL = "bootstrap protocol"
 
 def has_protocol_10(get_meta: Callable[[str], bytes | None]) -> bool:
     """Return whether a store's metadata rules out a rollback to protocol 9."""
-    return int(get_meta(ACTIVE_PROTOCOL) or PROTOCOL_MIN) >= PROTOCOL_10
+    return int(get_meta(ACTIVE_PROTOCOL) or PROTOCOL_MIN) >= V_COMPRESSION
 
 
 class UpgradeManager(Component):
@@ -135,6 +135,6 @@ class UpgradeManager(Component):
             self._announced.add(node)
             if version < active:
                 effects.append(Disconnect(node, f"protocol {active} is active; upgrade {node}"))
-            elif version >= PROTOCOL_10:
+            elif version >= V_FINALIZE:
                 effects.append(Send(node, state))
         return effects

@@ -13,7 +13,7 @@ from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH
 from dynamo.model.causal_history import Dot
 from dynamo.model.keys import is_register_key
 from dynamo.model.types import Actor, ItemKey
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_OPTIONAL_FIELDS
 from dynamo.records.codec import decode_record, encode_record, has_stripped_value, has_valid_digest
 from dynamo.records.record import is_stripped
 
@@ -55,7 +55,7 @@ def downgrade_for_client(protocol: int, message: Message) -> Message:
         if stripped := {at for at, data in enumerate(found) if has_stripped_value(data)}:
             kept = tuple([None if at in stripped else data for at, data in enumerate(found)])
             return kind, id, kept, tuple(sorted(stripped.union(refused)))
-    return drop_new_fields(message) if protocol < PROTOCOL_12 else message
+    return drop_new_fields(message) if protocol < V_OPTIONAL_FIELDS else message
 
 
 def _alias_stripped(key: ItemKey, data: bytes) -> bytes:

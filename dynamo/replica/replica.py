@@ -66,7 +66,7 @@ from dynamo.ports import (
     UNKNOWN_TABLE,
     RecordStore,
 )
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_PARTIAL_PAGES
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
 from dynamo.records.patch import apply_patch, is_patch
 from dynamo.records.record import (
@@ -483,7 +483,7 @@ class Replica:
         last = len(items) == len(found) < PAGE_ITEMS_MAX
         kind, whole = REPLICA_PAGE, partition in self._ready
         if whole and self._has_corrupt_records(partition):
-            if protocol >= PROTOCOL_10:
+            if protocol >= V_PARTIAL_PAGES:
                 kind = REPLICA_PARTIAL_PAGE
             else:
                 self._declined_scans[partition] = self._declined_scans.get(partition, 0) + 1

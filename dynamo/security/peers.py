@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from dynamo.model.types import NodeId
 from dynamo.model.workers import count_nodes, node_of
-from dynamo.protocol import PROTOCOL_10, ProtocolVersions
+from dynamo.protocol import V_USERS, ProtocolVersions
 
 
 class Peers(NamedTuple):
@@ -30,4 +30,4 @@ class Peers(NamedTuple):
 
     def linked(self) -> list[NodeId]:
         """Return the connected nodes that know these messages."""
-        return [node for node, version in self.versions.links.items() if version >= PROTOCOL_10]
+        return [node for node, version in self.versions.links.items() if version >= V_USERS]

@@ -41,7 +41,7 @@ from dynamo.messages.security import (
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import count_nodes
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_16
+from dynamo.protocol import V_NODE_TRANSACTIONS, V_POLICY_TOMBSTONES, V_USER_BACKUPS
 from dynamo.security.access_keys import redact
 from dynamo.security.commands import LIMIT_TABLE, Change, Planner, describe_policy
 from dynamo.security.peers import Peers
@@ -195,7 +195,7 @@ class PolicyService(Component):
                 self._config.admins,
                 has_users=is_enabled,
                 # An older release would take a hash for a secret that signs DynamoDB requests.
-                has_hashes=self._peers.versions.active >= PROTOCOL_11,
+                has_hashes=self._peers.versions.active >= V_USER_BACKUPS,
             )
         except InvalidRequest as error:
             return [_respond(source, message.id, "refused", redact(str(error)))]
@@ -216,7 +216,7 @@ class PolicyService(Component):
             if policy.find(Removal):
                 text += ", and reconnect or remove any member that is down"
             return [_respond(source, id, "refused", text)]
-        if self._peers.versions.active >= PROTOCOL_11:
+        if self._peers.versions.active >= V_NODE_TRANSACTIONS:
             added, ended = plan_handovers(self.policy, policy, now.wall_ms)
             policy = policy.changed(self._actor, added, ended) if added or ended else policy
         until_ms = now.monotonic_ms + CONFIRM_MS
@@ -228,7 +228,7 @@ class PolicyService(Component):
 
     def _add_tombstones(self, change: Change) -> Change:
         """Also collect the earlier ones, if no member can have an addition that missed them."""
-        if self._peers.versions.active < PROTOCOL_16:
+        if self._peers.versions.active < V_POLICY_TOMBSTONES:
             return change
         tombstones = plan_removals(*change)
         others = {*self._peers.members(), *self._announced} - {self._peers.me}

@@ -67,7 +67,7 @@ from dynamo.model.keys import partition_of_key, register_key, table_of_key
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, DISK_FULL, MEMORY_FULL, RecordStore
-from dynamo.protocol import PROTOCOL_10
+from dynamo.protocol import V_MEMORY_PROMISES
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot, hash_ballot
 from dynamo.strong.chain import build_link
@@ -290,7 +290,7 @@ class AcceptorStore(Component):
         """Earlier releases ignore the fence for absent registers, so they must not come back."""
         store_key = register_key(key)
         return (
-            self._state.protocol >= PROTOCOL_10
+            self._state.protocol >= V_MEMORY_PROMISES
             and self._store.get(store_key) is None
             and self._store.is_durable(store_key)
             and self._promises.keep_in_memory(key, ballot)

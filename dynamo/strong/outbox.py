@@ -33,7 +33,7 @@ from dynamo.messages.strong import (
     PromiseBatch,
 )
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_STRONG_BATCHES
 from dynamo.util.tuples import new_tuple
 
 BATCHED_BYTES_MAX: Final = 16 << 10
@@ -74,7 +74,7 @@ class PaxosOutbox:
         effects, waiting = self._alone, self._waiting
         self._alone, self._waiting, self.is_empty = [], [], True
         has_several_for_a_node = len(dict(waiting)) < len(waiting)
-        if has_several_for_a_node and self._get_protocol() >= PROTOCOL_12:
+        if has_several_for_a_node and self._get_protocol() >= V_STRONG_BATCHES:
             waiting = _combine_by_node(waiting)
         effects += map(_new_send, waiting)
         return effects

@@ -51,7 +51,7 @@ from dynamo.model.round_trips import RoundTrips
 from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import BEHIND, CORRUPT, DISK_FULL, UNKNOWN_TABLE
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_DISK_RESERVE
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
 from dynamo.strong.ballot_round import VoterSet, WriteRound
@@ -559,7 +559,7 @@ class Proposer:
         self._requeue(item)
         if not rejected.rejected_by_counter:
             is_full = DISK_FULL in rejected.against.values()
-            if is_full and not item.uses_reserve and self._state.protocol >= PROTOCOL_11:
+            if is_full and not item.uses_reserve and self._state.protocol >= V_DISK_RESERVE:
                 return self._start_reserve_round(item, now_ms)
             return self._fail_without_quorum(item, rejected.against, now_ms)
         return self._retry_round(item, rejected, now_ms)

@@ -38,7 +38,7 @@ from dynamo.model.load import READ, WRITE, Wait
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_14, PROTOCOL_15, PROTOCOL_16
+from dynamo.protocol import V_IDEMPOTENCY_KEYS, V_STRONG_EDITS, V_STRONG_INCREMENTS, V_TOUCH_IDS
 from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identity
 from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
@@ -302,7 +302,7 @@ class RequestTracker:
         operation, payload, keeps_expiry = put.operation, put.payload, put.ttl_ms == KEEP_MS
         if len(operation) != OPERATION_BYTES:
             return _INVALID_OPERATION
-        if is_keyed(operation) and self._state.protocol < PROTOCOL_10:
+        if is_keyed(operation) and self._state.protocol < V_IDEMPOTENCY_KEYS:
             return KEYS_NEED_UPGRADE
         if failure := check_value_size(self._state, put.table, payload):
             return failure
@@ -319,7 +319,9 @@ class RequestTracker:
     ) -> Failure | None:
         if len(message.operation) != OPERATION_BYTES:
             return _INVALID_OPERATION
-        if self._state.protocol < PROTOCOL_14:  # an older proposer would discard the receipts
+        if (
+            self._state.protocol < V_STRONG_INCREMENTS
+        ):  # an older proposer would discard the receipts
             return NEEDS_UPGRADE
         request.increment = increment = _slice_increment(message)
         if failure := validate_increment(increment) or validate_ttl(message.ttl_ms):
@@ -337,7 +339,7 @@ class RequestTracker:
         operation, expires_ms = touch.operation, self._expiry_ms(touch, wall_ms)
         if len(operation) not in (0, OPERATION_BYTES):
             return _INVALID_OPERATION
-        if self._state.protocol < PROTOCOL_16:  # an older proposer would ignore the receipt
+        if self._state.protocol < V_TOUCH_IDS:  # an older proposer would ignore the receipt
             if is_keyed(operation):
                 return _TOUCH_KEYS_NEED_UPGRADE
             operation = NO_OPERATION
@@ -351,7 +353,9 @@ class RequestTracker:
     ) -> Failure | None:
         if len(edit.operation) != OPERATION_BYTES:
             return _INVALID_OPERATION
-        if self._state.protocol < PROTOCOL_15:  # an older proposer would discard the removed values
+        if (
+            self._state.protocol < V_STRONG_EDITS
+        ):  # an older proposer would discard the removed values
             return EDITS_NEED_UPGRADE
         if isinstance(edit, StrongPop):
             request.edit, expires_ms = Pop(edit.read_version), 0

@@ -23,7 +23,7 @@ from dynamo.messages.kv import Failed, failure_of
 from dynamo.messages.strong import StrongResponse
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.protocol import PROTOCOL_16
+from dynamo.protocol import V_TOUCH_IDS
 from dynamo.strong.home import list_home_first
 from dynamo.strong.proposers import Proposer, Timers
 from dynamo.strong.requests import ChangeMessage, CoordinatorView, RequestTracker, StrongRequest
@@ -96,7 +96,7 @@ class HomeRouter:
         self._timers.add(now_ms + CHECK_MS, partial(self._check, id))
         state.metrics.forwards += 1
         return [
-            Send(owner, downgrade_request(message) if state.protocol < PROTOCOL_16 else message)
+            Send(owner, downgrade_request(message) if state.protocol < V_TOUCH_IDS else message)
         ]
 
     def is_proposer(self, key: ItemKey, now_ms: float) -> bool:

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from dynamo.errors import ProtocolViolation, TlsFailed
 from dynamo.metrics import Histogram
-from dynamo.protocol import PROTOCOL_13
+from dynamo.protocol import V_LINK_TIME
 from dynamo.toolkit.process import real_time as time
 from dynamo.util.addresses import format_address
 from dynamo.wire.frames import KIND_APPLICATION_MIN, FrameDecoder, Message, pack_message
@@ -203,7 +203,7 @@ class Link(Sender):
 
     def subscribe_to_time(self) -> None:
         """Ask the peer to keep reporting its time, if its protocol version can."""
-        if self.version >= PROTOCOL_13:
+        if self.version >= V_LINK_TIME:
             self.send((KIND_TIME,))
 
     def report_time(self) -> None:

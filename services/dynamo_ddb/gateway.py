@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import structlog
 
+from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.toolkit.process.listening import describe_loopback_name, format_address
 from dynamo_client import AccessDenied, Database, DynamoError, InvalidCertificate, InvalidRequest
 from dynamo_ddb.auth.authenticator import Authenticator
@@ -30,7 +31,7 @@ WATCH_INTERVAL_S = 2.0
 """How often the gateway checks the cluster and its certificate files."""
 RESTART_DELAY_S = 5.0
 UPGRADE_CHECK_S = 30.0
-UPKEEP_PROTOCOL = 11
+UPKEEP_PROTOCOL = V_NODE_TRANSACTIONS
 """The active version from which the nodes maintain the tables."""
 
 

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
+
 ROOTS = (".", "node", "client", "bench", "services", "protos")
 PACKAGES = (
     "dynamo",
@@ -96,6 +98,7 @@ CORE_LIBRARIES = (
 )
 """The libraries that the core may import: none needs clocks, randomness, I/O or threads."""
 
+VERSION_NAME = re.compile(r"protocol|(?<![a-z])(version|active|supported|links)", re.IGNORECASE)
 FORBIDDEN_CORE_CALLS = ("open", "print", "input", "exec", "eval", "breakpoint", "__import__")
 
 
@@ -230,7 +233,10 @@ def _application_may_import(package: str, imported: str) -> bool:
         return True
     if package in ("dynamo_bench", "dynamo_ddb") and imported == "dynamo_node":  # to embed a store
         return True
-    if package == "dynamo_ddb" and imported == "dynamo_client.backups.single_table":
+    if package == "dynamo_ddb" and imported in (
+        "dynamo.protocol",
+        "dynamo_client.backups.single_table",
+    ):
         return True
     if package == "dynamo_ddb" and f"{imported}.".startswith("dynamo.transactions.dynamodb."):
         return True
@@ -396,6 +402,27 @@ def check_decompression(source: SourceFile) -> Iterator[str]:
                 yield f"{source.path}:{node.lineno}: {module}.{name}; use inputs.compression"
 
 
+def check_protocol_gates(source: SourceFile) -> Iterator[str]:
+    """Only `dynamo.protocol` has version numbers. Other modules name the feature they need."""
+    if source.is_test or source.module == "dynamo.protocol":
+        return
+    found = [
+        node
+        for node in source.find(ast.alias, ast.Attribute)
+        if re.fullmatch(r"PROTOCOL_\d+", node.name if isinstance(node, ast.alias) else node.attr)
+    ]
+    for node in source.find(ast.Compare, ast.Assign, ast.AnnAssign, ast.keyword, ast.Call):
+        if any(map(_is_version_number, ast.iter_child_nodes(node))):
+            found += [node] if VERSION_NAME.search(ast.unparse(node)) else []
+    for node in found:
+        yield f"{source.path}:{node.lineno}: a protocol number; use a V_ name of dynamo.protocol"
+
+
+def _is_version_number(node: ast.AST) -> bool:
+    is_integer = isinstance(node, ast.Constant) and isinstance(node.value, int)
+    return is_integer and PROTOCOL_MIN <= node.value <= PROTOCOL_MAX + 1
+
+
 RULES: tuple[Rule, ...] = (
     check_layers,
     check_bench_layers,
@@ -406,6 +433,7 @@ RULES: tuple[Rule, ...] = (
     check_mocks,
     check_lazy_generators,
     check_decompression,
+    check_protocol_gates,
 )
 
 

@@ -18,6 +18,7 @@ from rules import (
     check_lazy_generators,
     check_mocks,
     check_prints,
+    check_protocol_gates,
     check_sleeps,
     check_swallowed_errors,
     read_sources,
@@ -54,6 +55,11 @@ def test_repository_follows_the_rules() -> None:
 
 
 VIOLATIONS: list[tuple[Rule, str, str]] = [
+    (check_protocol_gates, "dynamo/wire/link.py", "from dynamo.protocol import PROTOCOL_16"),
+    (check_protocol_gates, "dynamo/wire/link.py", "x < protocol.PROTOCOL_12"),
+    (check_protocol_gates, "dynamo/wire/link.py", "link.version >= 13"),
+    (check_protocol_gates, "dynamo/wire/link.py", "UPKEEP_PROTOCOL = 11"),
+    (check_protocol_gates, "dynamo/wire/link.py", "filter_by_version(db, nodes, 11)"),
     (check_decompression, "dynamo/wire/rpc/encoding.py", "import zlib\nzlib.decompress(b'')"),
     (check_decompression, "dynamo/wire/rpc/encoding.py", "import gzip as g\ng.GzipFile(mode='rb')"),
     (check_decompression, "services/dynamo_shop/a.py", "from zipfile import ZipFile"),
@@ -149,6 +155,7 @@ VIOLATIONS: list[tuple[Rule, str, str]] = [
 ]
 
 ALLOWED: list[tuple[Rule, str, str]] = [
+    (check_protocol_gates, "dynamo/wire/link.py", "0 < protocol < V_REGIONS and count < 16"),
     (
         check_layers,
         "dynamo/ring/plan.py",

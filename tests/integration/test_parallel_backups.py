@@ -37,7 +37,7 @@ async def test_processes_extend_an_old_encrypted_chain_while_a_node_stops(
             return await run_jobs(*arguments, **options)
 
         with monkeypatch.context() as released:  # no roots, no extents, and only digests
-            released.setattr(writer, "PROTOCOL_14", 99)
+            released.setattr(writer, "V_PARALLEL_BACKUPS", 99)
             released.setattr(streams, "PART_BYTES", 4096)
             released.setattr(ranges, "build_entry", lambda *item: build_entry(*item)[:DIGEST_BYTES])
             old = await back_up(0, range(200), 1)

@@ -46,7 +46,7 @@ def test_a_forgotten_attempt_is_detected(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_a_new_message_on_an_older_link_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     setup = Setup(0, Family.REQUESTS, Plan(paths=PATHS[:1], load_ms=0), Releases(11, ("n2",)))
     assert not run_setup(setup).violation
-    monkeypatch.setattr("dynamo.membership.swim.service.PROTOCOL_12", 11)
+    monkeypatch.setattr("dynamo.membership.swim.service.V_CLUSTER_TIME", 11)
     assert "over protocol 11" in run_setup(setup).violation
 
 

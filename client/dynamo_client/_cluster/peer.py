@@ -13,7 +13,7 @@ from typing import Any, Final
 from dynamo.messages.catch_up import CATCH_UP_WATCH
 from dynamo.model.outliers import SLOW_MS_MIN
 from dynamo.model.types import NodeId, PartitionId, TableId
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_13
+from dynamo.protocol import V_CATCH_UP_NOTICES, V_READ_TIMEOUTS
 from dynamo.wire import Link
 
 IN_FLIGHT_MAX = 1024
@@ -120,7 +120,7 @@ class Peer:
         link = self.link
         if link is not self.watched_link:
             self.watched_link, self.behind = link, frozenset()
-            if link is not None and link.version >= PROTOCOL_13:
+            if link is not None and link.version >= V_CATCH_UP_NOTICES:
                 link.send((CATCH_UP_WATCH, 0))
         return table not in self.behind
 
@@ -129,7 +129,7 @@ class Peer:
         link = self.link
         assert link is not None, "only linked nodes are asked"
         self.record_request(now_ms)
-        if link.version >= PROTOCOL_12:
+        if link.version >= V_READ_TIMEOUTS:
             request += (int(deadline_ms - now_ms) + 1 if deadline_ms > now_ms else 1,)
         link.send(request)
 

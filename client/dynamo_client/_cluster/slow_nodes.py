@@ -11,7 +11,7 @@ from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, ClusterRespons
 from dynamo.model.outliers import PROBE_TIMEOUT_MS, OutlierDetector, Probe, compute_slow_ms
 from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_FITNESS_PROBES
 from dynamo.ring import Ring
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Calls
 from dynamo_client._cluster.connections import ConnectionPool
@@ -76,7 +76,7 @@ class SlowNodeMonitor:
     def probe(self, peer: Peer, then: Callable[[bool], object]) -> DirectCall:
         """Pass to `then` whether a node is fit. One of an earlier release only has to respond."""
         calls, now_ms = self._calls, self._calls.now_ms()
-        is_new = peer.link is not None and peer.link.version >= PROTOCOL_12
+        is_new = peer.link is not None and peer.link.version >= V_FITNESS_PROBES
         kinds = (FITNESS_PROBE, FITNESS_REPORT) if is_new else (CLUSTER_REQUEST, CLUSTER_RESPONSE)
         call = DirectCall(calls, peer, *kinds, now_ms + PROBE_TIMEOUT_MS + peer.rtt_ms, waits=True)
         calls.begin(call, now_ms, ahead=True)

@@ -12,7 +12,7 @@ from dynamo.messages.strong import (
 from dynamo.model.keys import partition_of_key
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.protocol import PROTOCOL_10
+from dynamo.protocol import V_REGISTER_QUERIES
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import operation_stamp
 from dynamo.strong.acceptor import NO_BALLOT
@@ -70,7 +70,7 @@ async def read_register_stamp(
 async def _read_state(
     router: Router, peer: Peer, key: ItemKey, deadline_ms: float
 ) -> AcceptorStateResponse | None:
-    if peer.link is None or peer.link.version < PROTOCOL_10:
+    if peer.link is None or peer.link.version < V_REGISTER_QUERIES:
         return None
     calls, body = router.calls, (key, router.view.ring.epoch, tuple(NO_BALLOT))
     kinds = ACCEPTOR_STATE_REQUEST, ACCEPTOR_STATE_RESPONSE

@@ -24,7 +24,7 @@ from dynamo.model.placements import count_owners
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.operations.retries import MARGIN_MS
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_16
+from dynamo.protocol import V_FITNESS_PROBES, V_READ_TIMEOUTS, V_TOUCH_IDS
 from dynamo.wire import Link, Message
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
 from dynamo_client._cluster.hedging import compute_write_delay_ms
@@ -201,7 +201,7 @@ class FirstRound:
         self._id, self._sent_ms, self._peers = calls.reserve_id(), now_ms, [peer]
         head = kind, self._id, int(left_ms - MARGIN_MS), self._router.view.ring.epoch
         until_ms = now_ms + wait_ms if wait_ms < left_ms else deadline_ms
-        request = downgrade_request(head + fields) if link.version < PROTOCOL_16 else head + fields
+        request = downgrade_request(head + fields) if link.version < V_TOUCH_IDS else head + fields
         response = _parse(self._exchange([link], request, (), until_ms))
         if response is None or response[0] == FAILED:
             return None
@@ -224,7 +224,7 @@ class FirstRound:
     def _probe(self, peer: Peer, now_ms: float, deadline_ms: float) -> bool:
         """Return whether the node passes a probe at once. If not, the state machine repeats it."""
         link, has_time = peer.link, deadline_ms - now_ms > 2 * PROBE_WAIT_MS + MARGIN_MS
-        if link is None or link.version < PROTOCOL_12 or not has_time:
+        if link is None or link.version < V_FITNESS_PROBES or not has_time:
             return False
         self._id, self._sent_ms, self._peers = self._calls.reserve_id(), now_ms, [peer]
         report = _parse(
@@ -265,7 +265,7 @@ class FirstRound:
         best = rank_owners(router, partition, table, r, [], now_ms)
         self._readers, self._reader_links, self._rtt_ms = best[:r], [], 0.0
         for peer in self._readers:
-            if peer.link is None or peer.link.version < PROTOCOL_12 or peer.waiting_since_ms:
+            if peer.link is None or peer.link.version < V_READ_TIMEOUTS or peer.waiting_since_ms:
                 return False
             self._reader_links.append(peer.link)
             if peer.rtt_ms > self._rtt_ms:

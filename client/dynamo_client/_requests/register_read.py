@@ -24,7 +24,7 @@ from dynamo.model.keys import partition_of_key
 from dynamo.model.placements import count_owners
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, TableId
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_REGISTER_READS
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router
@@ -100,7 +100,7 @@ class RegisterRead(ReplicaRead):
             peer
             for peer in super()._rank_owners(now_ms)
             if peer.link is not None
-            and peer.link.version >= PROTOCOL_12
+            and peer.link.version >= V_REGISTER_READS
             and not (peer.waiting_since_ms and self._is_out_of_reach(peer, now_ms))
         ]
 

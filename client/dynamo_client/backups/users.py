@@ -19,7 +19,7 @@ from dynamo.messages.security import (
     PolicyResponse,
 )
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
+from dynamo.protocol import V_USER_BACKUPS, V_USERS
 from dynamo.security.access_keys import is_hashed
 from dynamo.security.policy import ALL_TABLES, EMPTY_POLICY, Key, Policy
 from dynamo.security.removals import merge_policies
@@ -46,14 +46,14 @@ async def export_users(
     If the caller or the nodes' release does not allow it, warn about the copy `name`.
     """
     nodes = [*map(NodeId, members)]
-    if not (capable := filter_by_version(db, nodes, PROTOCOL_10)):
+    if not (capable := filter_by_version(db, nodes, V_USERS)):
         return None
     caller = (await _ask(db, capable[0], WHO_AM_I)).result
     everything = {"access": "admin", "table": ALL_TABLES, "prefix": b""}
     if caller["authorization"] != "disabled" and everything not in caller["grants"]:
         warn(name, "users, roles, access keys and limits are left out; they need admin on `*`")
         return None
-    if not (exporters := filter_by_version(db, nodes, PROTOCOL_11)):
+    if not (exporters := filter_by_version(db, nodes, V_USER_BACKUPS)):
         described = (await _ask(db, capable[0], POLICY_QUERY)).result
         if any(described[part] for part in ("users", "roles", "table_limits")):
             warn(name, "users, roles, access keys and limits are left out; upgrade the nodes")
@@ -78,7 +78,7 @@ async def restore_users(db: Database, saved: bytes | None, name: str) -> Restore
         if await _lacks_users(db):
             warn(name, "it has no users or roles; create them with `dynamo user` and `dynamo role`")
         return RestoredUsers()
-    if not (importers := filter_by_version(db, members, PROTOCOL_11)):
+    if not (importers := filter_by_version(db, members, V_USER_BACKUPS)):
         warn(name, "users and limits are left out; upgrade the nodes, then use --only-users")
         return RestoredUsers()
     result = (await _ask(db, importers[0], POLICY_IMPORT, saved)).result
@@ -126,7 +126,7 @@ def merge_exports(exports: Iterable[Mapping[str, bytes]]) -> Policy:
 async def _lacks_users(db: Database) -> bool:
     """Return whether the cluster has authorization, but only the admins of cluster.yml."""
     members = db.view().rings.members
-    if len(filter_by_version(db, members, PROTOCOL_10)) < len(members):
+    if len(filter_by_version(db, members, V_USERS)) < len(members):
         return False
     is_enabled = (await db.security.whoami())["authorization"] != "disabled"
     return is_enabled and not (await db.security.describe())["users"]

@@ -9,7 +9,7 @@ from dynamo.membership.reconfiguration.losses import describe_losses
 from dynamo.membership.reconfiguration.rewinding import Rewinder, describe_effects, list_effects
 from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_16
+from dynamo.protocol import V_TABLE_REWINDS
 from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.database import Database
 
@@ -30,16 +30,16 @@ async def preview_force(
     up = {NodeId(name) for name, node in nodes.items() if node["state"] != "unreachable"}
     incomplete = {name for name, node in nodes.items() if node.get("partitions_missing")}
     incomplete.update(name for name in topology.given_up if name not in up)
-    listed = tuple(map(NodeId, sorted(incomplete))) if protocol >= PROTOCOL_16 else None
+    listed = tuple(map(NodeId, sorted(incomplete))) if protocol >= V_TABLE_REWINDS else None
     command = ForceChange(tuple(map(NodeId, lost)), listed)
     change = RingChange(topology, list_quorums(topology)) if topology.is_joint else None
     rewinder = Rewinder(protocol, wall_ms=0, draw_id_gap=int)
     plan = plan_force(command, topology, change, topology.voters[0], up, rewinder)
     effects = list_effects(topology, plan.topology)
     notes = describe_effects(effects)
-    if notes and protocol < PROTOCOL_16:
+    if notes and protocol < V_TABLE_REWINDS:
         notes.append("until `dynamo upgrade finalize`, a loss in one table rewinds all tables")
-    elif protocol >= PROTOCOL_16 and not all(effects.values()):
+    elif protocol >= V_TABLE_REWINDS and not all(effects.values()):
         notes.append(
             "if the other members' disks were restored from copies, also run `dynamo mark-restored`"
         )

@@ -13,7 +13,7 @@ from dynamo.membership.reconfiguration.targets import MemberView, list_omitted
 from dynamo.messages.admin.codec import encode_command
 from dynamo.messages.admin.commands import SetMembers
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_16
+from dynamo.protocol import V_MEMBER_LISTS
 from dynamo.toolkit.health.machines import is_loopback_only
 from dynamo.toolkit.process.extras import format_install_line
 from dynamo_client.cli import member_change
@@ -69,7 +69,7 @@ async def _read_command(
     identity, nodes = read_cluster_file(file)
     if not nodes:
         raise InvalidRequest(f"{file} has no nodes; list all members under `nodes`")
-    if await db.active_protocol() < PROTOCOL_16:
+    if await db.active_protocol() < V_MEMBER_LISTS:
         raise InvalidRequest("--config needs protocol 16; run `dynamo upgrade finalize` first")
     view = await fetch_view(db)
     if problem := await _compare_identity(db, identity, nodes, view):

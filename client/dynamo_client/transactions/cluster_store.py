@@ -15,7 +15,7 @@ from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import TableId
 from dynamo.operations.change_timeout import choose_step_ms
 from dynamo.operations.strong_pages import resolve_with_expiries
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
+from dynamo.protocol import V_NODE_TRANSACTIONS, V_TRANSACTIONS
 from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.port import (
     ABSENT,
@@ -113,18 +113,18 @@ class ClusterStore(RetryingStore):
     async def _refresh_protocol_once(self) -> int:
         async with self._asking_protocol:
             # Only table changes depend on a later version, and they call `has_protocol`.
-            if self._protocol < PROTOCOL_11 and self.now_ms() >= self._protocol_due_ms:
+            if self._protocol < V_NODE_TRANSACTIONS and self.now_ms() >= self._protocol_due_ms:
                 await self._fetch_protocol(PROTOCOL_TIMEOUT_MS)
         if not self._protocol:
             raise Failure(Code.NOT_SERVING, "no node reported its version; retry").error()
         return self._protocol
 
     async def require_support(self) -> None:
-        if self._protocol < PROTOCOL_10:
+        if self._protocol < V_TRANSACTIONS:
             await self._fetch_protocol(None)
-        if 0 < self._protocol < PROTOCOL_10:
+        if 0 < self._protocol < V_TRANSACTIONS:
             raise InvalidRequest(
-                f"transactional tables need protocol {PROTOCOL_10}, but the cluster uses "
+                f"transactional tables need protocol {V_TRANSACTIONS}, but the cluster uses "
                 f"{self._protocol}; upgrade every node and run `dynamo upgrade finalize`"
             )
 

@@ -10,7 +10,7 @@ from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import AccessDenied, InvalidRequest, UnknownTable, reraise_interrupt
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
 from dynamo.model.transactional_regions import Regions
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.security.transactional import QUALIFIER, list_names, list_readers, qualify
 from dynamo.toolkit.process.grace import grace_period
 from dynamo.transactions.engine.catalog import TableRef
@@ -518,7 +518,7 @@ class Transactions:
         store = self._renew_store()
         name = qualify(table, [table] if await store.find_table(table, refresh=True) else [])
         grants = [Grant(access, name)]
-        if await store.refresh_protocol() < PROTOCOL_11:
+        if await store.refresh_protocol() < V_NODE_TRANSACTIONS:
             grants = list_direct_grants(table, access)
         held = (await self._security.describe())["roles"].get(role)
         if (
@@ -549,7 +549,7 @@ class Transactions:
         names = {*known, *granted, *(name.removeprefix(ITEMS_PREFIX) for name in granted)}
         plain = [name for name in sorted(names) if await store.find_table(name)]
         plans = plan_conversion(roles, plain, known)
-        if plans and not dry_run and await store.refresh_protocol() < PROTOCOL_11:
+        if plans and not dry_run and await store.refresh_protocol() < V_NODE_TRANSACTIONS:
             raise InvalidRequest("upgrade every node and run `dynamo upgrade finalize` first")
         for role, added, removed in () if dry_run else plans:
             for access, table, prefix in added:

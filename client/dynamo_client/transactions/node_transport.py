@@ -10,7 +10,7 @@ from dynamo.messages.transactions import TRANSACTION_REQUEST, TRANSACTION_RESPON
 from dynamo.model.types import NodeId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.overload import is_disk_full
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.ring import partition_of, token_of
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.service import requests
@@ -59,7 +59,7 @@ class NodeTransport:
     def is_supported(self) -> bool:
         """Return whether every connected node has the service."""
         peers = self._router.links.peers.values()
-        return all(peer.link is None or peer.link.version >= PROTOCOL_11 for peer in peers)
+        return all(peer.link is None or peer.link.version >= V_NODE_TRANSACTIONS for peer in peers)
 
     async def call(self, request: requests.Request, reply_type: Any, deadline_ms: float) -> Any:
         """Return the reply. Another node is tried unless the request may have changed something.
@@ -138,7 +138,9 @@ class NodeTransport:
     async def _flush(self, body: bytes, deadline_ms: float) -> None:
         written, self._written = self._written, set()
         peers = [peer for peer in self._router.links.peers.values() if peer.node in written]
-        if linked := [peer for peer in peers if peer.link and peer.link.version >= PROTOCOL_11]:
+        if linked := [
+            peer for peer in peers if peer.link and peer.link.version >= V_NODE_TRANSACTIONS
+        ]:
             await run_all(self._send(peer, requests.Flush(), body, deadline_ms) for peer in linked)
 
     def _pick(self, request: requests.Request, tried: list[NodeId]) -> Peer | None:
@@ -152,7 +154,7 @@ class NodeTransport:
             local = [owner for owner in owners if router.regions.is_local(owner)]
             peer = pick_available(local, tried, router.calls.now_ms(), to_write=False)
         peer = peer or router.pick_any(tried)
-        is_usable = peer and peer.link and peer.link.version >= PROTOCOL_11
+        is_usable = peer and peer.link and peer.link.version >= V_NODE_TRANSACTIONS
         return peer if peer and is_usable and peer.in_flight < IN_FLIGHT_MAX else None
 
     async def _identify(self) -> None:
@@ -179,7 +181,7 @@ class NodeTransport:
             response = await calls.run(call, now_ms, ahead=True)
             if not isinstance(response, Failure):
                 active = find_active_protocol({peer.node: response.status})
-                self._is_finalized = active >= PROTOCOL_11
+                self._is_finalized = active >= V_NODE_TRANSACTIONS
         return bool(self._is_finalized)
 
 

@@ -24,7 +24,7 @@ from dynamo.messages.query import (
 )
 from dynamo.model.keys import table_bounds
 from dynamo.model.types import Instant, NodeId, PartitionId, TableId
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_EMPTY_PARTITIONS
 
 PEERS_MAX = 12
 """Nodes asked for one page. Raising it: fewer pages in large clusters, with more messages each."""
@@ -117,7 +117,9 @@ class EmptyPartitionSkipper(Component):
         """Choose a quorum for each following partition, up to the first that has a local row."""
         state, links = self._state, self._state.versions.links
         able = [
-            node for node in state.rings.members if links.get(node, PROTOCOL_MIN) >= PROTOCOL_10
+            node
+            for node in state.rings.members
+            if links.get(node, PROTOCOL_MIN) >= V_EMPTY_PARTITIONS
         ]
         peers = state.peers.by_preference(able, now_ms)
         is_covered = any(each.covers(page) for each in self._open.values())

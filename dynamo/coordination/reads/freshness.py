@@ -15,7 +15,7 @@ from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.messages.catch_up import CATCH_UP_NOTICE, CATCH_UP_WATCH, CatchUpNotice, CatchUpWatch
 from dynamo.messages.events import Send, Source
 from dynamo.model.types import NodeId, TableId
-from dynamo.protocol import PROTOCOL_13, ProtocolVersions
+from dynamo.protocol import V_CATCH_UP_NOTICES, ProtocolVersions
 from dynamo.ring.joint import Rings
 
 CHECK_INTERVAL_MS: Final = 50.0
@@ -61,7 +61,7 @@ class Freshness:
         new = [
             node
             for node in nodes
-            if node not in self._watched and versions.links.get(node, 0) >= PROTOCOL_13
+            if node not in self._watched and versions.links.get(node, 0) >= V_CATCH_UP_NOTICES
         ]
         self._watched.update(new)
         return [Send(node, CatchUpWatch(CATCH_UP_WATCH, 0)) for node in new]

@@ -27,7 +27,7 @@ from dynamo.messages.events import Send
 from dynamo.messages.kv import GET_RESPONSE, GetResponse, failed
 from dynamo.model.load import READ, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId
-from dynamo.protocol import PROTOCOL_10
+from dynamo.protocol import V_GROUPED_GETS
 from dynamo.records.codec import decode_record, encode_context, live_payloads
 from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.record import EMPTY_RECORD, reader_context
@@ -73,7 +73,7 @@ class GroupedGets(Component):
         """Return whether the request and the cluster's state allow the fast path."""
         state = self._state
         return (
-            state.protocol >= PROTOCOL_10
+            state.protocol >= V_GROUPED_GETS
             and not request.blocking_repair
             and state.check_deadline_and_epoch(request.deadline_ms, request.epoch) is None
             and state.check_table(request.table, request.r) is None

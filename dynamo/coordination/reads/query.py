@@ -59,7 +59,7 @@ from dynamo.model.load import QUERY as QUERY_OPERATION
 from dynamo.model.load import Wait
 from dynamo.model.ranges import KeyRange, cut_to_partition_key
 from dynamo.model.types import Instant, ItemKey, NodeId, Stamp
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_REGISTER_QUERIES
 from dynamo.util.timers import TimerWheel
 
 PAGE_BYTES_MAX = 1 << 20
@@ -250,7 +250,9 @@ class QueryCoordinator(Component):
     def _can_vote(self, node: NodeId) -> bool:
         """Return whether the node understands RegisterQuery; older ones list keys with NO_VOTE."""
         state = self._state
-        return node == state.me or state.versions.links.get(node, PROTOCOL_MIN) >= PROTOCOL_10
+        return (
+            node == state.me or state.versions.links.get(node, PROTOCOL_MIN) >= V_REGISTER_QUERIES
+        )
 
     def _receive_range(self, source: NodeId, message: ReplicaRange, now: Instant) -> list[Decision]:
         query = self._open.get(message.id)

@@ -23,7 +23,7 @@ from dynamo.messages.batch import DocumentsExpired, OutageReport
 from dynamo.messages.events import Effect
 from dynamo.model.types import NodeId
 from dynamo.model.workers import count_nodes, node_of
-from dynamo.protocol import PROTOCOL_14
+from dynamo.protocol import V_DOCUMENT_LEASE
 
 LEASE_MS = 3_600_000
 """The value that 0.6.0 assumes."""
@@ -37,7 +37,7 @@ META_NAME = "document lease"
 def check_lease(state: CoordinatorState, quorum: int, wall_ms: int) -> Failure | None:
     """Return why a request that waits for `quorum` nodes may not extend a document, or None."""
     contact_ms = state.peers.clocks.contact_ms
-    if state.protocol != PROTOCOL_14 or contact_ms is None or wall_ms <= contact_ms + LEASE_MS:
+    if state.protocol != V_DOCUMENT_LEASE or contact_ms is None or wall_ms <= contact_ms + LEASE_MS:
         return None
     members = [member for ring in state.rings.both for member in ring.members]
     hosts = {each.node: each.host or node_of(each.node) for each in members}
@@ -79,12 +79,12 @@ class SavedLease(Component):
         return dict.fromkeys((OutageReport, DocumentsExpired), lambda *_: [])
 
     def deadline(self) -> float | None:
-        has_lease = self._state.protocol == PROTOCOL_14 and len(self._state.rings.members) > 1
+        has_lease = self._state.protocol == V_DOCUMENT_LEASE and len(self._state.rings.members) > 1
         return self._next_ms if has_lease else None
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         self._next_ms = now_ms + choose_interval_ms(self._state.timing)
-        if self._state.protocol != PROTOCOL_14:
+        if self._state.protocol != V_DOCUMENT_LEASE:
             return []
         if self._clocks.contact_ms is None:
             self._clocks.contact_ms = self._wall_ms()  # a host that has just joined or finalized

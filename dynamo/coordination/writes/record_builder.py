@@ -33,7 +33,7 @@ from dynamo.model.keys import table_of_key
 from dynamo.model.system_tables import SHARED_ROWS, find_shared_name
 from dynamo.model.types import ItemKey, OperationId, PartitionId, Stamp
 from dynamo.ports import MEMORY_FULL
-from dynamo.protocol import PROTOCOL_14
+from dynamo.protocol import V_DOCUMENT_EXPIRY
 from dynamo.reasons import Reason
 from dynamo.records.codec import (
     DIGEST_BYTES,
@@ -536,7 +536,7 @@ def _apply_put(
         is_marked = bool(
             table.ttl_ms or request.ttl_ms or (record.expiries and adds_entry(payload))
         )
-        if is_marked and state.protocol >= PROTOCOL_14:
+        if is_marked and state.protocol >= V_DOCUMENT_EXPIRY:
             default_ms = max(table.ttl_ms or state.timing.tombstone_age_ms, 1)
             finite = (
                 expiry

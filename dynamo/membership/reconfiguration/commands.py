@@ -48,7 +48,14 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.system_tables import SHARED
 from dynamo.model.transactional_regions import is_for_jobs
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_14, PROTOCOL_16
+from dynamo.protocol import (
+    V_BULK_HANDOVER,
+    V_CONTINUATIONS,
+    V_MEMBER_LISTS,
+    V_REGIONS,
+    V_RESIZE,
+    V_WORKERS,
+)
 
 
 class CommandContext(NamedTuple):
@@ -96,7 +103,7 @@ def plan_command(
     if isinstance(command, RegionCommand):
         return _clear_region(command, context) or _plan_regions(command, context)
     if isinstance(command, SetMembers):
-        if context.protocol < PROTOCOL_16:
+        if context.protocol < V_MEMBER_LISTS:
             raise InvalidRequest(
                 "a list of members needs protocol 16; run `dynamo upgrade finalize` first"
             )
@@ -126,7 +133,7 @@ def _plan_schema(
         planned = plan_restore_command(
             command, topology, limits, context.rewinder, was_closed=context.was_closed
         )
-    return as_continuation(context.topology, planned) if protocol >= PROTOCOL_14 else planned
+    return as_continuation(context.topology, planned) if protocol >= V_CONTINUATIONS else planned
 
 
 def _check_epoch(epoch: int, topology: Topology) -> None:
@@ -166,14 +173,14 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
     if topology.is_resizing and not is_cancel:
         topology, change = _interrupt_resize(topology), None
     down = {*topology.members}.difference(context.up, [context.me.node])
-    if context.protocol < PROTOCOL_16:  # Earlier releases end a bulk change without a handover.
+    if context.protocol < V_BULK_HANDOVER:  # Earlier releases end a bulk change without a handover.
         down = set()
     planned = plan_member_command(
         command, topology, change, context.addresses, down, context.candidates
     )
     if planned is topology:
         return context.topology
-    if planned.has_workers and context.protocol < PROTOCOL_11:
+    if planned.has_workers and context.protocol < V_WORKERS:
         raise InvalidRequest("workers need protocol 11; run `dynamo upgrade finalize` first")
     # The rest of a frame is for tables that are created later.
     if planned.has_workers and len(planned.encoded()) > 0.9 * context.limits.frame_bytes_max:
@@ -186,7 +193,7 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
 
 def _plan_regions(command: RegionCommand, context: CommandContext) -> Topology:
     topology, me = context.topology, context.me.node
-    if context.protocol < PROTOCOL_11:
+    if context.protocol < V_REGIONS:
         raise InvalidRequest("regions need protocol 11; run `dynamo upgrade finalize` first")
     if topology.schema.version == 1 and isinstance(command, InitRegion):
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
@@ -230,7 +237,7 @@ def _interrupt_resize(topology: Topology) -> Topology:
 def _make_room(command: MemberCommand, context: CommandContext) -> Postponed | None:
     """Lower the system tables first, if only they keep the cluster from shrinking."""
     topology = context.topology
-    if context.protocol < PROTOCOL_11 or not context.is_voter:
+    if context.protocol < V_RESIZE or not context.is_voter:
         return None
     if (holders := find_holders_after(command, topology)) is None:
         return None

@@ -16,7 +16,7 @@ from dynamo.membership.topology import Topology, force_epoch
 from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_13
+from dynamo.protocol import V_PENDING_CHANGES
 from dynamo.ring.ring import Move
 
 
@@ -36,7 +36,7 @@ def plan_force(
     """Return the epoch to adopt. `up` are the reachable members. Raises InvalidRequest."""
     lost, incomplete = _find_members(command, topology)
     # Below protocol 13, a change that continued would wait for the lost members.
-    if lost and rewinder.protocol >= PROTOCOL_13 and _should_continue(topology, lost, up):
+    if lost and rewinder.protocol >= V_PENDING_CHANGES and _should_continue(topology, lost, up):
         forced = force_epoch(topology, lost, proposer)
     elif change is not None:
         forced = change.forced(lost, proposer).topology

@@ -69,7 +69,13 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.round_trips import RoundTrips
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_14, PROTOCOL_16, PROTOCOL_MAX
+from dynamo.protocol import (
+    PROTOCOL_MAX,
+    V_CONTINUATIONS,
+    V_MEMBER_LISTS,
+    V_PENDING_CHANGES,
+    V_RESIZE,
+)
 from dynamo.ring.history import RingHistory
 
 REPORT_MS = 100.0
@@ -197,7 +203,7 @@ class ReconfigurationManager(Component):
 
     def knows_all_tables(self) -> bool:
         """Return whether no earlier incarnation can have stored a table of a later continuation."""
-        if any(version < PROTOCOL_14 for version in self.upgrades.versions.links.values()):
+        if any(version < V_CONTINUATIONS for version in self.upgrades.versions.links.values()):
             return True
         is_joining = self._me.node not in self.topology.ring.names
         return self.was_join_confirmed if is_joining else self.is_epoch_confirmed
@@ -485,7 +491,7 @@ class ReconfigurationManager(Component):
 
     def _supports_pending(self) -> bool:
         """Earlier releases would copy and finalize in a pending epoch."""
-        return self.topology.is_pending or self.upgrades.versions.active >= PROTOCOL_13
+        return self.topology.is_pending or self.upgrades.versions.active >= V_PENDING_CHANGES
 
     def _is_first_voter(self) -> bool:
         reachable = self._up | {self._me.node}
@@ -494,7 +500,7 @@ class ReconfigurationManager(Component):
 
     def _may_resize(self) -> bool:
         """Return whether this node should start an automatic resize, and it could finish."""
-        is_supported = self.upgrades.versions.active >= PROTOCOL_11
+        is_supported = self.upgrades.versions.active >= V_RESIZE
         others = [node for node in self.topology.members if node != self._me.node]
         is_proposer = self.is_voter and self._is_first_voter()
         is_restoring = self.topology.schema.restores.of_cluster is not None
@@ -519,7 +525,7 @@ class ReconfigurationManager(Component):
 
     def _on_announcement(self, source: Source, message: AnnounceNode, now: Instant) -> list[Effect]:
         verdict, text = "won", ""
-        if self.upgrades.versions.active < PROTOCOL_16:  # Until then, nodes join one at a time.
+        if self.upgrades.versions.active < V_MEMBER_LISTS:  # Until then, nodes join one at a time.
             message = message._replace(is_automatic=False)
         try:
             self._candidates.record(message, now.monotonic_ms)

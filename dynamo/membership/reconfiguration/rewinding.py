@@ -17,7 +17,7 @@ from dynamo.model.schema import Schema
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, SHARED, is_internal, map_visible_names
 from dynamo.model.table_config import TableConfig
 from dynamo.model.transactional_regions import holds_items
-from dynamo.protocol import PROTOCOL_15, PROTOCOL_16
+from dynamo.protocol import V_REWINDS, V_TABLE_REWINDS
 
 ID_GAP_SHARE = 1024
 """A rewind skips only this share of a new cluster's gap, so that many leave enough ids."""
@@ -46,7 +46,7 @@ class Rewinder(NamedTuple):
             return planned
         schema = self._skip_lost_ids(planned.schema)
         affected = _add_dependents(schema, at_risk)
-        if len(affected) == len(schema.tables) or self.protocol < PROTOCOL_16:
+        if len(affected) == len(schema.tables) or self.protocol < V_TABLE_REWINDS:
             return self.rewind_cluster(planned)
         rewinds = schema.rewinds.of_loss(
             self.wall_ms,
@@ -67,7 +67,7 @@ class Rewinder(NamedTuple):
         return skip_ids(schema, FORCED_STEP + self.draw_id_gap() // ID_GAP_SHARE)
 
     def _record(self, planned: Topology, schema: Schema, rewinds: Rewinds) -> Topology:
-        if self.protocol < PROTOCOL_15:
+        if self.protocol < V_REWINDS:
             return planned
         schema = schema._replace(version=planned.epoch, copy_start=None, rewinds=rewinds)
         return planned._replace(schema=schema)

@@ -37,12 +37,14 @@ from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
 from dynamo.model.types import NodeId
 from dynamo.protocol import (
-    PROTOCOL_10,
-    PROTOCOL_11,
-    PROTOCOL_12,
-    PROTOCOL_13,
-    PROTOCOL_14,
     PROTOCOL_MAX,
+    V_COMPRESSION,
+    V_CONTINUATIONS,
+    V_DROP_IN_CHANGE,
+    V_RESIZE,
+    V_REVISIONS,
+    V_SHADOWED_TABLES,
+    V_TABLE_CODECS,
 )
 from dynamo.ring.ring import Ring
 
@@ -72,16 +74,16 @@ def plan_table_command(
         if "strong" in (*rules, options.get("conflict_rule")):
             raise InvalidRequest(f"{name}: {STRONG_IS_GLOBAL}")
     topology = topology._replace(schema=topology.schema._replace(slots=topology.ring.slots))
-    if options.get("compression", "none") != "none" and protocol < PROTOCOL_10:
+    if options.get("compression", "none") != "none" and protocol < V_COMPRESSION:
         raise InvalidRequest("compression needs protocol 10; run `dynamo upgrade finalize` first")
     if options.get("codec") is not None:
-        if protocol < PROTOCOL_12:
+        if protocol < V_TABLE_CODECS:
             raise InvalidRequest("codec needs protocol 12; run `dynamo upgrade finalize` first")
         if is_internal(name):
             raise InvalidRequest("transactional tables always use msgpack; omit codec")
     if topology.ring.regions:
         schema = _apply_in_regions(command.action, name, options, topology, limits, receiver)
-    elif protocol >= PROTOCOL_11:
+    elif protocol >= V_RESIZE:
         schema = _apply_with_system_tables(command.action, name, options, topology, limits)
     else:
         schema = _apply(command.action, name, options, topology, limits)
@@ -89,14 +91,14 @@ def plan_table_command(
             raise InvalidRequest(
                 f"changing the N of {name} needs protocol 11; run `dynamo upgrade finalize` first"
             )
-    if isinstance(command, DropTable) and protocol >= PROTOCOL_12:
+    if isinstance(command, DropTable) and protocol >= V_SHADOWED_TABLES:
         schema = schema.with_shadowed(name)
     if topology.is_changing_ring and isinstance(command, CreateTable):
         _check_target(schema.table(name), topology)
     planned = with_schema(topology, schema, f"{command.action} {name}")
     _require_votes(topology, planned)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
-    return as_revision(topology, planned) if protocol >= PROTOCOL_10 else planned
+    return as_revision(topology, planned) if protocol >= V_REVISIONS else planned
 
 
 def plan_undoing_moves(topology: Topology, limits: Limits) -> Topology | None:
@@ -116,7 +118,7 @@ def plan_undoing_moves(topology: Topology, limits: Limits) -> Topology | None:
 def _check_during_change(action: str, options: Options, topology: Topology, protocol: int) -> None:
     """Raise Unavailable if a command must wait for the end of the ring change."""
     ring, target = topology.ring, topology.target or topology.ring
-    if protocol < (needed := PROTOCOL_13 if action == "drop table" else PROTOCOL_14):
+    if protocol < (needed := V_DROP_IN_CHANGE if action == "drop table" else V_CONTINUATIONS):
         raise _build_wait_error(topology, f"`{action}` must wait below protocol {needed}")
     if action == "alter table" and (fixed := [key for key in _QUORUM_OPTIONS if key in options]):
         raise _build_wait_error(topology, f"a table's {', '.join(fixed)} cannot be altered")

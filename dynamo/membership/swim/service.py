@@ -30,7 +30,7 @@ from dynamo.model.clock_hold import HoldPeriod
 from dynamo.model.cluster_time import ClockReading, ClusterTime
 from dynamo.model.round_trips import RoundTrips
 from dynamo.model.types import Instant, NodeId
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_13
+from dynamo.protocol import V_CLOCK_HOLD, V_CLUSTER_TIME
 from dynamo.util.rng import SeededRng
 
 MS_PER_S = 1000
@@ -171,10 +171,10 @@ class SwimService(Component):
         }
 
     def _is_older(self, peer: NodeId) -> bool:
-        return self._link_versions.get(peer, PROTOCOL_12) < PROTOCOL_12
+        return self._link_versions.get(peer, V_CLUSTER_TIME) < V_CLUSTER_TIME
 
     def _reports_clock(self, peer: Source) -> bool:
-        return isinstance(peer, str) and self._link_versions.get(peer, 0) >= PROTOCOL_12
+        return isinstance(peer, str) and self._link_versions.get(peer, 0) >= V_CLUSTER_TIME
 
     def _on_clock_request(self, source: NodeId, message: ClockRequest, now: Instant) -> list[Send]:
         reading = self._clocks.report(now)
@@ -187,7 +187,7 @@ class SwimService(Component):
         return sends
 
     def _share_hold(self, peer: NodeId, now: Instant) -> list[Send]:
-        if not self._clocks.hold or self._link_versions.get(peer, 0) < PROTOCOL_13:
+        if not self._clocks.hold or self._link_versions.get(peer, 0) < V_CLOCK_HOLD:
             return []
         periods = tuple((each.until_ms, each.behind_ms) for each in self._clocks.hold)
         return [Send(peer, ClockHold(CLOCK_HOLD, self._clocks.report(now).clock_ms, periods))]

@@ -9,7 +9,7 @@ from dynamo.errors import Unavailable
 from dynamo.messages.diagnostics import CONFIGURE_LOG, LOAD_REQUEST, LOAD_RESPONSE
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.model.load import MemberLoad
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_LOAD_REPORTS
 from dynamo.toolkit.health.reports import Ask, NodeStatus
 
 POLL_S = 0.2
@@ -50,7 +50,7 @@ async def configure_log(ask: Ask, level: str, slow_ms: int) -> MemberLoad | str:
 
 async def _is_supported(ask: Ask) -> bool:
     status = msgspec.convert((await ask(STATUS_REQUEST, STATUS_RESPONSE)).status, NodeStatus)
-    return status.protocol.supported >= PROTOCOL_12
+    return status.protocol.supported >= V_LOAD_REPORTS
 
 
 def _decode(response: Any) -> MemberLoad:

@@ -46,7 +46,7 @@ from dynamo.model.keys import find_item, table_of_key
 from dynamo.model.system_tables import is_transactional
 from dynamo.model.types import Actor, Instant, ItemKey, TableId
 from dynamo.ports import ARCHIVES, BARRIER, RecordStore
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_14
+from dynamo.protocol import V_CONTINUOUS_BACKUP, V_SAVED_POSITIONS
 from dynamo.repair.backup.offers import LogOffers
 from dynamo.repair.backup.reports import TableReports, TrialReports
 
@@ -179,7 +179,7 @@ class ArchiveService(Component):
 
     def _follow(self, source: Source, request: FollowLog, now: Instant) -> Sequence[Decision]:
         name, now_ms = request.archive, now.monotonic_ms
-        if self._protocol() < PROTOCOL_11:
+        if self._protocol() < V_CONTINUOUS_BACKUP:
             # Retryable: a node with a new disk may not have learned the active version yet.
             problem = "continuous backup needs protocol 11; run `dynamo upgrade finalize`"
             return [Send(source, failed(request.id, Failure(Code.NOT_SERVING, problem)))]
@@ -219,7 +219,7 @@ class ArchiveService(Component):
             self._retain()
         if request.step == HOLD:
             self._holds[name] = now_ms + HOLD_MS
-        if request.step in (HOLD, MARK) and self._protocol() >= PROTOCOL_14:
+        if request.step in (HOLD, MARK) and self._protocol() >= V_SAVED_POSITIONS:
             return self._offer(source, request, archive)
         if request.step == HOLD:
             respond = OnDurable(lambda _: [self._describe(source, request.id, request.archiver)])

@@ -40,7 +40,7 @@ from dynamo.messages.events import Broadcast, Send
 from dynamo.metrics import Metrics
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
-from dynamo.protocol import PROTOCOL_13, ProtocolVersions
+from dynamo.protocol import V_GC_NOTICES, ProtocolVersions
 from dynamo.records.codec import DIGEST_BYTES, decode_record, ends_with_payload
 from dynamo.records.record import Record
 from dynamo.repair.anti_entropy.trees import TreeName
@@ -161,7 +161,7 @@ class TombstoneGc(Component, DueJob):
             self._add_local_dots(name, self._uncovered[name])
         self._remove(name, floor, [key for key, _ in covered])
         links = self._versions.links
-        peers = tuple([node for node in co_owners if node in up and links[node] >= PROTOCOL_13])
+        peers = tuple([node for node in co_owners if node in up and links[node] >= V_GC_NOTICES])
         notice = TombstonesCollected(TOMBSTONES_COLLECTED, *name, dict(stable), floor, (*covered,))
         return Progress([Broadcast(peers, notice)] if covered and peers else [], blocked=blocked)
 

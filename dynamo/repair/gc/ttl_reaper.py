@@ -26,7 +26,7 @@ from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId
 from dynamo.ports import COPIED, MEMORY_FULL
-from dynamo.protocol import PROTOCOL_14
+from dynamo.protocol import V_DOCUMENT_EXPIRY
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.expiry import align_expiries, delete_expired
 from dynamo.records.markers import is_marker
@@ -96,7 +96,7 @@ class TtlReaper(DueJob):
             for key in keys:
                 self._strip(key)
             return Progress([], started=keys)
-        if self._has_documents(place) and self._state.protocol >= PROTOCOL_14:
+        if self._has_documents(place) and self._state.protocol >= V_DOCUMENT_EXPIRY:
             reap = partial(self._reap, place, over_ms)
             return Progress(self._documents.begin(place, rows, over_ms, reap, now_ms), started=keys)
         if self._needs_every_holder(place):
@@ -144,7 +144,9 @@ class TtlReaper(DueJob):
 
     def _needs_every_holder(self, place: Place) -> bool:
         """Return whether a hint or a former owner's record can exist, and can be read."""
-        return self._state.protocol >= PROTOCOL_14 and bool(self._documents.list_members(place))
+        return self._state.protocol >= V_DOCUMENT_EXPIRY and bool(
+            self._documents.list_members(place)
+        )
 
     def _list_holders(self, place: Place) -> tuple[NodeId, ...]:
         """Return the peers that may have the only copy of an extension."""

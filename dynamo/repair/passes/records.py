@@ -21,7 +21,7 @@ from dynamo.messages.events import Broadcast, Effect, Send
 from dynamo.messages.passes import PASS_DECLINED, PassDeclined
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_13, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_GC_NOTICES, V_LOCAL_PASSES, V_SKETCHES
 from dynamo.repair.anti_entropy.older_releases import END_SESSION, SessionPuller
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.missing_values import report_collected
@@ -88,7 +88,7 @@ class RecordPasses(Passes):
         self, peer: NodeId, name: TreeName, rows: Iterable[tuple[ItemKey, bytes]]
     ) -> None:
         super().delete_collected(peer, name, rows)
-        is_able = peer in self._local and self._links.get(peer, PROTOCOL_MIN) >= PROTOCOL_13
+        is_able = peer in self._local and self._links.get(peer, PROTOCOL_MIN) >= V_GC_NOTICES
         if is_able and (notice := report_collected(self.state, name, rows)):
             self._forwarded.append(Broadcast((peer,), notice))
 
@@ -120,9 +120,9 @@ class RecordPasses(Passes):
         if peer in self.remote:
             return Puller(self, peer, now_ms, in_flight_ms)
         version = self._links.get(peer, PROTOCOL_MIN)
-        kind = LocalPuller if self.has_regions or version >= PROTOCOL_13 else SessionPuller
+        kind = LocalPuller if self.has_regions or version >= V_LOCAL_PASSES else SessionPuller
         puller = kind(self, peer, now_ms, min(in_flight_ms, LONGEST_PAUSE_MS))
-        puller.has_sketches = version >= PROTOCOL_11
+        puller.has_sketches = version >= V_SKETCHES
         return puller
 
     def _match_when_durable(self, puller: Puller, names: Sequence[TreeName]) -> None:

@@ -32,7 +32,7 @@ from dynamo.messages.registry import Message, parse
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_REGISTER_REPAIR
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.passes.pages import ITEM
 from dynamo.repair.passes.puller import WAIT_MS, Ask, Node, Pause, Puller, Rows, Steps
@@ -117,7 +117,7 @@ class RegisterPasses(Passes):
 
     def is_comparable(self, peer: NodeId) -> bool:
         """Return False if a peer's release is known to have no trees of registers."""
-        return self._link_versions.get(peer, PROTOCOL_12) >= PROTOCOL_12
+        return self._link_versions.get(peer, V_REGISTER_REPAIR) >= V_REGISTER_REPAIR
 
     def list_shared(self, peer: NodeId) -> list[TreeName]:
         """Return the trees with a strong table that a co-owner has too."""
@@ -146,7 +146,7 @@ class RegisterPasses(Passes):
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         links = self._link_versions
-        able = {peer for peer in up if links.get(peer, PROTOCOL_MIN) >= PROTOCOL_12}
+        able = {peer for peer in up if links.get(peer, PROTOCOL_MIN) >= V_REGISTER_REPAIR}
         for peer, agenda in self._agendas.items():
             if peer in able and agenda.linked_ms is None:
                 delay_ms = self._first_delay_ms

@@ -23,7 +23,7 @@ from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.membership import PROGRESS_MARK, ProgressMark
 from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_13, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_PROGRESS_MARKS
 from dynamo.repair.recovery.boot import Boot
 
 MARK_INTERVAL_MS = 1000.0
@@ -85,7 +85,7 @@ class ProgressMarks(Component):
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         for peer in self._witnesses:
-            if peer in up and self._link_versions.get(peer, PROTOCOL_MIN) >= PROTOCOL_13:
+            if peer in up and self._link_versions.get(peer, PROTOCOL_MIN) >= V_PROGRESS_MARKS:
                 self._sent.setdefault(peer, 0)
         if now_ms >= self._due_ms and self.deadline() is not None:
             self._due_ms = now_ms + self._interval_ms

@@ -30,7 +30,7 @@ from dynamo.messages.membership import DISK_LOST, DISK_REVERTED, DiskLost, DiskR
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_14, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_REVERTED_DISKS
 
 REVERTED = "reverted disk"
 """Metadata name of the incarnation, its image's intact partitions and the merged ones."""
@@ -152,7 +152,9 @@ class RevertedDisks(Component):
         else:
             versions = self._link_versions
             peers = {
-                at for at in up - self._informed if versions.get(at, PROTOCOL_MIN) >= PROTOCOL_14
+                at
+                for at in up - self._informed
+                if versions.get(at, PROTOCOL_MIN) >= V_REVERTED_DISKS
             }
             self._informed |= peers
         report = (

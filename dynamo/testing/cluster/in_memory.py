@@ -33,7 +33,7 @@ from dynamo.model.cluster_time import ClockReading
 from dynamo.model.keys import item_key
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.workers import node_of
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_MAX, V_CLUSTER_TIME
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.port import Engine
@@ -139,7 +139,7 @@ class InMemoryCluster:
 
     def _report_clock(self, name: NodeId, protocol: int) -> ClockReading | None:
         clock = self.cores[name].clock
-        return clock.report(clock.convert(self.now(name))) if protocol >= PROTOCOL_12 else None
+        return clock.report(clock.convert(self.now(name))) if protocol >= V_CLUSTER_TIME else None
 
     def link_all(self) -> None:
         """Open every missing link between running nodes."""

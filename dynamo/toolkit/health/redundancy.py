@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dynamo.config import TableConfig
 from dynamo.model.placements import Placement, count_owners
 from dynamo.model.system_tables import SHARED
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_RESIZE
 from dynamo.ring.hosts import Location
 from dynamo.toolkit.health.findings import ClusterReport, Finding
 from dynamo.toolkit.health.loss_summary import format_names, name_tables
@@ -54,7 +54,7 @@ def _check_sizes(cluster: ClusterReport, tables: Sequence[UserTable]) -> Iterato
             return table.n  # `check_regions` judges these
         return min(N_RECOMMENDED, holders, *(by_region.get(at, 0) for at, _ in table.regions))
 
-    is_finalized = all(status.protocol.active >= PROTOCOL_11 for _, status in cluster.statuses())
+    is_finalized = all(status.protocol.active >= V_RESIZE for _, status in cluster.statuses())
     groups: dict[tuple[int, int, bool, bool], list[str]] = {}
     for name, items, _ in tables:
         if items.n < (wanted := recommend_n(items)) and name not in SHARED:

@@ -12,7 +12,7 @@ from msgspec import Struct
 from dynamo.errors import AccessDenied, Unavailable
 from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST, DIAGNOSTICS_RESPONSE
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_DIAGNOSTICS
 
 Ask: TypeAlias = Callable[..., Awaitable[Any]]
 """`(request kind, response kind, *fields after the id)` to one member. Raises Unavailable."""
@@ -445,7 +445,7 @@ async def fetch_report(
     """Request a member's status and, if its release has them, its diagnostics."""
     try:
         status = msgspec.convert((await ask(STATUS_REQUEST, STATUS_RESPONSE)).status, NodeStatus)
-        if status.protocol.supported < PROTOCOL_10:
+        if status.protocol.supported < V_DIAGNOSTICS:
             return NodeReport(address, status)
         response = await ask(DIAGNOSTICS_REQUEST, DIAGNOSTICS_RESPONSE, samples, with_delays)
         return NodeReport(address, status, msgspec.convert(response.report, Diagnostics))

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from dynamo.errors import Code, Failure, InvalidRequest, reraise_interrupt
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_PACKED_ITEMS
 from dynamo.transactions.dynamodb.stored_items import Checked
 from dynamo.transactions.engine.catalog import ItemLocation, OpenTable, TableRef
 from dynamo.transactions.expiry import check_expiry, has_expired
@@ -144,7 +144,9 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
 async def is_outdated(store: Store, problem: Exception) -> bool:
     """Return whether a value was rejected only because the store had missed an upgrade."""
     cause = problem.cause if isinstance(problem, UpdateRejected) else None
-    return isinstance(cause, PackingUnavailable) and await store.refresh_protocol() >= PROTOCOL_11
+    return (
+        isinstance(cause, PackingUnavailable) and await store.refresh_protocol() >= V_PACKED_ITEMS
+    )
 
 
 def write(

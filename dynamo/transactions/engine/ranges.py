@@ -5,7 +5,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from dynamo.errors import InvalidRequest
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_INDEX_SCANS
 from dynamo.toolkit.process import offload
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.engine.catalog import ItemLocation, OpenTable
@@ -357,7 +357,7 @@ async def scan_index(
 
     Until an upgrade is finalized, it has the table's order, in which release 0.2.0 resumes it.
     """
-    if await engine.store.refresh_protocol() < PROTOCOL_11:
+    if await engine.store.refresh_protocol() < V_INDEX_SCANS:
         return ItemRange(engine, table, segment, fields).read
     segment = segment._replace(prefix=fields.prefix)
     if after is not None:

@@ -10,7 +10,7 @@ from msgspec import UNSET, Struct, UnsetType, json
 
 from dynamo.codecs.values import MSGPACK, decode_value
 from dynamo.model.transactional_regions import Regions
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_13
+from dynamo.protocol import V_COMPOSITE_INDEXES, V_FIELD_TYPES
 from dynamo.transactions.field_types import EXTENDED_TYPES
 from dynamo.transactions.schema import (
     Composite,
@@ -40,8 +40,8 @@ _EXTENDED: Final = -1
 """As `bytes_max`, it marks a field whose path starts with its extended type. Release 0.4.0 must get
 as far as the metadata: its jobs skip a table on CannotDecode, but end on any other error."""
 FEATURES: Final = {
-    PROTOCOL_11: "an index key of several attributes",
-    PROTOCOL_13: "a field that holds a time, a UUID or a boolean",
+    V_COMPOSITE_INDEXES: "an index key of several attributes",
+    V_FIELD_TYPES: "a field that holds a time, a UUID or a boolean",
 }
 """The reason for each result of `find_needed_protocol`."""
 
@@ -164,8 +164,8 @@ def has_extended_type(spec: TableSpec) -> bool:
 def find_needed_protocol(spec: TableSpec) -> int:
     """Return the protocol that must be active for a normalized spec, or 0."""
     if has_extended_type(spec):
-        return PROTOCOL_13
-    return PROTOCOL_11 if has_composite_key(spec) else 0
+        return V_FIELD_TYPES
+    return V_COMPOSITE_INDEXES if has_composite_key(spec) else 0
 
 
 def _store_key(key: Field | Composite | str | None) -> StoredField | None:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dynamo.codecs.extension_types import unpack_extension
 from dynamo.codecs.values import MSGPACK, PREEMPTIBLE_MSGPACK, decode_value, encode_value
 from dynamo.errors import CannotDecode, ValueTooLarge, reraise_interrupt
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_PACKED_ITEMS
 from dynamo.toolkit.process import offload
 from dynamo.transactions.storage.packed_items import pack_item, unpack_item
 from dynamo.util.builtin_types import encode_subclass
@@ -193,7 +193,7 @@ def encode_image(
         packed = _PACKED + packed
         fits = len(packed) <= max(limit, (register_bytes - _PACKED_OVERHEAD_BYTES) // 2)
         is_better = fits and len(packed) < len(image)
-        if is_better and protocol >= PROTOCOL_11:
+        if is_better and protocol >= V_PACKED_ITEMS:
             return packed
         if is_better and len(image) > limit:
             raise PackingUnavailable(

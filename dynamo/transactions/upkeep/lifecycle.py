@@ -17,7 +17,7 @@ from dynamo.errors import InvalidRequest, Unavailable, UnknownTable, ValueTooLar
 from dynamo.model.transactional_regions import Regions
 from dynamo.operations.change_timeout import choose_step_ms
 from dynamo.operations.overload import is_disk_full
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.transactions.engine.background import TIMEOUT_MS, logger, run_all
 from dynamo.transactions.engine.backpressure import PAUSE_KEY
 from dynamo.transactions.engine.catalog import TableRef, unknown_table
@@ -303,7 +303,7 @@ class TableLifecycle:
                 if cursor is None:
                     return False
                 count += len(entries)
-            return await self._store.refresh_protocol() >= PROTOCOL_11
+            return await self._store.refresh_protocol() >= V_NODE_TRANSACTIONS
         return False
 
     async def _publish_changes(self, name: str, definition: Definition) -> None:

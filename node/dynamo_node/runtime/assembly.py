@@ -30,7 +30,7 @@ from dynamo.membership.topology import Topology
 from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_13
+from dynamo.protocol import V_COMPRESSION, V_SPLIT_STATES
 from dynamo.repair.recovery.boot import (
     FORGOT,
     IDENTITY,
@@ -271,7 +271,7 @@ async def _open_core(
 def _select_formats(core: NodeCore) -> ValueFormats:
     compressed = [table.id for table in core.config.tables if table.compression != "none"]
     active = core.reconfiguration.upgrades.versions.active
-    return ValueFormats(active >= PROTOCOL_10, frozenset(compressed), active >= PROTOCOL_13)
+    return ValueFormats(active >= V_COMPRESSION, frozenset(compressed), active >= V_SPLIT_STATES)
 
 
 def _erase_vacated_tables(core: NodeCore, store: Engine, me: NodeId) -> None:

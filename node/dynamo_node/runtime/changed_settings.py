@@ -23,7 +23,7 @@ from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
 from dynamo.membership.upgrade import ACTIVE_PROTOCOL
 from dynamo.model.workers import index_of
-from dynamo.protocol import PROTOCOL_13
+from dynamo.protocol import V_FOUNDING_LIMITS
 from dynamo.repair.recovery.rebuild import MISSING
 from dynamo.storage.files import NO_ROOM
 from dynamo.storage.port import Engine
@@ -54,7 +54,7 @@ def announce_settings(
             authorization=config.security.authorization,
             layout=describe_layout(config).compute_digest(),
         )
-    if protocol < PROTOCOL_13:
+    if protocol < V_FOUNDING_LIMITS:
         return ours
     return ours._replace(founding_limits=astuple(config.founding_limits or config.limits))
 
@@ -85,7 +85,7 @@ class SettingsCheck:
         recorded, is_empty = self._read_last(), store.get_meta(EPOCH_STATE) is None
         last = msgspec.structs.replace(recorded, layout=None) if recorded else None
         # After a rollback, an earlier release would hash the limits of cluster.yml.
-        is_final = int(store.get_meta(ACTIVE_PROTOCOL) or 0) >= PROTOCOL_13
+        is_final = int(store.get_meta(ACTIVE_PROTOCOL) or 0) >= V_FOUNDING_LIMITS
         if last and not is_founder and (is_final or last.limits == self.config.limits):
             self._adopt(last.founding_limits)
         # A node that has yet to rebuild may have met no peer, and have a wrong fingerprint.

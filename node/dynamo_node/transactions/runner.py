@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 from dynamo.config import ClusterConfig
 from dynamo.model.system_tables import CATALOG
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.toolkit.process import offload
 from dynamo.transactions.upkeep.node_upkeep import NodeUpkeep
 from dynamo_node.api.node_api import Request, Response
@@ -68,7 +68,7 @@ async def _maintain(node: Node, engine: NodeEngine) -> None:
     offload.enable()
     pause_s = FIRST_POLL_S
     while True:
-        may_run = node.kernel.state.protocol >= PROTOCOL_11 and node.core.clock.is_checked()
+        may_run = node.kernel.state.protocol >= V_NODE_TRANSACTIONS and node.core.clock.is_checked()
         if may_run and node.table_by_name(CATALOG) and node.is_serving():
             replicas = KernelReplicas(lambda: node.kernel, ClientLoad(node).is_present)
             engine.upkeep = NodeUpkeep(engine.get(), replicas)

@@ -283,7 +283,7 @@ def test_system_tables_grow_although_the_first_node_is_full():
 def test_system_tables_of_an_upgraded_cluster_grow_once_it_is_finalized(monkeypatch):
     cluster = with_transactional_table(1)
     with monkeypatch.context() as patch:
-        patch.setattr(manager, "PROTOCOL_11", PROTOCOL_MAX + 1)
+        patch.setattr(manager, "V_RESIZE", PROTOCOL_MAX + 1)
         grow(cluster, N2, N3)
         cluster.pass_ms(2000)
         assert sizes(cluster, *SHARED) == {1}

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from dynamo.messages.strong import BATCHED_VALUE_BYTES_MAX
 from dynamo.model.types import OperationId
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_STRONG_BATCHES
 from dynamo.util.concurrency_limit import LIMIT_MIN
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
@@ -144,6 +144,6 @@ class _PutGroup:
 def _may_group(peer: Peer, payload: bytes | None) -> bool:
     """A node that has rejected a write is probed with a single one."""
     link = peer.link
-    if link is None or link.version < PROTOCOL_12 or peer.refusal_ms:
+    if link is None or link.version < V_STRONG_BATCHES or peer.refusal_ms:
         return False
     return payload is None or len(payload) <= BATCHED_VALUE_BYTES_MAX

@@ -26,7 +26,7 @@ from dynamo.messages.strong import (
 from dynamo.model.types import OperationId
 from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.retries import MARGIN_MS
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_STRONG_BATCHES
 from dynamo.strong.register import Verdict
 from dynamo.wire import Message
 from dynamo_client._cluster.calls import RECHECK_MS
@@ -137,7 +137,7 @@ class StrongPutBatch:
         router, peer, count = self._router, self._peer, len(self._rows)
         link = peer.link
         may_send = now_ms < self.deadline_ms and peer.in_flight + count <= IN_FLIGHT_MAX
-        if link is None or link.version < PROTOCOL_12 or not may_send:
+        if link is None or link.version < V_STRONG_BATCHES or not may_send:
             self._calls.finish(self, NOT_SENT)
             return
         self._open, self._sent_ms, self._progress_ms = count, now_ms, now_ms

@@ -20,7 +20,7 @@ from typing import NamedTuple, TypeAlias
 
 from dynamo.messages.turns import GRANTED_AFTER_WAIT, HEARTBEAT_MS
 from dynamo.operations.backoff import Backoff
-from dynamo.protocol import PROTOCOL_14
+from dynamo.protocol import V_TURNS
 from dynamo.ring import partition_of, token_of
 from dynamo_client._cluster.calls import OPEN_MAX
 from dynamo_client._cluster.connections import JITTER
@@ -220,7 +220,7 @@ class Contender:
         if self._is_contended or self._history.is_contended(self.item):
             peer = _choose_common_node(router, owners, now_ms)
         peer = peer or pick_available(owners, (), now_ms, to_write=True)
-        if peer is None or peer.link is None or peer.link.version < PROTOCOL_14:
+        if peer is None or peer.link is None or peer.link.version < V_TURNS:
             return None
         usual_ms = TURN_REQUESTS * self._calls.median_ms + router.allow_for_wan_ms(table)
         hold_ms = TURN_MS + max(usual_ms, min(2 * self._attempt_ms, SLOW_ATTEMPT_MS_MAX))

@@ -31,7 +31,7 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, DynamoError, InvalidRequest
 from dynamo.messages.snapshot import TOKEN_BYTES
 from dynamo.model.types import ItemKey
-from dynamo.protocol import PROTOCOL_14
+from dynamo.protocol import V_PARALLEL_BACKUPS
 from dynamo.toolkit.inputs.errors import warn
 from dynamo_client.backups.incremental.holdings import (
     Difference,
@@ -137,7 +137,10 @@ async def take_backup(
 
 async def check_processes(db: Database, processes: int | None) -> None:
     """Raise InvalidRequest unless that many processes can back up this cluster."""
-    if choose_processes(db, processes, 0) > 1 and 0 < await db.active_protocol() < PROTOCOL_14:
+    if (
+        choose_processes(db, processes, 0) > 1
+        and 0 < await db.active_protocol() < V_PARALLEL_BACKUPS
+    ):
         raise InvalidRequest(
             f"a backup in {processes} processes needs protocol 14; upgrade every node, then run "
             "`dynamo upgrade finalize`"
@@ -290,7 +293,7 @@ class _BackupWriter:
         self, db: Database, snapshot: Snapshot, wanted_processes: int | None, report: Report
     ) -> None:
         await snapshot.read_floors()
-        if all(each.protocol.active < PROTOCOL_14 for each in snapshot.statuses.values()):
+        if all(each.protocol.active < V_PARALLEL_BACKUPS for each in snapshot.statuses.values()):
             await self._store_ranges(db, snapshot, None, 1, report)
             return
         survey, parent = await survey_holdings(snapshot.nodes, snapshot.merger), self._parent

@@ -8,7 +8,7 @@ See design/transactions.md#dynamodb-backups.
 from dynamo.encryption.errors import KeyUnavailable
 from dynamo.encryption.key_file import load_keyring
 from dynamo.model.system_tables import GATEWAY_JOBS
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_TABLE_BACKUP_JOBS
 from dynamo_client.backups.continuous.archiver import Archiver
 from dynamo_client.backups.continuous.stopping import stop_continuous
 from dynamo_client.backups.keys import has_encrypting_node
@@ -62,7 +62,7 @@ __all__ = [
 
 async def has_protocol_12(db: Database) -> bool:
     """Return whether the upgrade from release 0.3.0 has been finalized. Raises DynamoError."""
-    return await db.active_protocol() >= PROTOCOL_12
+    return await db.active_protocol() >= V_TABLE_BACKUP_JOBS
 
 
 def create_s3_client() -> object:

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from dynamo.model.system_tables import map_visible_names
-from dynamo.protocol import PROTOCOL_12
+from dynamo.protocol import V_REGISTER_REPAIR
 from dynamo.util.quantities import format_count, format_elapsed
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
@@ -89,7 +89,7 @@ def _list_omissions(statuses: dict[str, Any]) -> tuple[str, ...]:
     groups = [group for node in nodes.values() for group in node.get("copies", ())]
     notes = []
     if old := [
-        at for at in nodes if nodes[at].get("protocol", {}).get("supported", 0) < PROTOCOL_12
+        at for at in nodes if nodes[at].get("protocol", {}).get("supported", 0) < V_REGISTER_REPAIR
     ]:
         kinds = "strong, transactional and DynamoDB tables"
         notes.append(f"not compared: {kinds} on {', '.join(old)}; upgrade to 0.4.0")

@@ -6,7 +6,7 @@ import typer
 
 from dynamo.messages.membership import FINALIZE_UPGRADE
 from dynamo.model.workers import group_by_node
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_FINALIZE
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
@@ -73,7 +73,7 @@ async def _finalize(db: Database) -> CommandResult:
     nodes = await _fetch_versions(db)
     # An older node would finalize its own protocol and report success, or not know the command.
     supported = {name: node["supported"] for name, node in nodes.items() if node}
-    newest = max([PROTOCOL_10, *supported.values()])
+    newest = max([V_FINALIZE, *supported.values()])
     if old := [name for name, version in supported.items() if version < newest]:
         reason = f"cannot finalize protocol {newest}: upgrade {', '.join(old)} first"
     else:
