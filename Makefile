@@ -33,12 +33,12 @@ SHIPPED := $(BUILDS)/3
 TESTED := $(BUILDS)/0
 COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/unit/dynamo_ddb tests/guarantees/scenarios \
     $(addprefix tests/,properties/test_kernel_fuzz.py guarantees/durability/test_killed_processes.py guarantees/known_outcomes/test_outcome_resolution.py)
-CLIENT_TESTED := tests/unit/dynamo_client tests/unit/dynamo/test_compiled_core.py tests/integration/test_suspended_client.py
-LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
+CLIENT_TESTED := tests/unit/dynamo_client tests/unit/dynamo/test_compiled_core.py tests/integration/client/test_suspended_client.py
+LOWEST_TESTED := tests/compatibility tests/integration/manual/test_docs_examples.py \
     $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)
 # Tests of modules that are not compiled.
 UNCOMPILED := $(addprefix tests/unit/dynamo/,membership process testing ring/test_placement.py) \
-    $(wildcard tests/unit/dynamo_client/test_cli_*.py) tests/unit/dynamo_client/test_transfer.py
+    $(wildcard tests/unit/dynamo_client/cli/test_cli_*.py) tests/unit/dynamo_client/transfer/test_transfer.py
 # Chooses the cases of costly tests, and the new seeds; see tests/support/rotation.py. `all` runs every case.
 COMMIT := $(or $(shell git rev-parse --short=8 HEAD 2>/dev/null),0)
 export ROTATION := $(or $(ROTATION),$(COMMIT))
@@ -200,7 +200,7 @@ background: $(INSTALLED)
 
 # The process tests of the guarantees and of released data, which `processes` includes.
 essential: $(INSTALLED)
-	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) --stage processes tests/guarantees tests/integration/test_chaos.py tests/compatibility/test_released_data.py
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) --stage processes tests/guarantees tests/integration/chaos/test_chaos.py tests/compatibility/test_released_data.py
 
 check: tidy types
 
@@ -232,7 +232,7 @@ sim-shop: SEEDS = 2000
 sim-shop: $(INSTALLED)
 	$(call refuse,FIRST MINUTES ONLY REGIONS TRACE SHRINK)
 	SHOP_SEEDS=$(SEEDS) SHOP_SEED=$(SEED) $(BIN)/pytest -q $(if $(SEED),,-n $(or $(JOBS),2)) -k test_a_schedule \
-	    tests/simulation/test_shop_purchases.py tests/simulation/test_shop_stock.py
+	    tests/simulation/shop/test_shop_purchases.py tests/simulation/shop/test_shop_stock.py
 
 # Transactional tables under client and node faults, 200 seeds. Fewer: SEEDS=20; one: SEED=42.
 sim-transactions: SEEDS = 200

@@ -43,16 +43,18 @@ SAMPLES = {
     ),
     "tests/guarantees/durability/test_killed_processes.py": "test_",
     "tests/guarantees/matrix/test_every_kind.py": "test_",
-    "tests/integration/test_ddb_local.py": "test_tables_streams_and_backups_survive_a_restart",
-    "tests/integration/test_tutorial.py": "test_the_tour",  # includes the tuning harness
+    "tests/integration/dynamodb/test_ddb_local.py": (
+        "test_tables_streams_and_backups_survive_a_restart"
+    ),
+    "tests/integration/manual/test_tutorial.py": "test_the_tour",  # includes the tuning harness
     "tests/properties/test_short_histories.py": "test_short_",
     "tests/unit/dynamo_shop/gateway/test_shop_gateway_rest.py": "test_purchase_with_a_challenge",
 }
 """Patterns for the start of the names of the slower tests of `make test`, by file."""
 OPERATIONS = {
-    "tests/integration/test_continuous_backup.py": "test_",
-    "tests/integration/test_ring_changes.py": "test_",
-    "tests/integration/test_workers.py": "test_a_node_runs_restarts_and_resizes_its_workers",
+    "tests/integration/backups/test_continuous_backup.py": "test_",
+    "tests/integration/membership/test_ring_changes.py": "test_",
+    "tests/integration/node/test_workers.py": "test_a_node_runs_restarts_and_resizes_its_workers",
 }
 """The `long` tests that every change must pass."""
 NEWEST_FOLDERS = ("tests/unit/dynamo_client/", "tests/unit/dynamo_node/")

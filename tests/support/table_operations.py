@@ -1,6 +1,6 @@
 """What each call does on each kind of table.
 
-`tests/unit/dynamo_client/test_same_verbs.py` checks every cell with every client, and
+`tests/unit/dynamo_client/api/test_same_verbs.py` checks every cell with every client, and
 `tools/generate_operations.py` prints the cells in the client reference.
 """
 

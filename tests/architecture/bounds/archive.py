@@ -3,7 +3,7 @@
 from bounds.bound import Bound
 
 _CLIENT = "dynamo_client.backups.continuous"
-_SIMULATED = "simulation/test_point_in_time.py"
+_SIMULATED = "simulation/backups/test_point_in_time.py"
 _SERVICE = "unit/dynamo/repair/test_archive_service.py"
 
 ARCHIVE: tuple[Bound, ...] = (
@@ -48,7 +48,7 @@ ARCHIVE: tuple[Bound, ...] = (
         (f"{_CLIENT}.spool:MEMORY_BYTES_MAX", f"{_CLIENT}.spool:RUNS_MAX"),
         "the rest is sorted in temporary files",
         "",
-        "unit/dynamo_client/test_spool.py::test_rows_are_sorted_across_files",
+        "unit/dynamo_client/backups/test_spool.py::test_rows_are_sorted_across_files",
     ),
 )
 

@@ -3,7 +3,7 @@
 from bounds.bound import Bound
 
 _BATCHES_TEST = "unit/dynamo/coordination/test_batches.py"
-_CLIENT_BATCHES_TEST = "unit/dynamo_client/test_table_batches.py"
+_CLIENT_BATCHES_TEST = "unit/dynamo_client/_requests/test_table_batches.py"
 _PIPELINE = "dynamo_node.api.grpc.pipeline"
 _PIPELINE_TEST = "unit/dynamo_node/test_grpc_pipeline.py"
 
@@ -80,7 +80,7 @@ BATCHES: tuple[Bound, ...] = (
         ("dynamo_client._requests.coordinated:LARGE_WRITES_BYTES_MAX",),
         "large writes queue until their deadline; other requests proceed",
         "",
-        "unit/dynamo_client/test_overload.py::test_large_writes_wait_without_blocking_reads",
+        "unit/dynamo_client/_requests/test_overload.py::test_large_writes_wait_without_blocking_reads",
     ),
     Bound(
         "memtable fill up to which large puts start beside small requests",
@@ -103,6 +103,6 @@ BATCHES: tuple[Bound, ...] = (
         ("dynamo.operations.session_reads:REREADS_MAX",),
         "the rest wait until the deadline",
         "",
-        "integration/test_grpc_sessions.py::test_batch_rereads_are_bounded",
+        "integration/grpc/test_grpc_sessions.py::test_batch_rereads_are_bounded",
     ),
 )

@@ -33,7 +33,7 @@ CONNECTIONS: tuple[Bound, ...] = (
         "large reads are rejected as Overloaded and retried until their deadline; a client that "
         "neither reads nor sends is disconnected after `idle_timeout_ms`",
         "dynamo_overloaded_total",
-        "integration/test_large_responses.py::test_every_read_gets_its_value_or_a_refusal",
+        "integration/coordination/test_large_responses.py::test_every_read_gets_its_value_or_a_refusal",
     ),
     Bound(
         "messages batched per link and loop iteration",
@@ -48,7 +48,7 @@ CONNECTIONS: tuple[Bound, ...] = (
         "the rest wait until the responses are queued; a client's reads are rejected if its send "
         "buffer is then half full",
         "",
-        "integration/test_memory_bounds.py::test_clients_that_never_read_are_cut_off",
+        "integration/coordination/test_memory_bounds.py::test_clients_that_never_read_are_cut_off",
     ),
     Bound(
         "buffers of all clients at a node",
@@ -157,7 +157,7 @@ LOGS: tuple[Bound, ...] = (
         ("dynamo_node.observability.tracing:OPEN_SPANS_MAX",),
         "the oldest ends as unanswered",
         "",
-        "integration/test_tracing.py::test_open_spans_are_bounded",
+        "integration/monitoring/test_tracing.py::test_open_spans_are_bounded",
     ),
     Bound(
         "log lines per event in 10 s",

@@ -15,7 +15,7 @@ CONSOLE: tuple[Bound, ...] = (
         ("dynamo_node.observability.backlogs:SAMPLES_MAX",),
         "the oldest are dropped",
         "",
-        "unit/dynamo_client/test_doctor_backlogs.py::test_growth_is_measured_and_forgotten",
+        "unit/dynamo_client/cli/test_doctor_backlogs.py::test_growth_is_measured_and_forgotten",
     ),
     Bound(
         "links from the console to members",

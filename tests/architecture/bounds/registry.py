@@ -46,7 +46,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo_node.embedded.reader:UNCOUNTED_MAX",),
         "further reads are sent to the node",
         "",
-        "integration/test_embedded_reads.py::test_reads_are_counted",
+        "integration/embedded/test_embedded_reads.py::test_reads_are_counted",
     ),
     Bound(
         "cached read results in the shared memory of an embedded store",
@@ -157,7 +157,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo.kernel.table_protection:CHECKS_MAX",),
         "the node answers `busy`, and the client retries",
         "",
-        "simulation/test_table_protection.py"
+        "simulation/transactions/test_table_protection.py"
         "::test_a_drop_is_busy_at_the_bound_or_without_the_catalog",
     ),
     Bound(
@@ -203,7 +203,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo.records.sessions:SESSION_ITEMS_MAX", "dynamo.records.sessions:SESSION_AGE_S"),
         "the oldest is evicted; untracked items are read at N-W+1",
         "",
-        "unit/dynamo_client/test_session.py"
+        "unit/dynamo_client/api/test_session.py"
         "::test_beyond_the_bound_the_oldest_is_forgotten_and_read_at_a_quorum",
     ),
     Bound(
@@ -211,7 +211,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo.records.sessions:TOKEN_ITEMS_MAX", "dynamo.records.sessions:TOKEN_BYTES_MAX"),
         "the token holds the newest items; a restored session reads others at N-W+1",
         "",
-        "unit/dynamo_client/test_session.py::test_a_token_is_bounded_in_bytes_too",
+        "unit/dynamo_client/api/test_session.py::test_a_token_is_bounded_in_bytes_too",
     ),
     Bound(
         "hot keys counted and reported",
@@ -236,14 +236,14 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo.coordination.reads.sampler:OPEN_MAX",),
         "the oldest ends with the answers that it has",
         "",
-        "simulation/test_measured_staleness.py::test_open_samples_are_bounded",
+        "simulation/monitoring/test_measured_staleness.py::test_open_samples_are_bounded",
     ),
     Bound(
         "sampled writes that wait for their last owners",
         ("dynamo.coordination.write_visibility:TRACKED_MAX",),
         "the oldest counts as stale at every age",
         "",
-        "simulation/test_measured_staleness.py::test_tracked_writes_are_bounded",
+        "simulation/monitoring/test_measured_staleness.py::test_tracked_writes_are_bounded",
     ),
     Bound(
         "clients in the load report's current period, and in each finished one",
@@ -281,7 +281,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo_client._cluster.table_history:FORMER_MAX",),
         "the oldest is forgotten, and its handles raise UnknownTable",
         "",
-        "unit/dynamo_client/test_table_history.py::test_former_tables_are_bounded",
+        "unit/dynamo_client/_cluster/test_table_history.py::test_former_tables_are_bounded",
     ),
     Bound(
         "unfinished scans that a DynamoDB gateway remembers",
@@ -340,7 +340,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo_node.runtime.space_check:CHECKS_MAX",),
         "further ones are answered with `busy`",
         "",
-        "integration/test_changes_that_fit.py::test_concurrent_checks_are_bounded",
+        "integration/membership/test_changes_that_fit.py::test_concurrent_checks_are_bounded",
     ),
     Bound(
         "page of a partition transfer",
@@ -507,7 +507,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo_node.runtime.peer_identity:COPIES_MAX",),
         "the oldest is forgotten",
         "",
-        "integration/test_cluster_copies.py::test_the_oldest_copy_is_forgotten",
+        "integration/membership/test_cluster_copies.py::test_the_oldest_copy_is_forgotten",
     ),
     Bound(
         "starts in a node's boot history",
@@ -689,7 +689,7 @@ STORE: tuple[Bound, ...] = (
         (f"{_NODE}.disk_reserve_bytes", f"{_ENGINE}.disk_reserve_bytes"),
         "below the reserve, puts fail with Overloaded (`disk full`); gets and deletes continue",
         "dynamo_disk_free_bytes",
-        "integration/test_faulty_disk.py::test_full_disk_refuses_puts_but_serves_gets_and_deletes",
+        "integration/storage/test_faulty_disk.py::test_full_disk_refuses_puts_but_serves_gets_and_deletes",
     ),
     Bound(
         "corrupt keys tracked",
@@ -706,7 +706,7 @@ CLIENT: tuple[Bound, ...] = (
         ("dynamo_client._cluster.calls:EARLY_REJECTIONS_MAX",),
         "further ones fail on the next turn",
         "",
-        "unit/dynamo_client/test_load_shedding.py"
+        "unit/dynamo_client/_cluster/test_load_shedding.py"
         "::test_a_caller_that_retries_early_rejections_at_once_cannot_block_the_loop",
     ),
     Bound(
@@ -714,7 +714,7 @@ CLIENT: tuple[Bound, ...] = (
         ("dynamo_client._cluster.calls:OPEN_MAX", "dynamo_client._cluster.peer:IN_FLIGHT_MAX"),
         "requests queue in order; those that could not finish in time fail with `Overloaded`",
         "",
-        "unit/dynamo_client/test_calls.py::test_calls_beyond_the_limit_are_queued",
+        "unit/dynamo_client/_cluster/test_calls.py::test_calls_beyond_the_limit_are_queued",
     ),
     Bound(
         "nodes that a client or coordinator probes, apart from the ejected ones",
@@ -728,7 +728,7 @@ CLIENT: tuple[Bound, ...] = (
         ("dynamo.toolkit.inputs.source:RECORD_CHARS_MAX",),
         "the import stops at that record",
         "",
-        "unit/dynamo_client/test_cli_export.py::test_oversized_line_is_rejected",
+        "unit/dynamo_client/cli/test_cli_export.py::test_oversized_line_is_rejected",
     ),
     Bound(
         "elements, columns and XLSX tags of a record in an import file",
@@ -767,21 +767,21 @@ CLIENT: tuple[Bound, ...] = (
         ("dynamo_client._cluster.calls:RETRY_BURST",),
         "the budget stops growing; when it is empty, retries wait until their deadline",
         "",
-        "unit/dynamo_client/test_attempts.py::test_budget_accumulates_up_to_its_burst",
+        "unit/dynamo_client/_cluster/test_attempts.py::test_budget_accumulates_up_to_its_burst",
     ),
     Bound(
         "items tracked for having future timestamps",
         ("dynamo_client._cluster.clock:ITEMS_AHEAD_MAX",),
         "the oldest is evicted",
         "",
-        "unit/dynamo_client/test_cluster_clock.py::test_tracked_items_are_bounded",
+        "unit/dynamo_client/_cluster/test_cluster_clock.py::test_tracked_items_are_bounded",
     ),
     Bound(
         "seeds",
         ("dynamo_client._cluster.seeds:SEEDS_MAX",),
         "InvalidRequest",
         "",
-        "unit/dynamo_client/test_connecting.py::test_invalid_seeds_are_rejected",
+        "unit/dynamo_client/_cluster/test_connecting.py::test_invalid_seeds_are_rejected",
     ),
 )
 

@@ -4,7 +4,7 @@ from bounds.bound import Bound
 
 _AUDIT = "dynamo.security.audit"
 _SERVICE = "dynamo.transactions.service"
-_SERVICE_TEST = "unit/dynamo_client/transactional/test_service_bounds.py"
+_SERVICE_TEST = "unit/dynamo_client/transactions/test_service_bounds.py"
 _TESTS = "unit/dynamo/security"
 _FLOOD_TEST = (
     f"{_TESTS}/test_audit_log.py::test_a_flood_of_denials_is_summarized_and_displaces_no_action"

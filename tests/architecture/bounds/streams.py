@@ -121,13 +121,13 @@ STREAMS: tuple[Bound, ...] = (
         ("dynamo.operations.changes:POSITIONS_MAX",),
         "the oldest is evicted and may be repeated; a strong gRPC stream ends with a cursor",
         "",
-        "unit/dynamo_client/test_changes.py::test_oldest_position_is_evicted",
+        "unit/dynamo_client/streams/test_changes.py::test_oldest_position_is_evicted",
     ),
     Bound(
         "slices of a consumer group",
         ("dynamo_client.streams.group:SLICES_MAX",),
         "a group with more is rejected; surplus consumers stand by",
         "",
-        "unit/dynamo_client/test_group.py::test_invalid_group_options_are_rejected",
+        "unit/dynamo_client/streams/test_group.py::test_invalid_group_options_are_rejected",
     ),
 )

@@ -4,8 +4,8 @@ from bounds.bound import Bound
 
 _PACKAGE = "dynamo.transactions"
 _REGISTERS = f"{_PACKAGE}.engine.registers"
-_TEST = "unit/dynamo_client/transactional/test_transaction_bounds.py"
-_UPKEEP_TEST = "unit/dynamo_client/transactional/test_node_upkeep.py"
+_TEST = "unit/dynamo_client/transactions/test_transaction_bounds.py"
+_UPKEEP_TEST = "unit/dynamo_client/transactions/test_node_upkeep.py"
 
 TRANSACTIONS: tuple[Bound, ...] = (
     Bound(
@@ -20,21 +20,21 @@ TRANSACTIONS: tuple[Bound, ...] = (
         ("dynamo.strong.increment_pauses:CONFLICTED_ITEMS_MAX",),
         "the oldest is forgotten; its next update conflicts once more",
         "",
-        "simulation/test_writes_beside_increments.py::test_a_forgotten_conflict_starts_no_pause",
+        "simulation/strong/test_writes_beside_increments.py::test_a_forgotten_conflict_starts_no_pause",
     ),
     Bound(
         "increments that a node holds back for a conditional write",
         ("dynamo.strong.increment_pauses:HELD_INCREMENTS_MAX",),
         "the item's increments proceed, and the write may conflict again",
         "",
-        "simulation/test_writes_beside_increments.py::test_too_many_held_increments_end_the_pause",
+        "simulation/strong/test_writes_beside_increments.py::test_too_many_held_increments_end_the_pause",
     ),
     Bound(
         "a client's history of contended items",
         ("dynamo_client._requests.contention.contender:RECENT_ITEMS_MAX",),
         "the oldest is forgotten; its next update may conflict once",
         "",
-        "simulation/test_contended_items.py::test_the_oldest_contended_item_is_forgotten",
+        "simulation/strong/test_contended_items.py::test_the_oldest_contended_item_is_forgotten",
     ),
     Bound(
         "a client's writes that wait for one item",
@@ -55,7 +55,7 @@ TRANSACTIONS: tuple[Bound, ...] = (
         ("dynamo_client._requests.stale_reads:DECIDED_BYTES_MAX",),
         "the oldest are evicted, and their items are read from a majority",
         "",
-        "simulation/test_batched_reads.py::test_old_ballots_are_evicted",
+        "simulation/transactions/test_batched_reads.py::test_old_ballots_are_evicted",
     ),
     Bound(
         "an item's unpublished changes and commit marks",
