@@ -11,6 +11,10 @@ from hypothesis import HealthCheck, settings
 
 pytest_plugins = ["forbidden_skips", "rotation", "stage_report", "stages", "stolen_tests"]
 
+pytest.register_assert_rewrite(
+    "engine_history", "gc_cluster", "ledger_cluster", "recording_cluster", "strong_registers"
+)
+
 # Hypothesis's time limits would measure the machine's load rather than the code.
 _loaded = settings()
 settings.register_profile(

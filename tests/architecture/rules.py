@@ -361,6 +361,13 @@ def check_mocks(source: SourceFile) -> Iterator[str]:
             yield f"{source.path}:{line}: {imported}; write a fake"
 
 
+def check_test_imports(source: SourceFile) -> Iterator[str]:
+    """Nothing imports a test module, so each one can be moved or deleted by itself."""
+    for line, imported in source.imports():
+        if re.match(r"(tests\.(\w+\.)*)?test_", imported):
+            yield f"{source.path}:{line}: imports {imported}; move the helper to tests/support"
+
+
 DECOMPRESSING_LIBRARIES = {
     *("bz2", "gzip", "lzma", "tarfile", "zipfile", "zlib", "zlib_ng", "zstandard"),
     *("brotli", "compression", "lz4", "snappy", "PIL", "openpyxl"),
@@ -431,6 +438,7 @@ RULES: tuple[Rule, ...] = (
     check_swallowed_errors,
     check_prints,
     check_mocks,
+    check_test_imports,
     check_lazy_generators,
     check_decompression,
     check_protocol_gates,

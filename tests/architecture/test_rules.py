@@ -21,6 +21,7 @@ from rules import (
     check_protocol_gates,
     check_sleeps,
     check_swallowed_errors,
+    check_test_imports,
     read_sources,
 )
 
@@ -141,6 +142,9 @@ VIOLATIONS: list[tuple[Rule, str, str]] = [
     (check_prints, "client/dynamo_client/_cluster/connections.py", "def f():\n    print('hello')"),
     (check_mocks, "tests/test_x.py", "from unittest.mock import Mock"),
     (check_mocks, "tests/test_x.py", "from unittest import mock"),
+    (check_test_imports, "tests/test_x.py", "from test_y import KEY"),
+    (check_test_imports, "tests/test_x.py", "import test_y"),
+    (check_test_imports, "tests/test_x.py", "from tests.unit.test_y import KEY"),
     (
         check_lazy_generators,
         "dynamo/storage/wal/log.py",

@@ -10,11 +10,11 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-import yaml
 from cluster_process import free_port
 from deployment import PORTS, TIMEOUT_S, Deployment, extract
 from embedded_sample import DIRECTORY
 from expiry_sample import DYNAMODB, HOUR_S, RULES, SURVIVORS, TRANSACTIONAL, list_keys
+from sample_edits import shorten_gc
 
 from dynamo.due.index import EXPIRING_RECORD, EXPIRING_REGISTER
 from dynamo.storage import EngineOptions, open_engine
@@ -25,7 +25,6 @@ from dynamo_node import Embedded
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.recorded("embedded.tar.xz")]
 
-QUICK_GC = {"tombstone_age_ms": 2000, "exchange_interval_ms": 1000}
 ASLEEP = {"SLEPT_S": str(2 * HOUR_S)}
 
 
@@ -74,12 +73,6 @@ def test_a_saved_due_index_is_used_without_a_scan(release: Path, tmp_path: Path)
 
 def find_later_s(state: Path) -> int:
     return json.loads(state.read_text())["stopped_s"] + 2 * HOUR_S
-
-
-def shorten_gc(file: Path) -> None:
-    config = yaml.safe_load(file.read_text())
-    config["timing"] |= QUICK_GC
-    file.write_text(yaml.safe_dump(config))
 
 
 def assert_garbage(stores: list[Path], tables: dict[int, str]) -> None:

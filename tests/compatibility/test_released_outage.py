@@ -27,8 +27,7 @@ from outage_sample import (
     send_increments,
     wait_for_records,
 )
-from test_released_expiry import shorten_gc
-from test_released_security import relocate_claims
+from sample_edits import relocate_claims, shorten_gc
 
 from dynamo.records.markers import is_marker
 from dynamo.storage import EngineOptions, open_engine

@@ -13,12 +13,12 @@ from deployment import PORTS, Deployment, extract
 from describe_output import describe_secured_output, run_dynamo
 from dynamodb_sample import EVENTS, check_dynamodb, open_clients, read_stream
 from interface_facts import assert_compatible
+from sample_edits import relocate_claims
 from secured_sample import CHAINS, GENERATIONS, NOTE, USERS, read_items
 from store_sample import CHECKPOINTED, LOGGED
 from transaction_sample import ACCOUNTS, check_transactions
 
 from dynamo_client import PermissionDenied, Unauthenticated, sync, sync_backups
-from dynamo_client.backups.repository.clusters import Store, identify
 
 pytestmark = [
     pytest.mark.integration,
@@ -47,21 +47,6 @@ def upgraded(
         deployment.start_nodes()
         relocate_claims(deployment)
         yield deployment
-
-
-def relocate_claims(deployment: Deployment) -> None:
-    """Make the backups name this directory and host, as they do after an upgrade in place.
-
-    The extracted store would otherwise count as a clone, which starts a chain of its own.
-    """
-    with deployment.connect() as db:
-        running = identify(db.status()).stores
-    for file in deployment.directory.glob("*backups/*/claim*"):
-        claim = json.loads(file.read_bytes())
-        for actor, fields in claim.get("stores", {}).items():
-            now = running[actor]
-            fields[:] = Store(*fields)._replace(place=now.place, host_boot=now.host_boot)
-        file.write_text(json.dumps(claim))
 
 
 @pytest.fixture

@@ -14,9 +14,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
+from chart_values import EVERYTHING, PLAIN, SCHEDULE, SECURE
 from deploy_files import CHART, Document, needs, run_tool
-from test_deployment_files import EVERYTHING
-from test_shop_chart import PLAIN, SCHEDULE, SECURE
 
 from dynamo.toolkit.process.child import ChildProcess, tie_to_parent
 from dynamo_bench.harness.cluster import free_base_port

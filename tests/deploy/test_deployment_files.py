@@ -6,6 +6,7 @@ from pathlib import Path
 
 import kubernetes_validate
 import pytest
+from chart_values import EVERYTHING
 from deploy_files import CHART, UNIT, Document, needs, read_compose, render_chart, run_tool
 from typer.main import get_command
 
@@ -15,29 +16,6 @@ from dynamo_ddb.http.server import DRAIN_TIMEOUT_S
 from dynamo_node.config.loader import load, parse
 
 pytestmark = needs("helm", "docker-compose", "systemd-analyze")
-
-EVERYTHING = {
-    "replicas": 5,
-    "cluster": {"id": "1234567890123456", "existing": True},
-    "tables": {"cart": {"n": 3, "ttl": "30d"}},
-    "timing": {"preset": "wan"},
-    "nodeDefaults": {"limits": {"memory_table_bytes_max": 268435456}},
-    "storage": {"storageClassName": "fast"},
-    "placement": {"onePodPerHost": False, "tolerations": [{"operator": "Exists"}]},
-    "tls": {"secretName": "node", "adminSecretName": "root"},
-    "authorization": "required",
-    "encryption": {"secretName": "keys"},
-    "podMonitor": {"enabled": True, "clientSecretName": "prometheus", "labels": {"team": "a"}},
-    "backup": {"location": "s3://acme/dynamo", "keySecretName": "keys", "awsSecretName": "aws"},
-    "extraEnv": [{"name": "TZ", "value": "UTC"}],
-    "dynamodb": {
-        "enabled": True,
-        "httpsSecretName": "gateway",
-        "backups": {"location": "s3://backups/prod", "keySecretName": "backup-keys"},
-        "allowBuckets": ["exports", "imports/incoming"],
-        "awsSecretName": "s3",
-    },
-}
 
 
 def test_chart_passes_lint() -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 import kubernetes_validate
 import pytest
 import yaml
+from chart_values import PLAIN, SCHEDULE, SECURE
 from deploy_files import DEPLOY, Document, needs, read_shop_facts, render_chart, run_tool
 from typer.main import get_command
 
@@ -15,22 +16,6 @@ from dynamo_shop.security.declarations import ALL_SERVICES
 
 pytestmark = needs("helm", "promtool")
 
-PLAIN = {
-    "enabled": True,
-    "provider": "provider.example:7902",
-    "smtp": "mail.example:587",
-    "vaultKeySecretName": "vault",
-}
-SCHEDULE = {"start": "30 7 * * 5", "end": "0 23 * * 5", "timezone": "UTC", "replicas": 10}
-SECURE = {
-    "tls": {"secretName": "node", "adminSecretName": "root"},
-    "podMonitor": {"enabled": True, "clientSecretName": "prometheus"},
-    "shop": PLAIN
-    | {
-        "credentials": {"tlsSecretName": "shop-tls", "storeSecretName": "shop-store"},
-        "prometheus": "http://prometheus.example:9090",
-    },
-}
 CUSTOM_KINDS = ("PodMonitor", "Rollout", "AnalysisTemplate", "ScaledObject")
 
 

@@ -17,14 +17,14 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.trace import set_tracer_provider
 
 HERE = Path(__file__).parent
-sys.path += [str(HERE.parent / "support"), str(HERE.parent / "unit/dynamo/messages")]
+sys.path.append(str(HERE.parent / "support"))
 
 UNGUIDED = ["dynamo.config", "dynamo.limits", "dynamo.merkle", "dynamo.ring", "dynamo.storage"]
 """Modules that dominate a node's start but parse no input."""
 
 with atheris.instrument_imports(["dynamo", "dynamo_node"], UNGUIDED, enable_loader_override=False):
     from fuzz_targets import CLIENT_HELLO, NODE_HELLO, TARGETS
-    from test_message_shapes import SAMPLES
+    from message_samples import SAMPLES
 
     from dynamo.messages.registry import SPECS
     from dynamo.wire.frames import FRAME_FORMAT, HEADER_BYTES

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 from cluster_process import run
+from past_releases import RELEASES
 from stages import RELEASE
-from test_rolling_upgrade import RELEASES
 
 from dynamo_bench.cli import main
 from dynamo_bench.harness.cluster import Cluster

@@ -19,47 +19,27 @@ from cluster_process import Program, free_port, run, until
 from ddb_backups import back_up, read_items, restore, set_recovery, wait_until_active
 from ddb_clients import create_client, create_table, wire
 from gateway_process import GatewayProcess
+from past_releases import RELEASES, ROOT, python_for
 
 from dynamo.protocol import (
     PROTOCOL_10,
     PROTOCOL_11,
     PROTOCOL_12,
-    PROTOCOL_13,
-    PROTOCOL_14,
-    PROTOCOL_15,
     PROTOCOL_MAX,
-    PROTOCOL_MIN,
 )
 from dynamo.transactions.storage.layout import name_items
-from dynamo_bench.harness.releases import build_python_command, extract_release
+from dynamo_bench.harness.releases import extract_release
 from dynamo_bench.harness.stores import read_payloads
 from dynamo_client import InvalidRequest, backups, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.exclusive]
 
-FIRST_RELEASE = "3d7d69b"
-RELEASES = {
-    FIRST_RELEASE: PROTOCOL_MIN,
-    "1f54060": PROTOCOL_10,
-    "6a54a96": PROTOCOL_11,
-    "09652ea": PROTOCOL_12,
-    "40745a7": PROTOCOL_13,
-    "6d57f05": PROTOCOL_14,
-    "9956933": PROTOCOL_15,
-}
-"""The protocol by commit."""
 WITH_REGIONS = [release for release, protocol in RELEASES.items() if protocol >= PROTOCOL_11]
-ROOT = Path(__file__).parents[2]
 NODES, US_NODES = ("n1", "n2", "n3"), ("us1", "us2", "us3")
 PLACEMENTS = {"cart": "eu:3,us:3", "document": "eu:3,us:3", "ledger": "eu:2,us:2"}
 ROUNDS_PER_STEP, MISSED = 10, 20
 STEP_S, LIFE_S = 120, 900
 """The time limits of one step and of each process."""
-
-
-def python_for(checkout):
-    """Return the command that runs Python on a checkout's sources."""
-    return build_python_command(checkout, ROOT / "tests" / "support")
 
 
 class MixedCluster:

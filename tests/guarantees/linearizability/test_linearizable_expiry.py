@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from disk_cluster import DiskCluster, small
-from test_strong_operations import Ledger, result_of
+from ledger_cluster import Ledger, result_of
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed

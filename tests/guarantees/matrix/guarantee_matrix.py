@@ -31,6 +31,7 @@ def cells(
     def build_test(scenario: Scenario) -> Callable[..., None]:
         TESTED.update((guarantee, kind) for kind in kinds)
 
+        @pytest.mark.slow
         @pytest.mark.parametrize("kind", kinds, ids=lambda kind: f"{guarantee}-{kind.name}")
         def test(kind: type[TableKind]) -> None:
             run_on_table(kind, scenario, **options)

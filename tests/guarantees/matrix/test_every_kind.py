@@ -2,14 +2,16 @@
 
 import asyncio
 from dataclasses import replace
+from itertools import product
 from math import inf
 
 import pytest
-from guarantee_matrix import cells
+from guarantee_matrix import GUARANTEES, NOT_APPLICABLE, TESTED, cells
 from simulated_loop import CLIENT, ClientProcess
 from simulated_table import SHAPE, SimulatedTable, collect_errors
 from table_kinds import (
     EVENTUAL_KINDS,
+    KINDS,
     REGISTER_KINDS,
     DynamoDB,
     GatewayError,
@@ -24,8 +26,6 @@ from dynamo.model.keys import partition_of_key
 from dynamo.testing.checkers.linearizability import Call, is_linearizable
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo_client import OutcomeUnknown, Overloaded, Unavailable, connect
-
-pytestmark = pytest.mark.slow
 
 KEYS = [f"key-{number:02}" for number in range(12)]
 """Unless a test says otherwise, an item's value is its key."""
@@ -313,3 +313,7 @@ async def test_concurrent_joins_leave_one_ring_whose_owners_have_the_items(
     }
     assert sorted(owners) == KEYS
     await table.expect(lambda: {key: table.list_holders(key) for key in KEYS}, owners)
+
+
+def test_each_cell_has_a_test_or_a_reason() -> None:
+    assert set(product(GUARANTEES, KINDS)) - NOT_APPLICABLE.keys() == TESTED

@@ -5,10 +5,10 @@ from functools import partialmethod
 from random import Random
 
 import pytest
+from disk_images import SHORT_DAYS, expect_copies, revert, take_images
 from simulated_regions import THREE_REGIONS, RegionSimulation
 from simulated_table import SimulatedTable, collect_errors, run_on_table
 from table_kinds import EVENTUAL_KINDS, Sibling, Strong, TableKind
-from test_reverted_disks import SHORT_DAYS, expect_copies, revert, take_images
 
 from dynamo.config import Limits
 from dynamo.kernel.node_core import NodeCore

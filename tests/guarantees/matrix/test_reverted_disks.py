@@ -1,17 +1,15 @@
 """P6: a disk that is reverted to a snapshot revives nothing, whether or not that is detected."""
 
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from random import Random
 
 import pytest
+from disk_images import SHORT_DAYS, expect_copies, revert, take_images
 from recovery_simulation import archiving
-from simulated_table import SHAPE, SimulatedTable, run_on_table
+from simulated_table import SimulatedTable, run_on_table
 from table_kinds import EVENTUAL_KINDS, REGISTER_KINDS, GatewayError, Sibling, Strong, TableKind
 
-from dynamo.config import Limits
-from dynamo.model.workers import node_of
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.testing.cluster.links import Links
@@ -27,27 +25,8 @@ from dynamo_client.backups.sources import open_source
 pytestmark = pytest.mark.slow
 
 GONE, KEPT = [f"gone {number}" for number in range(6)], ["kept 0", "kept 1"]
-SHORT_DAYS = {
-    "limits": Limits(retry_window_ms=500),
-    "timing": replace(SHAPE.timing, tombstone_age_ms=1000, exchange_interval_ms=300),
-}
 KINDS = (*EVENTUAL_KINDS, *REGISTER_KINDS)
 both_ways = pytest.mark.parametrize("is_detected", [True, False], ids=["detected", "undetected"])
-
-
-async def expect_copies(table: SimulatedTable, values: list[str]) -> None:
-    """Wait, without a read, until the disks have three copies of each value and nothing else."""
-
-    def list_stored() -> list[list[str]]:
-        return sorted(item for node in table.machines for item in table.read_disk(node).values())
-
-    await table.expect(list_stored, sorted([value] for value in values * 3))
-
-
-def take_images(table: SimulatedTable, *nodes: str) -> dict[str, Image]:
-    return {
-        name: each.disk.image() for name, each in table.machines.items() if node_of(name) in nodes
-    }
 
 
 async def fill_and_take_images(table: SimulatedTable, *nodes: str) -> dict[str, Image]:
@@ -67,11 +46,6 @@ async def collect_after_image(table: SimulatedTable, *nodes: str) -> dict[str, I
     images = await fill_and_take_images(table, *(nodes or ["n3"]))
     await delete_and_collect(table)
     return images
-
-
-def revert(table: SimulatedTable, images: dict[str, Image]) -> None:
-    for name, image in images.items():
-        table.machines[name].lose_disk(image)
 
 
 def list_incarnations(table: SimulatedTable) -> dict[str, str]:

@@ -10,6 +10,7 @@ from functools import partial
 from itertools import count
 
 import pytest
+from disk_images import revert, take_images
 from recovery_simulation import archiving
 from rewind_simulation import (
     LOST_DISK,
@@ -26,7 +27,6 @@ from rewind_simulation import (
 from simulated_regions import THREE_REGIONS, RegionSimulation
 from simulated_table import collect_errors, run_on_table
 from table_kinds import TABLE, Sibling, Strong
-from test_reverted_disks import revert, take_images
 from transaction_simulation.upkeep import run_upkeep
 
 from dynamo.config import TableConfig

@@ -1,4 +1,4 @@
-"""Anti-entropy of strong tables, under faults that users of other stores have reported."""
+"""Anti-entropy of strong tables with vanished or corrupt registers, and with partial partitions."""
 
 import asyncio
 

@@ -3,7 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from disk_cluster import CART, SESSION, DiskCluster, done, small
+from disk_cluster import CART, SESSION, DiskCluster, done
+from gc_cluster import DAY_MS, HOUR_MS, KEYS, NODES, long_slices, new_cluster, raw, removed
 
 from dynamo.errors import Code
 from dynamo.merkle.forest import Forest
@@ -14,21 +15,11 @@ from dynamo.model.keys import partition_bounds
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import encode_record
 from dynamo.records.record import Record
-from dynamo.repair import throttle
 from dynamo.repair.anti_entropy.sweep import Sweep
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.recovery.boot import ROLLED_BACK
 
-HOUR_MS = 3_600_000.0
-DAY_MS = 24 * HOUR_MS
-KEYS = [b"key-%d" % number for number in range(12)]
-NODES = ("n1", "n2", "n3")
-
-
-@pytest.fixture(autouse=True)
-def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Slow the background throttle's timer, which would dominate days of simulated time."""
-    monkeypatch.setattr(throttle, "SLICE_MS", HOUR_MS)
+__all__ = ["long_slices"]
 
 
 @pytest.fixture
@@ -36,31 +27,6 @@ def without_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leave a wiped owner without a seen vector, as after a copy from nodes of protocol 12."""
     monkeypatch.setattr("dynamo.repair.gc.stable_vectors.StableVectors.adopt", lambda *_: None)
     monkeypatch.setattr("dynamo.repair.gc.stable_vectors.RENEWAL_ROUNDS", 0)
-
-
-def new_cluster(nodes: int = 3, later_ms: int = 0, **times_ms: int) -> DiskCluster:
-    config = small(nodes)
-    rare = int(HOUR_MS)
-    timing = replace(
-        config.timing,
-        exchange_interval_ms=600_000,
-        probe_interval_ms=rare,
-        ping_interval_ms=rare,
-        idle_timeout_ms=2 * rare,
-        **times_ms,
-    )
-    return DiskCluster(nodes, replace(config, timing=timing), later_ms=later_ms)
-
-
-def raw(cluster: DiskCluster, at: str, key: bytes, table: TableId = CART) -> bytes | None:
-    engine = cluster.machines[NodeId(at)].engine
-    assert engine is not None
-    return engine.get(cluster.place(key, table)[1])
-
-
-def removed(cluster: DiskCluster, key: bytes, table: TableId = CART) -> bool:
-    owners = cluster.ring.preference_list(cluster.place(key, table)[0], 3)
-    return all(raw(cluster, owner, key, table) is None for owner in owners)
 
 
 def write_and_delete(

@@ -9,7 +9,7 @@ from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, SIGTERM, pidfd_send_signal
 import pytest
 from cluster_process import ClusterProcess, until
 from gateway_process import GatewayProcess
-from test_workers import WorkerCluster
+from worker_cluster import WorkerCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 

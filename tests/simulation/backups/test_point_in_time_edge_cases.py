@@ -1,4 +1,4 @@
-"""Point-in-time recovery in the situations that users of other databases have reported."""
+"""Point-in-time recovery with missing chunks, clock changes, interruptions and changed tables."""
 
 import random
 import re

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
+from region_loss import EVEN, lose, settle, wait_until_unlinked
 from rewind_simulation import insist
 from simulated_regions import MAJORITY, THREE_REGIONS, RegionSimulation
-from test_region_eviction import EVEN, lose, settle, wait_until_unlinked
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

@@ -1,6 +1,7 @@
 """Evicting a lost region: nothing decided is lost, and the evicted nodes stay out."""
 
 import pytest
+from region_loss import EVEN, lose, settle, wait_until_unlinked
 from simulated_regions import ALARM, CARDS, CART, STOCK, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
@@ -14,7 +15,6 @@ from dynamo_client import Database, InvalidRequest, Unavailable
 
 pytestmark = pytest.mark.slow
 
-EVEN = (("eu", 2), ("us", 2))
 THREE = THREE_REGIONS._replace(partitions=64, tables=(CART, STOCK, ALARM))
 TWO = THREE_REGIONS._replace(
     nodes=4,
@@ -42,20 +42,6 @@ async def read_all(db: Database, keys: list[str] = KEYS) -> set[object]:
         found.add(item.value if item.found else None)
         found.update(list((await db.table("alarm").get(key)).values) or [None])
     return found
-
-
-async def lose(simulation: RegionSimulation, region: str) -> None:
-    simulation.regions.destroy(region)
-    await wait_until_unlinked(simulation, region)
-
-
-async def wait_until_unlinked(simulation: RegionSimulation, region: str) -> None:
-    await simulation.passing(2 * simulation.cluster.config.timing.idle_timeout_ms)
-
-
-async def settle(simulation: RegionSimulation) -> None:
-    cluster = simulation.cluster
-    await simulation.until(lambda: cluster.is_quiet() and not cluster.topology.schema.before)
 
 
 @pytest.mark.parametrize("lost", ["eu", pytest.param("us", marks=pytest.mark.long)])

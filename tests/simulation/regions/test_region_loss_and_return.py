@@ -1,4 +1,4 @@
-"""Schedules modelled on faults that users of other multi-region stores have reported."""
+"""Regions lose their disks, links or tables and return, with no write lost or delete undone."""
 
 from dataclasses import replace
 

@@ -3,13 +3,12 @@
 from typing import Any
 
 import pytest
+from scripted_node import FULL, PUT_ONE, ScriptedNode
 
-from dynamo.config import builtin
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_RESPONSE, BatchResponse
-from dynamo.messages.kv import GET, PUT, Get, Put, failed
+from dynamo.messages.kv import GET, Get, failed
 from dynamo.model.types import TableId
-from dynamo.records.record import operation_id
 from dynamo_node.api.batches import BatchService
 from dynamo_node.api.grpc.errors import render_failure
 from dynamo_node.api.operation_ids import OperationIds
@@ -17,27 +16,8 @@ from dynamo_node.api.retries import send_with_retries
 from dynamo_node.api.service import ApiService, ItemWrite, WriteOptions
 from dynamo_protos import kv_pb2
 
-OPERATION = operation_id(1, 2, 3)
-PUT_ONE = Put(PUT, 0, 1000, 0, TableId(1), b"key", b"", None, b"v", OPERATION, 0)
 NOT_BEGUN = failed(0, Failure(Code.WRONG_RING))
 INTERRUPTED = failed(0, Failure(Code.WRONG_RING, unknown=True))
-FULL = failed(0, Failure(Code.OVERLOADED, "this node is rejecting writes: disk full"))
-
-
-class ScriptedNode:
-    """Returns the given responses in order."""
-
-    def __init__(self, *answers: Any) -> None:
-        self.answers, self.messages = [*answers], list[Any]()
-
-    async def __call__(self, message: Any, deadline_ms: int) -> Any:
-        self.messages.append(message)
-        return self.answers.pop(0)
-
-    async def call(self, message: Any, deadline_ms: int) -> Any:
-        return await send_with_retries(self, message, deadline_ms)
-
-    table_by_name = builtin(1).table
 
 
 @pytest.mark.parametrize(("first", "is_unknown"), [(NOT_BEGUN, False), (INTERRUPTED, True)])

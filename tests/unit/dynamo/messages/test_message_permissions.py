@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 from guarded_cluster import N1, GuardedCluster, login
-from test_message_shapes import KEY, SAMPLES
+from message_samples import KEY, SAMPLES
 
 from dynamo.errors import ProtocolViolation
 from dynamo.messages import topics  # noqa: F401 (declares every message)

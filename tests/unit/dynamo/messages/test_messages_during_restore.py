@@ -1,7 +1,7 @@
 """No declared request for data gets past a node whose cluster is being restored."""
 
 from membership_cluster import CLIENT, N1, N2, MembershipCluster
-from test_message_shapes import SAMPLES
+from message_samples import SAMPLES
 
 from dynamo.errors import Code
 from dynamo.messages.events import Received

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from compiled_build import patches_core
-from test_engine_model import WEIGHTS, History
+from engine_history import WEIGHTS, History
 
 from dynamo.config import TableConfig
 from dynamo.merkle import forest

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 from membership_cluster import N1, N2
-from test_collection import KEY, RecordingCluster
-from test_votes import LEDGER
+from recording_cluster import KEY, RecordingCluster
+from strong_registers import LEDGER
 
 from dynamo.messages.stream import WATCH, Watch
 from dynamo.messages.strong import BallotFields

@@ -4,8 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from membership_cluster import MembershipCluster
-from test_promises import RINGS, TABLE
-from test_votes import KEYS, LEDGER, item
+from strong_registers import KEYS, LEDGER, RINGS, TABLE, item
 
 from dynamo.messages.kv import REPLICA_PAGE, REPLICA_SCAN, ReplicaPage, ReplicaScan
 from dynamo.messages.strong import STRONG_GET, StrongGet

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster
-from test_votes import KEYS, item, vote, written
+from strong_registers import KEYS, damage, item, vote, written
 
 from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SCAN, ReplicaScan
 from dynamo.messages.strong import (
@@ -19,18 +19,9 @@ from dynamo.model.types import Instant, ItemKey
 from dynamo.ports import CORRUPT
 from dynamo.replica.replica import LEGACY_SCAN_REFUSALS
 from dynamo.strong import service
-from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.promises import FENCE_STEP
 
 KEY = KEYS[0]
-
-
-def damage(cluster: MembershipCluster, node: Any, key: bytes) -> Acceptor:
-    """Corrupt a register and return its previous state."""
-    store_key, store = register_key(item(cluster, key)), cluster.stores[node]
-    before = Acceptor.decoded(store.get(store_key) or b"")
-    store._records[store_key] = b"damaged"
-    return before
 
 
 def send_accept(cluster: MembershipCluster, node: Any, counter: int) -> Any:

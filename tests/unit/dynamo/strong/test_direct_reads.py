@@ -4,8 +4,7 @@ from typing import Any
 
 import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster
-from test_corrupt_registers import damage
-from test_votes import KEYS, LEDGER, accepted, item, written
+from strong_registers import KEYS, LEDGER, accepted, damage, item, written
 
 from dynamo.messages.kv import ReplicaRefused
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, VALUES, RegisterGets

@@ -2,8 +2,7 @@
 
 import pytest
 from membership_cluster import N1, N2, N3, PARTITIONS, MembershipCluster
-from test_reinstatement import KEY, put
-from test_votes import item
+from strong_registers import KEY, item, put
 
 from dynamo.coordination.identity import Identity
 from dynamo.model.keys import register_key

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from membership_cluster import N1, N5, MembershipCluster
-from test_votes import KEYS, LEDGER, item
+from strong_registers import KEYS, LEDGER, item
 
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.membership.reconfiguration.epochs import EpochPaxos

@@ -1,7 +1,7 @@
 """Listing the keys of a strong table."""
 
 from membership_cluster import N1, N2, N3, MembershipCluster
-from test_votes import KEYS, item, written
+from strong_registers import KEYS, item, written
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed

@@ -5,8 +5,7 @@ from typing import Any
 
 import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster
-from test_corrupt_registers import damage
-from test_votes import KEYS, LEDGER, accepted, item
+from strong_registers import KEYS, LEDGER, accepted, damage, item
 
 from dynamo.errors import Code, ProtocolViolation
 from dynamo.kernel.read_sets import find_read_set

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from disk_cluster import DiskCluster
-from test_votes import LEDGER
+from strong_registers import LEDGER
 
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.strong.acceptor_store import AcceptorStore

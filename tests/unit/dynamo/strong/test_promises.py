@@ -1,15 +1,14 @@
 """An acceptor keeps the promises of absent registers although it does not log them."""
 
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from strong_registers import RINGS, TABLE
 
 from dynamo.component import OnDurable
-from dynamo.config import builtin
 from dynamo.due.index import DueIndex
 from dynamo.messages.strong import (
     ACCEPT_REQUEST,
@@ -24,15 +23,10 @@ from dynamo.model.rewinds import NO_REWINDS
 from dynamo.model.types import Instant
 from dynamo.ports import KeyWrites
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
-from dynamo.ring.joint import Rings
 from dynamo.strong import promises
 from dynamo.strong.acceptor import NO_BALLOT, Ballot
 from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.gc.floors import Floor, Floors
-from dynamo.testing.cluster.in_memory import InMemoryCluster
-
-RINGS = Rings(InMemoryCluster(builtin()).ring)
-TABLE = replace(builtin().tables[0], conflict_rule="strong")
 
 
 class CrashingStore:

@@ -4,7 +4,7 @@ from typing import Any
 
 from membership_cluster import N1
 from single_node import SingleNode
-from test_votes import written
+from strong_registers import written
 
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong import proposers

@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster
-from test_votes import KEYS, LEDGER, item
+from strong_registers import KEYS, LEDGER, item
 
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST, AntiEntropyRequest
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, AcceptRequest, StrongGet, StrongPut

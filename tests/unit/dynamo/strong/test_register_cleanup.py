@@ -2,7 +2,7 @@
 
 import pytest
 from membership_cluster import N1, N3, N4, MembershipCluster
-from test_votes import KEYS, LEDGER, item, written
+from strong_registers import KEYS, LEDGER, item, written
 
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.model.keys import partition_of_key, register_key

@@ -2,24 +2,17 @@
 
 import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster
-from test_votes import LEDGER, item
+from strong_registers import KEY, LEDGER, STAMP, item, put
 
 from dynamo.errors import Code
 from dynamo.messages.events import Reinstate
-from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
+from dynamo.messages.strong import STRONG_GET, StrongGet
 from dynamo.records.record import operation_id
 from dynamo.strong.gc.floors import Floor
-from dynamo.strong.register import ANY_VERSION, Register, Verdict, encode_register
+from dynamo.strong.register import Register, Verdict, encode_register
 from dynamo.strong.reinstatement import reinstate
 
-KEY, STAMP = b"key", 1 << 39
 OLD = Register(57, b"old", outcomes=((operation_id(STAMP, 1, 1), 57),))
-
-
-def put(cluster, payload, expected=ANY_VERSION, retried=False):
-    id = cluster.next_id()
-    change = (expected, payload, operation_id(1 << 40 | id, 1, id), retried)
-    return cluster.ask(N1, StrongPut(STRONG_PUT, id, 0, 0, LEDGER, KEY, b"", *change))
 
 
 def get(cluster):

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from membership_cluster import N1, N2, N3, MembershipCluster
-from test_votes import LEDGER, item
+from strong_registers import LEDGER, item
 
 from dynamo.coordination.reads.pages import RangeResponse, tally_votes
 from dynamo.messages.events import Received

@@ -3,59 +3,21 @@
 from dataclasses import replace
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
+from membership_cluster import N1, N2, N3
 from single_node import SingleNode, sent
+from strong_registers import KEYS, LEDGER, accepted, vote, written
 
 from dynamo.config import builtin
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
     STRONG_GET,
-    STRONG_PUT,
     AcceptorStateRequest,
     StrongGet,
-    StrongPut,
 )
-from dynamo.model.keys import item_key, register_key
-from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
-from dynamo.records.record import operation_id
-from dynamo.ring.hashing import partition_of, token_of
-from dynamo.strong.acceptor import Acceptor, Ballot
+from dynamo.model.keys import item_key
+from dynamo.model.types import PartitionId
 from dynamo.strong.acceptor_store import ONLY_COPIED
-from dynamo.strong.register import ANY_VERSION
-
-LEDGER = TableId(8)
-KEYS = [b"key-%d" % number for number in range(20)]
-
-
-def written() -> MembershipCluster:
-    """Three nodes that have decided something about each key."""
-    cluster = MembershipCluster()
-    for number, key in enumerate(KEYS, 1):
-        change = (ANY_VERSION, b"v", operation_id(1 << 40 | number, 1, number), False)
-        put = StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, LEDGER, key, b"", *change)
-        assert cluster.ask(N1, put).version == 1
-    return cluster
-
-
-def item(cluster: MembershipCluster, key: bytes) -> ItemKey:
-    return item_key(partition_of(token_of(LEDGER, key), cluster.partitions), LEDGER, key, b"")
-
-
-def accepted(cluster: MembershipCluster, node: NodeId, key: bytes) -> Ballot:
-    """The ballot of what a node holds."""
-    held = cluster.stores[node].get(register_key(item(cluster, key)))
-    assert held is not None
-    return Acceptor.decoded(held).accepted
-
-
-def vote(cluster: MembershipCluster, node: str, key: bytes) -> tuple[int, object]:
-    """What a node answers to a proposer of its epoch: (kind, why or ballot)."""
-    core = cluster.cores[node]  # type: ignore[index]
-    epoch = core.topology.epoch
-    request = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, item(cluster, key), epoch, (0, 0, ""))
-    (answer,) = core.kernel._handlers[AcceptorStateRequest](N1, request, Instant(cluster.now_ms, 0))
-    return answer.message.kind, answer.message[2]
 
 
 @pytest.mark.compiled

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, linked, refuse, silent
-from test_strong_batch_puts import KEYS, apply_in_silence, count_writes, list_retries
+from strong_batches import KEYS, apply_in_silence, count_writes, list_retries
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received

@@ -1,4 +1,4 @@
-"""Mistakes in retries and batches that other stores' drivers have made."""
+"""A retry keeps its call's options and errors, and a late attempt undoes no later write."""
 
 from typing import Any
 

@@ -16,18 +16,18 @@ from fake_cluster import (
     refuse,
     silent,
 )
+from strong_batches import KEYS, apply_in_silence, count_writes, list_retries
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received
 from dynamo.messages.kv import failed
-from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUT, STRONG_PUTS, StrongPut
+from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUT, STRONG_PUTS
 from dynamo.protocol import PROTOCOL_11
 from dynamo.wire import Link
 from dynamo_client import Conflict, Database, OutcomeUnknown, StrongTable, connect
 from dynamo_client._cluster import calls
 from dynamo_client._requests.batch.fan_out import CONCURRENCY
 
-KEYS = [f"k{number}" for number in range(30)]
 INSERTS = [(key, 1, 0) for key in KEYS]
 
 
@@ -49,14 +49,6 @@ async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
 @pytest.fixture
 def ledger(db: Database) -> StrongTable:
     return db.strong("ledger")
-
-
-def list_retries(cluster: FakeCluster) -> list[bool]:
-    return [StrongPut(*raw).retried for raw in cluster.requests(STRONG_PUT)]
-
-
-def count_writes(node: FakeNode) -> int:
-    return sum(len(raw[5]) for raw in node.requests(STRONG_PUTS))
 
 
 async def test_each_coordinator_gets_one_request(cluster: FakeCluster, ledger: StrongTable) -> None:
@@ -95,12 +87,6 @@ async def test_an_older_node_gets_single_puts(
     db._router.links.peers["n1"].link.version = PROTOCOL_11
     assert await ledger.batch_put(INSERTS) == [1] * len(KEYS)
     assert (count_writes(cluster["n1"]), bool(cluster["n1"].requests(STRONG_PUT))) == (0, True)
-
-
-def apply_in_silence(node: FakeNode, link: Link, message: Raw) -> None:
-    ids = [message[1] | n << ITEM_ID_SHIFT for n in range(1, len(message[5]) + 1)]
-    node.dropped_responses.update(ids)
-    node.feed_later(Received(node.number(link), (message,)))
 
 
 @pytest.mark.parametrize("rule", [hang_up, lost_answer, silent, apply_in_silence])

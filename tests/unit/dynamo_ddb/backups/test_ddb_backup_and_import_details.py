@@ -1,4 +1,4 @@
-"""Faults that users have reported in other implementations of these operations, or in tools."""
+"""The settings, ARNs, counts and errors of backups, restores, imports and exports."""
 
 from typing import Any
 
