@@ -65,6 +65,7 @@ MOVED_MODULES = {
     "dynamo.types": "dynamo.model.types",
     "dynamo.util.outliers": "dynamo.model.outliers",
     "dynamo.util.round_trips": "dynamo.model.round_trips",
+    "dynamo.wire.in_process": "dynamo.wire.embedded",
     **{
         f"dynamo_client.backups.{name}": f"dynamo_client.backups.{package}.{name}"
         for name, package in _BACKUP_MODULES.items()
@@ -105,6 +106,8 @@ RENAMED = {
     "Together": "ChangeBuffer",
 }
 """Released names in those modules, and their present names."""
+_SPLIT_OFF = {("dynamo.wire.embedded", "load_shared_store"): "dynamo_client._runtime.shared_store"}
+"""Released names that did not move with their module, and where they are."""
 
 
 class AliasImporter:
@@ -140,6 +143,8 @@ def _find_new_path(name: str) -> str | None:
 
 
 def _look_up(target: ModuleType, name: str) -> object:
+    if path := _SPLIT_OFF.get((target.__name__, name)):
+        target = import_module(path)
     return getattr(target, RENAMED.get(name, name))
 
 

@@ -36,7 +36,7 @@ from dynamo.toolkit.process import real_time as time
 from dynamo.transactions.errors import TableExists
 from dynamo.transactions.storage.layout import find_store_name, name_items
 from dynamo.util.addresses import format_address
-from dynamo.wire.in_process import Attachment, InProcessNode
+from dynamo.wire.embedded import Attachment, InProcessNode
 from dynamo.wire.tls import Credentials, Tls
 from dynamo.wire.tracing import describe_missing_extra, is_installed
 from dynamo_client._cluster.calls import CLOSED, Calls

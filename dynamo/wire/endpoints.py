@@ -15,8 +15,8 @@ from typing import Final
 from dynamo.toolkit.process.grace import grace_period
 from dynamo.toolkit.process.listening import Acceptor, accept_connections
 from dynamo.util.addresses import format_address
+from dynamo.wire.embedded import SocketSource
 from dynamo.wire.handshake import Hello
-from dynamo.wire.in_process import SocketSource
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.link import Callbacks, Link
 from dynamo.wire.tls import Credentials

@@ -41,6 +41,9 @@ def build_import_graph(
                 base = source.resolve_base(node)
                 names = [f"{base}.{alias.name}" for alias in node.names]
                 graph[name].update(each if each in modules else base for each in names)
+        for function, call in source.calls if "import_module" in source.text else ():
+            if function.endswith("import_module") and isinstance(call.args[0], ast.Constant):
+                graph[name].add(call.args[0].value)
         graph[name] = {each for each in graph[name] if each in modules and each != name}
     return graph
 

@@ -1,7 +1,7 @@
 """Architecture rules. Each takes a source file and yields its violations.
 
 No module imports a higher layer. Layers 0 to 4 are the I/O-free core. Above `LAYERS` come the node
-and the client, which do not import each other, and then the applications (bench and shop).
+and the client, which may embed a node, and then the applications (bench and shop).
 """
 
 import ast
@@ -57,8 +57,6 @@ SHARED_WITH_APPLICATIONS = (
     "dynamo.wire.rpc.",
     "dynamo.wire.tracing.",
 )
-IMPORTED_BY_NAME = {("dynamo.wire.in_process", "dynamo_node")}
-"""The one import of a higher layer: a setting may name a directory, for the client to embed."""
 
 BENCH_LAYERS = {"harness": 0, "chaos": 1, "performance": 2, "tuning": 3, "shop": 3, "cli": 4}
 """The packages of `dynamo_bench`. Each imports only itself and lower ones."""
@@ -200,7 +198,7 @@ def check_layers(source: SourceFile) -> Iterator[str]:
     for name, call in source.calls if source.module.startswith("dynamo.") else ():
         if name == "import_module" and isinstance(call.args[0], ast.Constant):
             pair = (source.module, call.args[0].value)
-            if pair[1].startswith("dynamo") and not (may_import(*pair) or pair in IMPORTED_BY_NAME):
+            if pair[1].startswith("dynamo") and not may_import(*pair):
                 yield f"{source.path}:{call.lineno}: {source.module} must not import {pair[1]}"
 
 
@@ -214,7 +212,8 @@ def may_import(importer: str, imported: str) -> bool:
     if layer == APPLICATION_LAYER:
         return _application_may_import(package, imported)
     if layer == NODE_AND_CLIENT_LAYER:
-        return other < TESTING_LAYER
+        embeds = (importer, imported) == ("dynamo_client._runtime.shared_store", "dynamo_node")
+        return other < TESTING_LAYER or embeds
     if layer == IO_LAYER:
         return other in (0, 1, 2, IO_LAYER)
     return other < layer or (layer == other and layer not in ISOLATED_LAYERS)

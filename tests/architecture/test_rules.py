@@ -264,6 +264,7 @@ def test_every_exempt_import_exists_for_annotations_only(sources: list[SourceFil
         "import dynamo.a",
         "from dynamo import a",
         "from .a import x",
+        "import_module('dynamo.a')",
         "def f():\n    from dynamo.a import x",
         "if TYPE_CHECKING:\n    from dynamo.a import X",
     ],

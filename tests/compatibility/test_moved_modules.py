@@ -34,3 +34,8 @@ def test_a_moved_package_has_all_its_modules(old, new):
         assert all(getattr(alias, name) is getattr(target, name) for name in public)
     with pytest.raises(ModuleNotFoundError):
         import_module(f"{old}.absent")
+
+
+def test_a_name_that_left_its_module_keeps_its_old_path(tmp_path):
+    released = import_module("dynamo.wire.in_process")
+    assert isinstance(released.load_shared_store(tmp_path), released.InProcessNode)

@@ -26,8 +26,8 @@ from dynamo.operations.backoff import Backoff
 from dynamo.security.access_keys import AccessKey
 from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message, reason_of
+from dynamo.wire.embedded import Attachment
 from dynamo.wire.endpoints import SHUTTING_DOWN
-from dynamo.wire.in_process import Attachment
 from dynamo.wire.tls import Credentials
 from dynamo_client._cluster.clones import CloneGuard
 from dynamo_client._cluster.peer import Peer

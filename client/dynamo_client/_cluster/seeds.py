@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from dynamo.errors import InvalidRequest
 from dynamo.security.access_keys import has_secret
-from dynamo.wire.in_process import InProcessNode
+from dynamo.wire.embedded import InProcessNode
 
 DEFAULT_PORT = 7400
 SEEDS_MAX = 64

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from dynamo.messages.batch import BATCH_BYTES_MAX
 from dynamo.model.types import ItemKey
-from dynamo.wire.in_process import LocalReader, ReadDeclined
+from dynamo.wire.embedded import LocalReader, ReadDeclined
 from dynamo_client._cluster.router import Router
 
 DECLINED: Final = object()

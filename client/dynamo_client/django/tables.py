@@ -7,7 +7,7 @@ from pathlib import PurePath
 from typing import Any, ParamSpec, TypeVar
 
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
-from dynamo.wire.in_process import load_shared_store
+from dynamo_client._runtime.shared_store import load_shared_store
 from dynamo_client.sync import Client, StrongTable, TableMapping, UnknownTable
 
 P = ParamSpec("P")

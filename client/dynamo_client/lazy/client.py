@@ -10,7 +10,7 @@ from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.security.access_keys import AccessKey
-from dynamo.wire.in_process import InProcessNode, Lease
+from dynamo.wire.embedded import InProcessNode, Lease
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.handles import Reads
 from dynamo_client._runtime import lazy_types as lazy

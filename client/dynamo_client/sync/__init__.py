@@ -58,7 +58,7 @@ from dynamo.transactions.errors import (
     TransactionConflict,
     UnknownIndex,
 )
-from dynamo.wire.in_process import InProcessNode
+from dynamo.wire.embedded import InProcessNode
 from dynamo.wire.tls import Tls
 from dynamo_client import database as asynchronous
 from dynamo_client._requests.arguments import as_list

@@ -6,7 +6,7 @@ from pathlib import Path
 from threading import RLock
 
 from dynamo.storage.files import DirectoryInUse
-from dynamo.wire.in_process import Attachment
+from dynamo.wire.embedded import Attachment
 from dynamo_node.embedded.node_thread import NodeThread
 from dynamo_node.embedded.shared.exiting import release_leases
 

@@ -20,7 +20,7 @@ from dynamo.model.types import ItemKey
 from dynamo.ports import RecordStore
 from dynamo.storage.engine import LogEngine
 from dynamo.toolkit.process import real_time as time
-from dynamo.wire.in_process import LocalReader, ReadDeclined
+from dynamo.wire.embedded import LocalReader, ReadDeclined
 from dynamo_node.api.callers import build_caller
 from dynamo_node.runtime.node import Node
 

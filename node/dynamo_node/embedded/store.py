@@ -9,7 +9,7 @@ from dynamo.config import ClusterConfig
 from dynamo.errors import InvalidRequest
 from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
 from dynamo.toolkit.process.extras import format_install_line
-from dynamo.wire.in_process import Attachment, InProcessNode
+from dynamo.wire.embedded import Attachment, InProcessNode
 from dynamo_node.embedded.shared.attachment import SharedAttachment
 
 

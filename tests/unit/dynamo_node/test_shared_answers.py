@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from dynamo.model.keys import register_key
-from dynamo.wire.in_process import ReadDeclined
+from dynamo.wire.embedded import ReadDeclined
 from dynamo_node.embedded.shared import answers
 from dynamo_node.embedded.shared.answers import AnswerReader, AnswerWriter
 

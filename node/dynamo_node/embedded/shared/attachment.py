@@ -14,7 +14,7 @@ from pathlib import Path
 from dynamo.encryption.errors import KeyUnavailable
 from dynamo.errors import CorruptData, DynamoError, InvalidRequest, StorageFailed
 from dynamo.storage.files import DirectoryInUse, DiskFull
-from dynamo.wire.in_process import Attachment, Lease
+from dynamo.wire.embedded import Attachment, Lease
 from dynamo_node.embedded.directory import make_private
 from dynamo_node.embedded.logs import send_to_application
 from dynamo_node.embedded.shared import control

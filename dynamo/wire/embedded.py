@@ -1,6 +1,6 @@
 """The interface through which a client reaches an embedded node.
 
-The node package implements it and the client package accepts it, so neither imports the other.
+The node package implements it and the client package accepts it.
 
 See design/clients.md#the-embedded-store.
 """
@@ -8,12 +8,9 @@ See design/clients.md#the-embedded-store.
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from importlib import import_module
-from os import PathLike
 from socket import socket
 from typing import NamedTuple
 
-from dynamo.errors import InvalidRequest
 from dynamo.model.types import ItemKey
 
 SocketSource = Callable[[], socket]
@@ -73,12 +70,3 @@ class InProcessNode(ABC):
     @abstractmethod
     def attach(self) -> AbstractAsyncContextManager[Attachment]:
         """Keep the node running within the context."""
-
-
-def load_shared_store(directory: str | PathLike[str]) -> InProcessNode:
-    """Return the shared store for a path in a setting. Raises InvalidRequest without its extra."""
-    try:
-        store: InProcessNode = import_module("dynamo_node").Embedded(directory, shared=True)
-    except ImportError as missing:
-        raise InvalidRequest(f"cannot open the directory {directory}: {missing}") from missing
-    return store
