@@ -14,6 +14,7 @@ from dynamo_shop.tools.importer.rows import BadRow, Row
 from dynamo_shop.tools.importer.shelves import EXPORTED_STOCK
 from dynamo_shop.tools.importer.statuses import FLAGS
 
+EXPORTED_VERSION = "exported version"
 _NAMES = {
     "sku": "sku,variant sku,product id,stock code,product code,item number,article number,"
     "artikelnummer,item id,code",
@@ -34,6 +35,7 @@ _NAMES = {
     "stock quantity,on hand,on hand (current),quantity on hand,qty on hand,bestand,"
     "quantity to sell on facebook",
     EXPORTED_STOCK: EXPORTED_STOCK,
+    EXPORTED_VERSION: EXPORTED_VERSION,
     "new count": "on hand (new)",
     "available": "available,available (not editable),available quantity,quantity available,"
     "qty available,available stock",

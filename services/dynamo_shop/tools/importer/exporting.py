@@ -10,12 +10,13 @@ from typing import IO, TypeAlias
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.tools.importer.batching import BatchSizer
-from dynamo_shop.tools.importer.columns import EXPORT_TITLES
+from dynamo_shop.tools.importer.columns import EXPORT_TITLES, EXPORTED_VERSION
 from dynamo_shop.tools.importer.exported import AMOUNTS, list_options, render_cells
 from dynamo_shop.tools.importer.guards import guard_text, strip_guard
 from dynamo_shop.tools.importer.lookups import CatalogLookup, StockLookup
 from dynamo_shop.tools.importer.shelves import EXPORTED_STOCK
 from dynamo_shop.tools.importer.spools import open_scratch
+from dynamo_shop.tools.importer.versions import render_version
 
 Cell: TypeAlias = str | Decimal
 
@@ -43,7 +44,7 @@ class CatalogExport:
         """Yield the header and the products. Variants omit the description of their first row."""
         numbers = range(1, self._option_columns + 1)
         options = [f"option {number} {part}" for number in numbers for part in ("name", "value")]
-        fields = [*EXPORT_TITLES, *options, EXPORTED_STOCK]
+        fields = [*EXPORT_TITLES, *options, EXPORTED_STOCK, EXPORTED_VERSION]
         yield [EXPORT_TITLES.get(field, field) for field in fields]
         first: dict[str, str] = {}
         for (text,) in self._database.execute("SELECT cells FROM products ORDER BY family, id"):
@@ -63,6 +64,7 @@ class CatalogExport:
                 continue
             row = render_cells(stored, record)
             row |= {"stock": str(shelf.units), EXPORTED_STOCK: shelf.render()}
+            row[EXPORTED_VERSION] = render_version(stored, record)
             for number, (_, name, value) in enumerate(list_options(stored.product), 1):
                 row |= {f"option {number} name": name, f"option {number} value": value}
                 self._option_columns = max(self._option_columns, number)

@@ -22,12 +22,13 @@ from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.tools.importer.batching import BATCH, BatchSizer, call_once
 from dynamo_shop.tools.importer.contents import FileContents
 from dynamo_shop.tools.importer.lookups import READ_BATCH, CatalogLookup, StockLookup
-from dynamo_shop.tools.importer.planning import Plan, Planner, Step
+from dynamo_shop.tools.importer.planning import ExportedCount, Plan, Planner, Step
 from dynamo_shop.tools.importer.priced_categories import PricedCategories
 from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.rows import BadRow
-from dynamo_shop.tools.importer.shelves import reconcile_count
+from dynamo_shop.tools.importer.shelves import Shelf, reconcile_count
 from dynamo_shop.tools.importer.unrecorded import describe_count_risk
+from dynamo_shop.tools.importer.versions import describe_kept
 from dynamo_shop.util.concurrency import for_each
 
 BATCH_BYTES = 1 << 20
@@ -85,24 +86,34 @@ class ProductLoader:
 
     async def _reconcile_exported_counts(self, contents: FileContents) -> None:
         plan = self.plan
-        waiting = ((at, plan.steps[at], shelf) for at, shelf in plan.exported_counts)
+        waiting = ((plan.steps[each.at], each) for each in plan.exported_counts)
         while batch := list(islice(waiting, BATCH)):
-            shelves = await self._stocks.read_shelves([s.product.product_id for _, s, _ in batch])
-            for (at, step, exported), current in zip(batch, shelves, strict=True):
-                if step.stock is None:
-                    continue
-                is_new = step.outcome == "created"
+            shelves = await self._stocks.read_shelves([s.product.product_id for s, _ in batch])
+            for (step, exported), current in zip(batch, shelves, strict=True):
                 try:
-                    count, note = reconcile_count(
-                        step.stock, exported, current, is_new=is_new, resets=self._reset_stock
-                    )
+                    plan.steps[exported.at] = self._reconcile(step, exported, current)
                 except BadRow as error:
                     plan.problems.append(contents.columns.describe(step.line, error))
-                    plan.steps[at] = Step(step.line, "invalid", step.product)
-                    continue
-                plan.steps[at] = step._replace(stock=count)
-                if note:
-                    plan.notes.add(note, step.line)
+                    plan.steps[exported.at] = Step(step.line, "invalid", step.product)
+
+    def _reconcile(self, step: Step, exported: ExportedCount, current: Shelf) -> Step:
+        """Return the step with the count to set, if any. Raises BadRow."""
+        if step.stock is None:
+            return step
+        (_, shelf, history, record), is_new = exported, step.outcome == "created"
+        count, note = reconcile_count(
+            step.stock, shelf, current, is_new=is_new, resets=self._reset_stock
+        )
+        is_written = count is not None and (self._reset_stock or not any(current))
+        if history and is_written:
+            if is_new or history.is_edit("stock", shelf.units, current.units, step.stock):
+                edits = history.add_edit("stock", count).applied_edits
+                step = step._replace(record=record._replace(applied_edits=edits).encode())
+            else:
+                count, note = None, describe_kept("stock")
+        if note:
+            self.plan.notes.add(note, step.line)
+        return step._replace(stock=count)
 
     async def _warn_of_counts(self, warning: str) -> None:
         """Units or sales show that an earlier import did not overrule the product's count."""
@@ -128,20 +139,27 @@ class ProductLoader:
                         left = max(0, left - share)
 
     async def _write(self, contents: FileContents, steps: Sequence[Step]) -> None:
-        """Safe to repeat. A SKU has its record before its product, so no other takes its id."""
-        if records := {s.product.product_id: s.record for s in steps if s.record is not None}:
-            request = catalog_pb2.PutImportRecordsRequest(records=records)
-            await call_once(self._catalog.PutImportRecords, request, "catalog")
+        """Safe to repeat. A SKU has its record before its product, so no other takes its id.
+
+        A merged row's record comes last, because it says that the row's edits have been applied.
+        """
+        await self._put_records(each for each in steps if not each.is_merged)
         stocks = await self._set_stock(steps)
         accepted = [each for each in steps if each.product.product_id not in stocks.refused]
         await self._put_products([s for s in accepted if s.outcome in ("created", "updated")])
         await for_each([s for s in accepted if s.outcome == "removed"], self._remove, READ_BATCH)
+        await self._put_records(each for each in accepted if each.is_merged)
         self.counts.update(each.outcome for each in accepted if each.outcome != "left out")
         self.counts.update(stocked=stocks.stocked, kept=stocks.kept, invalid=len(stocks.refused))
         for each in steps:
             if cause := stocks.refused.get(each.product.product_id):
                 problem = contents.columns.describe(each.line, BadRow("stock", cause))
                 self.plan.problems.append(problem)
+
+    async def _put_records(self, steps: Iterable[Step]) -> None:
+        if records := {s.product.product_id: s.record for s in steps if s.record is not None}:
+            request = catalog_pb2.PutImportRecordsRequest(records=records)
+            await call_once(self._catalog.PutImportRecords, request, "catalog")
 
     async def _put_products(self, steps: Sequence[Step]) -> None:
         """An update writes only the changed fields, so concurrent edits and removals survive."""

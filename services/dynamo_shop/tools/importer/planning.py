@@ -15,6 +15,7 @@ from dynamo_shop.domain.money import Money, from_message
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.batching import BATCH
+from dynamo_shop.tools.importer.columns import EXPORTED_VERSION
 from dynamo_shop.tools.importer.contents import FileContents, Origin, StockedProduct
 from dynamo_shop.tools.importer.drafts import derive_draft_id, hash_cells
 from dynamo_shop.tools.importer.lookups import CatalogLookup
@@ -32,11 +33,9 @@ from dynamo_shop.tools.importer.spools import Spool, SpooledDict, open_scratch
 from dynamo_shop.tools.importer.twins import TwinFinder, fold_options, hash_platform_key
 from dynamo_shop.tools.importer.unrecorded import describe_count_risk, describe_draft_risk
 from dynamo_shop.tools.importer.updates import RowContext, Update
+from dynamo_shop.tools.importer.versions import PARTS, RowHistory, describe_kept, parse_history
 
-_MASKABLE = (
-    *("name", "description", "picture", "categories", "featured", "brand"),
-    *("attributes", "weight_grams", "group_id", "media"),
-)
+_MASKABLE = [part for part in PARTS if part != "price"]
 _UNKEYED = "CREATE TABLE unkeyed (name TEXT, at INTEGER, PRIMARY KEY (name, at)) WITHOUT ROWID"
 _SAME_VARIANT = (
     "nothing tells this variant from that of line {}; "
@@ -65,6 +64,18 @@ class Step(NamedTuple):
     stock: int | None = None
     record: str | None = None
     """The encoded import record, if it changes."""
+    is_merged: bool = False
+    """Whether an export's row was merged with a product on sale; see versions.py."""
+
+
+class ExportedCount(NamedTuple):
+    """A step with a count from an export."""
+
+    at: int
+    shelf: Shelf
+    """At the time of the export."""
+    history: RowHistory | None
+    record: ImportRecord
 
 
 @dataclass
@@ -79,8 +90,7 @@ class Plan:
     """The number of products whose rows have a sale that has yet to start or end."""
     unrecorded_counts: Spool[int] = field(default_factory=Spool)
     """The steps with a count that a missing stock status may have overruled."""
-    exported_counts: Spool[tuple[int, Shelf]] = field(default_factory=Spool)
-    """The steps with a count from an export, and the shelf at that time."""
+    exported_counts: Spool[ExportedCount] = field(default_factory=Spool)
 
 
 class Planner:
@@ -110,6 +120,8 @@ class Planner:
         self._undescribed = Spool[tuple[int, str]]()
         self._new_descriptions = SpooledDict[str]()
         """Both refer to a description by its group and its stored text."""
+        self._outdated = SpooledDict[list[str]]()
+        """By the SKU of a group's first row, the parts that changed in the shop since the export."""
         self._twins = TwinFinder(contents.columns.platform)
         self._variants = SpooledDict[tuple[int, bool]]()
         """By what customers see of a variant, its step and whether the file changes that."""
@@ -258,15 +270,12 @@ class Planner:
         (product, stock), row, stored = parsed, origin.row, known.stored
         id, record = product.product_id, known.record
         shelf = row.parse(EXPORTED_STOCK, parse_shelf)
-        if stored is None and row.shares_sku and not record.left_out_by:
-            record = record._replace(
-                left_out_by=(await self._lookup.get(origin.other_id)).record.left_out_by
-            )
-        if stored is None and not record.left_out_by:
-            needed = (await self._lookup.get(self._derive_draft_id(origin))).record.left_out_by
-            record = record._replace(left_out_by=needed if "group" in row.cells else needed[:1])
-        if stored is None and record.left_out_by and not self._is_complete(row):
-            await self._check_not_parent(id)
+        history = row.parse(EXPORTED_VERSION, parse_history, record)
+        if stored is None:
+            record = await self._recall_left_out(id, origin, record)
+        elif history and not known.sold:
+            self._plan.notes.add(describe_kept("status"), row.line)
+            return Step(row.line, "unsold", product)
         context = RowContext(self._contents, row, record, self._plan.notes)
         if not known.sold and not context.may_publish(is_removed=stored is not None):
             return Step(row.line, "unsold", product)
@@ -277,6 +286,8 @@ class Planner:
             update = context.update(stored, product, first, await self._joins(row, product, stored))
             if not self._contents.columns.is_export:
                 await self._categories.keep_parts(stored.product, update.product)
+            if history:
+                update = self._merge(history, row, stored, update)
             if only := _list_changed(stored, update):
                 check_row_product(update.product)
             if "name" in only:
@@ -298,13 +309,19 @@ class Planner:
             record = record._replace(sku=origin.sku)
         if self._contents.columns.is_export and known.sold:  # the merchant's own files stay valid
             record = known.record._replace(has_compare_price=record.has_compare_price)
+        if history:
+            history = history.add_update(update, only if stored else PARTS)
+            record = record._replace(applied_edits=history.applied_edits)
+            if stored and "price" not in only:
+                record = record._replace(has_compare_price=known.record.has_compare_price)
         is_unrecorded = stored is not None and not known.record.is_complete
         if stock and is_unrecorded and self._count_risk:
             self._plan.unrecorded_counts.append(len(self._plan.steps))
         if shelf and stored and not known.sold:
             self._plan.notes.add(_RESTORED, row.line)
         if shelf and stock is not None:
-            self._plan.exported_counts.append((len(self._plan.steps), shelf))
+            count = ExportedCount(len(self._plan.steps), shelf, history, record)
+            self._plan.exported_counts.append(count)
         stock = self._default_stock if stock is None else stock
         self._plan.without_stock += stored is None and stock is None
         self._plan.scheduled += bool(update.changes and row.cells.keys() & PERIOD)
@@ -316,7 +333,35 @@ class Planner:
             update.changes if not known.sold or "price" in only else (),
             stock if context.states_stock() else None,
             _encode_change(known.record, record),
+            is_merged=bool(history and stored),
         )
+
+    async def _recall_left_out(self, id: str, origin: Origin, record: ImportRecord) -> ImportRecord:
+        """Add to a new product's record what kept it off sale under another id. Raises BadRow."""
+        row, needed = origin.row, record.left_out_by
+        if row.shares_sku and not needed:
+            needed = (await self._lookup.get(origin.other_id)).record.left_out_by
+        if not needed:
+            needed = (await self._lookup.get(self._derive_draft_id(origin))).record.left_out_by
+            needed = needed if "group" in row.cells else needed[:1]
+        if needed and not self._is_complete(row):
+            await self._check_not_parent(id)
+        return record._replace(left_out_by=needed)
+
+    def _merge(
+        self, history: RowHistory, row: Row, stored: StoredProduct, update: Update
+    ) -> Update:
+        """Keep the edits that the shop has had since the export. Raises BadRow."""
+        # A first row that was not merged, such as a removed product's, passes on nothing.
+        outdated = self._outdated.get(row.first_sku, [*PARTS]) if row.first_sku else []
+        inherited = row.copied.intersection(outdated)
+        update, kept = history.merge(stored, update, inherited)
+        if not row.first_sku and {"sku", "group"} <= row.cells.keys():
+            self._outdated[row.cells["sku"]] = kept
+        for part in kept:
+            if part not in inherited:
+                self._plan.notes.add(describe_kept(PARTS[part]), row.line)
+        return update
 
     def _create(self, product: Product, origin: Origin, record: ImportRecord) -> Update:
         row, contents = origin.row, self._contents

@@ -13,6 +13,11 @@ from dynamo_shop.domain.products.categories import fold_category, split_categori
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.tools.importer.batching import CALL_TIMEOUT_MS
 
+UNCHECKED = (
+    "warning: no pricing service answered, so the categories were not checked against tax rates "
+    "and promotions; check which of those cover the product"
+)
+
 
 class _Rule(NamedTuple):
     title: str
@@ -29,6 +34,7 @@ class PricedCategories:
     def __init__(self, peers: Peers) -> None:
         self._pricing = peers.stub("pricing", pricing_pb2_grpc.PricingServiceStub)
         self._rules: list[_Rule] | None = None
+        self._has_answered = False
 
     async def keep_parts(self, old: Product, new: Product) -> None:
         """Add to `new` the parts of its categories that `old` has, while a rule names one."""
@@ -42,10 +48,15 @@ class PricedCategories:
         """`old` is None for a new product."""
         id, after = new.product_id, _fold(new.categories)
         before = _fold(old.categories) if old else after.union(*_list_parts(new))
+        if before == after:
+            return []
+        rules = await self._list_rules()
+        if not self._has_answered:
+            return [UNCHECKED]
         loss = "no longer covers" if old else "names only a part of a category, so it misses"
         return [
             f"warning: {rule.title} {'now covers' if rule.covers(id, after) else loss} the product"
-            for rule in (await self._list_rules() if before != after else ())
+            for rule in rules
             if rule.covers(id, before) != rule.covers(id, after)
         ]
 
@@ -54,6 +65,7 @@ class PricedCategories:
             self._rules = []
             with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
                 self._rules = [*await self._read_rates(), *await self._read_promotions()]
+                self._has_answered = True
         return self._rules
 
     async def _read_rates(self) -> list[_Rule]:

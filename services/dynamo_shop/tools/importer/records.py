@@ -34,6 +34,8 @@ class ImportRecord(NamedTuple):
     """Whether an import has seen the product's whole row. If not, an empty field means unknown."""
     platform_key: int = 0
     """A hash of the Shopify handle or WooCommerce ID, which stays when the SKU changes."""
+    applied_edits: Sequence[str] = ()
+    """Hashes of the edits that were imported from exports; see versions.py."""
 
     def encode(self) -> str:
         fields = {name: value for name, value in self._asdict().items() if value}

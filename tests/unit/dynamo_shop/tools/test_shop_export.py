@@ -11,6 +11,8 @@ import pytest
 from shop_catalog import money, product
 from shop_imports import Merchant, running_merchant
 
+from dynamo_shop.tools.importer.loading import ProductLoader
+
 pytestmark = pytest.mark.slow
 
 TEXTS = (
@@ -122,3 +124,132 @@ async def test_an_export_fills_an_empty_shop(merchant: Merchant, tmp_path: Path)
     async with running_merchant(tmp_path) as other:
         await other.load_file(await merchant.export())
         assert await other.read() == await merchant.read()
+
+
+LATER_EDITS = {
+    "price": "40",
+    "sale price": "28",
+    "date sale price ends": "2030-06-20",
+    "name": "Blouse",
+    "description": "Silk",
+    "categories": "food",
+    "brand": "Acme",
+    "picture": "https://example.com/new.png",
+    "weight grams": "250",
+    "featured": "yes",
+    "size": "XS",
+    "group id": "tops",
+    "status": "discontinued",
+}
+
+
+def edit_first_row(file: Path, cells: dict[str, str]) -> Path:
+    """Return an edited copy of an export."""
+    first, *others = open_sheet(file)
+    save_sheet(copy := file.with_stem("edited"), [first | cells, *others])
+    return copy
+
+
+@pytest.mark.parametrize("title", LATER_EDITS)
+async def test_an_old_export_keeps_a_later_edit(merchant: Merchant, title: str) -> None:
+    await merchant.load(*SHIRTS)
+    await merchant.load("sku,category,brand,picture,grams", "1,wear,Own,https://example.com/a,90")
+    file, workbook = await merchant.export(), await merchant.export(".xlsx")
+    before = await merchant.read()
+    row = {"sku": "1", "group id": "shirt", "size": "S", title: LATER_EDITS[title]}
+    await merchant.load(",".join(row), ",".join(row.values()))
+    assert (after := await merchant.read()) != before
+    for each in (file, workbook, edit_first_row(file, {})):
+        result = await merchant.load_file(each, reset=True)
+        assert await merchant.read() == after
+        assert not result.problems
+        assert "since the export" in result.notes[0]
+
+
+async def test_edits_of_different_parts_merge(merchant: Merchant) -> None:
+    await merchant.load("sku,name,price", "mug,Mug,5")
+    file = await merchant.export()
+    await merchant.load("sku,price", "mug,8")
+    await merchant.load_file(edit_first_row(file, {"name": "Cup"}))
+    mug = (await merchant.read())["mug"]
+    assert (mug.product.name, mug.prices) == ("Cup", ["8.00"])
+
+
+@pytest.mark.parametrize("title", ["price", "stock"])
+@pytest.mark.parametrize(
+    ("history", "expected", "is_refused"),
+    [
+        ("file=6 file=6", 6, False),
+        ("file=6 file=7", 7, False),
+        ("file=6 file=5", 6, False),
+        ("file=6 file=7 file=6", 7, False),
+        ("shop=8 file=6", 8, True),
+        ("shop=8 file=8", 8, False),
+        ("shop=8 forced=6", 6, False),
+        ("file=6 shop=8 file=6", 8, False),
+        ("file=6 shop=8 file=7", 8, True),
+        ("file=6 shop=5 file=6", 5, False),
+        ("file=6 shop=5 export file=6", 6, False),
+    ],
+)
+async def test_edits_of_one_part(
+    merchant: Merchant, title: str, history: str, expected: int, is_refused: bool
+) -> None:
+    await merchant.load("sku,name,price,stock", "mug,Mug,5,5")
+    file = await merchant.export()
+    for where, _, value in (step.partition("=") for step in history.split()):
+        if where == "export":
+            file = await merchant.export()
+        elif where == "shop":
+            await merchant.load(f"sku,{title}", f"mug,{value}", reset=True)
+        else:
+            cells = {title: value} | ({"exported version": ""} if where == "forced" else {})
+            result = await merchant.load_file(edit_first_row(file, cells), reset=True)
+    mug = (await merchant.read())["mug"]
+    assert (mug.units if title == "stock" else float(mug.prices[0])) == expected
+    assert bool(result.problems) == is_refused
+    assert bool(result.problems or result.notes) == (int(value) != expected)
+
+
+async def test_a_variant_does_not_inherit_an_outdated_cell(merchant: Merchant) -> None:
+    await merchant.load(*SHIRTS)
+    before = await merchant.read()
+    await merchant.load("sku,categories", "1,food")
+    file = await merchant.export()
+    products = [before["1"].product]
+    await merchant.office.call("catalog.BatchPutProducts", products=products, only=["categories"])
+    await merchant.load_file(file)
+    assert await merchant.read() == before
+
+
+async def test_a_copied_row_makes_a_product_that_the_file_can_edit(merchant: Merchant) -> None:
+    await merchant.load("sku,name,price", "mug,Mug,5")
+    file = await merchant.export()
+    for price in ("6.00", "7.00"):
+        await merchant.load_file(
+            edit_first_row(file, {"sku": "pot", "name": "Pot", "price": price})
+        )
+        assert (await merchant.read())["pot"].prices == [price]
+
+
+async def test_an_interrupted_edit_can_be_repeated(
+    merchant: Merchant, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def interrupt(*_: object) -> None:
+        raise InterruptedError
+
+    await merchant.load("sku,name,price", "mug,Mug,5")
+    file = edit_first_row(await merchant.export(), {"price": "6"})
+    with monkeypatch.context() as patch:
+        patch.setattr(ProductLoader, "_put_products", interrupt)
+        with pytest.raises(InterruptedError):
+            await merchant.load_file(file)
+    await merchant.load_file(file)
+    assert (await merchant.read())["mug"].prices == ["6.00"]
+
+
+async def test_a_damaged_version_is_refused(merchant: Merchant) -> None:
+    await merchant.load("sku,name,price", "mug,Mug,5")
+    file = edit_first_row(await merchant.export(), {"exported version": "v12"})
+    (problem,) = (await merchant.load_file(file)).problems
+    assert problem.startswith("line 2, exported version")

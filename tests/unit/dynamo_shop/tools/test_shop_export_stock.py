@@ -50,8 +50,10 @@ async def test_an_edited_count_is_refused_once_units_were_packed(merchant: Merch
     assert (await merchant.read())["mug"].units == 15
 
 
-async def test_an_old_export_warns_that_it_restores_a_product(merchant: Merchant) -> None:
-    file = await merchant.export()
+async def test_an_export_without_versions_warns_that_it_restores_a_product(
+    merchant: Merchant,
+) -> None:
+    file = edit(await merchant.export(), b"exported version", b"remarks")
     await merchant.load("sku,status", "mug,discontinued")
     (note,) = (await merchant.load_file(file)).notes
     assert "on sale again" in note

@@ -179,6 +179,13 @@ def test_an_ignored_cell_about_money_gets_a_warning(
     assert warning.startswith(f"line 3: warning: the column {title} ")
 
 
+async def test_a_skipped_check_of_categories_is_reported(merchant: Merchant) -> None:
+    assert not (await merchant.load("sku,name,price,category", "tea,Tea,10,food")).notes
+    assert not (await merchant.load("sku,price", "tea,11")).notes
+    (note,) = (await merchant.load("sku,category", "tea,gifts")).notes
+    assert note.startswith("line 2: warning: no pricing service answered")
+
+
 async def test_no_tax_rate_or_promotion_changes_silently(tmp_path: Path) -> None:
     async with running_merchant(tmp_path, "pricing", "currency") as merchant:
         call, whole = merchant.office.call, "food, beverages & tobacco"
