@@ -49,7 +49,8 @@ class GetCoordinator(Component):
     tag = GETS
 
     def __init__(self, state: CoordinatorState, hints: HintStore) -> None:
-        self._state, self._hints = state, hints
+        self._state = state
+        self._hints = hints
         self._ids = RequestIds(GETS, state.identity.first_request())
         self._durable_ids = RequestIds(DURABLE_GETS, state.identity.first_request())
         self._open: dict[int, PendingGet] = {}
@@ -59,7 +60,8 @@ class GetCoordinator(Component):
 
     def begin(self, source: Source, request: Get, now: Instant, ready: bool) -> list[Decision]:
         """Start a client's read. `ready`: whether the local copy counts for reads."""
-        state, now_ms = self._state, now.monotonic_ms
+        state = self._state
+        now_ms = now.monotonic_ms
         r = 0 if state.region is not None and request.r == EVERY_OWNER else request.r
         failure = state.refusal(request.table, request.key, request.sort_key, r)
         if failure := failure or state.admission.enter(source):
@@ -88,7 +90,8 @@ class GetCoordinator(Component):
 
     def _respond(self, get: PendingGet, now_ms: float) -> list[Decision]:
         """Merge the R records, respond, and request read repair if they differ."""
-        state, table = self._state, self._state.tables[get.request.table]
+        state = self._state
+        table = state.tables[get.request.table]
         may_be_stale = get.partial_r and state.freshness.behind
         if may_be_stale and (more := await_current(state, get, self._hedges, now_ms)) is not None:
             return more
@@ -106,7 +109,8 @@ class GetCoordinator(Component):
         state.metrics.siblings.observe(len(payloads))
         seen = reader_context(record)
         context = encode_context(get.key, seen)
-        stamp, expires_ms = Stamp(seen.stamp), find_last_expiry_ms(record) if payloads else 0
+        stamp = Stamp(seen.stamp)
+        expires_ms = find_last_expiry_ms(record) if payloads else 0
         response = GetResponse(GET_RESPONSE, get.request.id, payloads, context, stamp, expires_ms)
         differs = behind or get.is_damaged
         if differs and (not get.has_fallbacks or state.me in get.list_owners(state)):
@@ -163,7 +167,8 @@ class GetCoordinator(Component):
         return decisions
 
     def deadline(self) -> float | None:
-        one, other = self._hedges.deadline(), self._deadlines.deadline()
+        one = self._hedges.deadline()
+        other = self._deadlines.deadline()
         return min(one, other) if one is not None and other is not None else one or other
 
     def admitted(self) -> int:
@@ -179,7 +184,9 @@ class GetCoordinator(Component):
         state = self._state
         table = state.tables[request.table]
         partition, key = state.place(request.table, request.key, request.sort_key)
-        owners, me, r = state.owners(partition, table), state.me, request.r or table.r
+        owners = state.owners(partition, table)
+        me = state.me
+        r = request.r or table.r
         read = QuorumRead(state.rings.quorum(partition, table, table.serving, r))
         get = PendingGet(source, request, key, read, now)
         if state.region is not None and request.r == EVERY_OWNER:
@@ -220,7 +227,8 @@ class GetCoordinator(Component):
             get.is_damaged = True
             return
         if get.local is not None and len(get.local) >= SHARED_BYTES_MIN:
-            get.local, get.shares_record = self._shared.acquire(get.key, get.local), True
+            get.local = self._shared.acquire(get.key, get.local)
+            get.shares_record = True
         get.read.answer(state.me, get.local)
 
     def _proceed(self, get: PendingGet, now_ms: float) -> list[Decision]:
@@ -258,7 +266,10 @@ class GetCoordinator(Component):
         self._open[get.id] = get
         self._deadlines.add(get.started_ms + state.timeout_ms(get.request.deadline_ms), get.id)
         data = encode_record(record)
-        get.local, get.read, get.holders, get.candidates = data, read, None, []
+        get.local = data
+        get.read = read
+        get.holders = None
+        get.candidates = []
         for node in get.list_owners(state):
             read.ask(node)
             if node in held:
@@ -268,7 +279,7 @@ class GetCoordinator(Component):
         if read.short_by > 0:
             return self._fail(get, quorum_error_code(read.causes), now_ms)
         state.metrics.read_repairs += 1
-        return [Broadcast(tuple(read.pending), replica_put(get.id, get.key, data, b""))]
+        return [Broadcast(tuple(read.pending), replica_put(get.id, get.key, data, base=b""))]
 
     def _fail(
         self, get: PendingGet, code: Code, now_ms: float, message: str = ""

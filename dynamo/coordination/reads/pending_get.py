@@ -32,7 +32,10 @@ class PendingGet:
     def __init__(
         self, source: Source, request: Get, key: ItemKey, read: QuorumRead, now: Instant
     ) -> None:
-        self.source, self.request, self.key, self.read = source, request, key, read
+        self.source = source
+        self.request = request
+        self.key = key
+        self.read = read
         self.started_ms, self.wall_ms = now
         self.candidates: list[NodeId] = []
         """The replicas that have not been asked, best first."""
@@ -57,7 +60,8 @@ class PendingGet:
         """Let the fallbacks of a sloppy table answer for owners. Only one with a hint counts."""
         if not self.may_add_fallbacks:
             return
-        self.may_add_fallbacks, self.has_fallbacks = False, True
+        self.may_add_fallbacks = False
+        self.has_fallbacks = True
         order = state.fallbacks(partition_of_key(self.key), state.tables[self.request.table])
         self.read.quorum = self.read.quorum.with_fallbacks(order)
         self.candidates += state.peers.by_preference([at for at in order if at != state.me], now_ms)

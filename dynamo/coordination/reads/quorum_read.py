@@ -111,7 +111,7 @@ class QuorumRead:
         if not digests:
             return []
         assert self.answers, "the quorum has only digests"
-        first = self.answers[0][1]
+        _, first = self.answers[0]
         known = compute_digest(first)
         self.digests = []
         self.answers += [(node, first) for node, digest in digests if digest == known]
@@ -170,7 +170,7 @@ class QuorumRead:
 
     def merged(self, rule: ConflictRule, window: RetryWindow) -> MergedRead:
         """Merge the responses so far. Raises CorruptData."""
-        first = self.answers[0][1]
+        _, first = self.answers[0]
         for _, data in self.answers:
             if data != first:
                 return self._merge_divergent(rule, window)

@@ -134,7 +134,7 @@ class ReadRepair(Component):
         self._running[id] = _RunningRepair(key, read, damaged)
         self._timers.add(now_ms + state.timing.request_timeout_ms, id)
         return [
-            Broadcast(peers, ReplicaGet(REPLICA_GET, id, key, None)),
+            Broadcast(peers, ReplicaGet(REPLICA_GET, id, key, known=None)),
             *self._finish_if_complete(id),
         ]
 
@@ -181,7 +181,9 @@ class ReadRepair(Component):
         if not behind:
             return []
         state.metrics.read_repairs += 1
-        return [Broadcast(behind, ReplicaPut(REPLICA_PUT, id, key, encode_record(record), b""))]
+        return [
+            Broadcast(behind, ReplicaPut(REPLICA_PUT, id, key, encode_record(record), base=b""))
+        ]
 
     def _schedule_retry(self, id: int, key: ItemKey) -> None:
         """Queue the repair again when its timer fires."""

@@ -53,7 +53,8 @@ class Fallbacks:
     def lagging(self, pending: list[NodeId], silent: AbstractSet[NodeId]) -> list[NodeId]:
         """Return the owners whose slots need another node: on the first call those without a
         fallback, afterwards those whose pending nodes are all silent."""
-        first, self._checked = not self._checked, True
+        first = not self._checked
+        self._checked = True
         lagging = []
         for owner in dict.fromkeys(self.slot(node) for node in pending):
             waited_for = self.in_slot(owner, pending)

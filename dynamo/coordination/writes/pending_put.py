@@ -37,9 +37,15 @@ class PendingPut:
         is_sloppy: bool,
         started_ms: float,
     ) -> None:
-        self.source, self.request_id, self.key = source, request_id, key
-        self.needed, self.is_sloppy, self.started_ms = needed, is_sloppy, started_ms
-        self.pending, self.asked, self.acknowledged = list(owners), len(owners), 0
+        self.source = source
+        self.request_id = request_id
+        self.key = key
+        self.needed = needed
+        self.is_sloppy = is_sloppy
+        self.started_ms = started_ms
+        self.pending = list(owners)
+        self.asked = len(owners)
+        self.acknowledged = 0
         self.causes: list[tuple[NodeId, str]] = []
         """The replicas that have failed, and why."""
 
@@ -49,14 +55,22 @@ class PendingPut:
 
     def can_reach_w(self, up: AbstractSet[NodeId]) -> bool:
         """Return whether W nodes can still acknowledge the write, in whichever ring."""
-        pending, fallbacks = self.pending, self.fallbacks
+        pending = self.pending
+        fallbacks = self.fallbacks
         possible = len(pending) if fallbacks is None else fallbacks.possible(pending, up)
         return self.acknowledged + possible >= self.needed
 
     def describe_failure(self, code: Code) -> Failure:
         causes = (*self.causes, *[(node, TIMED_OUT) for node in self.pending])
         needed = self.acknowledged + self.count_missing()
-        return Failure(code, "", needed, self.acknowledged, self.asked, causes, unknown=True)
+        return Failure(
+            code,
+            needed=needed,
+            got=self.acknowledged,
+            asked=self.asked,
+            causes=causes,
+            unknown=True,
+        )
 
     def describe_wait(self, last: NodeId | None) -> Wait:
         """`last` completed the quorum. If it is a fallback, the owners it replaced were slow."""

@@ -48,7 +48,9 @@ class PutCoordinator(Component):
 
     def __init__(self, state: CoordinatorState, hints: HintStore) -> None:
         """`hints` stores the local copy of a write coordinated while no owner is reachable."""
-        self._state, self._hints, self._visibility = state, hints, state.load.visibility
+        self._state = state
+        self._hints = hints
+        self._visibility = state.load.visibility
         self._ids = RequestIds(PUTS, state.identity.first_request())
         self._open: dict[int, PendingPut] = {}
         self._answered: dict[int, PendingPut] = {}
@@ -58,7 +60,8 @@ class PutCoordinator(Component):
 
     def begin(self, source: Source, request: Put, now: Instant) -> list[Decision]:
         """Store a client's write and send it to the other owners, or reject it."""
-        state, (now_ms, wall_ms) = self._state, now
+        state = self._state
+        now_ms, wall_ms = now
         if failure := check_put(state, request, wall_ms):
             return self._reject(source, request, failure, now_ms)
         table = state.tables[request.table]
@@ -82,7 +85,8 @@ class PutCoordinator(Component):
         if isinstance(built, Failure):
             state.admission.leave(source)
             return self._reject(source, request, built, now_ms)
-        put.built, id = built, self._track(put, request)
+        put.built = built
+        id = self._track(put, request)
         state.store.put(key, built.data, id)
         message = replica_put(id, key, built.patch or built.data, built.base)
         return [broadcast(tuple(others), message)] if others else []
@@ -114,7 +118,9 @@ class PutCoordinator(Component):
 
     def _respond(self, put: PendingPut, last: NodeId | None, now_ms: float) -> list[Decision]:
         """Acknowledge the write to the client and keep tracking the remaining replicas."""
-        state, built, put.is_answered = self._state, put.built, True
+        state = self._state
+        built = put.built
+        put.is_answered = True
         self._close(put, last, now_ms)
         state.metrics.put_ok.observe(now_ms - put.started_ms)
         if put.id in self._visibility.tracked:
@@ -137,7 +143,8 @@ class PutCoordinator(Component):
     def _settle(self, put: PendingPut) -> list[Decision]:
         """After the last replica responds or fails, request read repair or gap compaction."""
         self._answered.pop(put.id, None)
-        built, is_complete = put.built, put.is_whole and not put.causes
+        built = put.built
+        is_complete = put.is_whole and not put.causes
         if built.counted and is_complete and not put.holds_more:
             follow_up.confirm_increments(self._state, put.key, built.counted)
         if put.differs:
@@ -166,7 +173,7 @@ class PutCoordinator(Component):
         if put is None or node not in put.pending:
             return self._count_extra_hint(node, id, now_ms, is_stored=cause == UNSURE)
         if cause == OTHER_BASE:
-            return [send(node, replica_put(id, put.key, put.built.data, b""))]
+            return [send(node, replica_put(id, put.key, put.built.data, base=b""))]
         if cause == UNSURE and put.is_sloppy:
             return self.acknowledge(node, id, now_ms, whole=False)
         put.pending.remove(node)
@@ -174,7 +181,7 @@ class PutCoordinator(Component):
         # A node on another epoch is about to serve reads, so a hint for it must not count toward W.
         defer_hint = cause in EPOCH_MISMATCH and not put.is_answered
         hints = [] if defer_hint else sloppy.replace_failed(self._state, put, node)
-        return hints + self._proceed(put, None, now_ms)
+        return hints + self._proceed(put, last=None, now_ms=now_ms)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         self._visibility.note_lost(node, now_ms)
@@ -183,7 +190,7 @@ class PutCoordinator(Component):
             if node in put.pending:
                 decisions += self.refused(node, id, reason, now_ms)
             elif put.fallbacks is not None and put.fallbacks.absent and not put.is_answered:
-                decisions += self._proceed(put, None, now_ms)  # One fallback fewer.
+                decisions += self._proceed(put, last=None, now_ms=now_ms)  # One fallback fewer.
         for id in list(self._extra_hints.puts):
             decisions += self._count_extra_hint(node, id, now_ms, is_stored=False)
         return decisions
@@ -204,7 +211,8 @@ class PutCoordinator(Component):
         return decisions
 
     def deadline(self) -> float | None:
-        due, check = self._timers.deadline(), self._slow_check_ms
+        due = self._timers.deadline()
+        check = self._slow_check_ms
         return due if check is None else check if due is None else min(due, check)
 
     def drop_finished_timers(self) -> None:
@@ -241,14 +249,17 @@ class PutCoordinator(Component):
         built = sloppy.build_as_fallback(self._state, self._hints, put, request, now.wall_ms)
         if isinstance(built, Failure):
             return self._reject(put.source, request, built, now.monotonic_ms)
-        put.built, id, me = built, self._track(put, request), self._state.me
+        put.built = built
+        id = self._track(put, request)
         assert put.fallbacks is not None
-        self._hints.keep_own(put.fallbacks.slot(me), put.key, built.data, built.base, id)
+        owner = put.fallbacks.slot(self._state.me)
+        self._hints.keep_own(owner, put.key, built.data, built.base, id)
         return []
 
     def _track(self, put: PendingPut, request: Put) -> int:
         """Give an admitted put its id and its timers, and sample it for the visibility meter."""
-        state, now_ms = self._state, put.started_ms
+        state = self._state
+        now_ms = put.started_ms
         put.id = id = self._ids.next()
         self._open[id] = put
         self._timers.add(now_ms + state.timeout_ms(request.deadline_ms), id)
@@ -267,7 +278,8 @@ class PutCoordinator(Component):
             return [] if put.pending else self._settle(put)
         if not put.count_missing():
             return self._respond(put, last, now_ms)
-        peers, joint = self._state.peers, put.joint
+        peers = self._state.peers
+        joint = put.joint
         if joint is not None and not put.is_sloppy:
             if joint.can_complete_with(put.pending):
                 return []
@@ -286,7 +298,8 @@ class PutCoordinator(Component):
 
     def _check_slow_owners(self, now_ms: float) -> list[Decision]:
         """Track owners that delay writes. Relies on both dicts being ordered oldest first."""
-        state, decisions = self._state, list[Decision]()
+        state = self._state
+        decisions: list[Decision] = []
         for puts in (self._open, self._answered):
             for put in puts.values():
                 if now_ms - put.started_ms < NOTICED_AFTER_MS:
@@ -302,7 +315,7 @@ class PutCoordinator(Component):
 
     def _fail(self, put: PendingPut, code: Code, now_ms: float) -> list[Decision]:
         """Report an unknown outcome: some replicas may hold the write."""
-        self._close(put, None, now_ms)
+        self._close(put, last=None, now_ms=now_ms)
         self._state.metrics.put_unknown.observe(now_ms - put.started_ms)
         response = Send(put.source, failed(put.request_id, put.describe_failure(code)))
         if not put.is_owner:
@@ -318,7 +331,8 @@ class PutCoordinator(Component):
             for id in put.joint.extra_hints:
                 del self._extra_hints.puts[id]
         if self._state.load.time(WRITE, put.key, put.started_ms, now_ms):
-            sender, wait = (put.source, put.request_id), put.describe_wait(last)
+            sender = (put.source, put.request_id)
+            wait = put.describe_wait(last)
             self._state.load.log_slow(
                 WRITE, put.key, sender, put.started_ms, now_ms, wait, failed=last is None
             )

@@ -115,8 +115,11 @@ class BuiltRecord:
 
     def __init__(self, data: bytes, context: bytes, stamp: Stamp, gaps: int, base: bytes) -> None:
         """`gaps` is the highest gap count of any actor; `base` is the previous record's digest."""
-        self.data, self.context, self.stamp = data, context, stamp
-        self.gaps, self.base = gaps, base
+        self.data = data
+        self.context = context
+        self.stamp = stamp
+        self.gaps = gaps
+        self.base = base
         self.patch = b""
         """A delta from the previous record, if that is much shorter."""
         self.counted = 0
@@ -148,7 +151,8 @@ def check_put(state: CoordinatorState, request: Put, wall_ms: int) -> Failure | 
 
 def _may_use_reserve(state: CoordinatorState, request: Put) -> bool:
     """Return whether a put deletes, only removes from a document, or logs a transaction."""
-    table, payload = state.tables[request.table], request.payload
+    table = state.tables[request.table]
+    payload = request.payload
     if payload is None or (
         find_shared_name(table.name) in SHARED_ROWS and state.store.has_reserve()
     ):
@@ -167,21 +171,22 @@ class BatchPutLimits:
     __slots__ = ("_key_bytes", "_sort_key_bytes", "_stamp", "_value_bytes")
 
     def __init__(self, state: CoordinatorState, table: TableConfig, wall_ms: int) -> None:
-        limits, latest_ms = state.limits, wall_ms + state.timing.skew_ms_max
-        self._key_bytes, self._sort_key_bytes = limits.key_bytes_max, limits.sort_key_bytes_max
+        limits = state.limits
+        latest_ms = wall_ms + state.timing.skew_ms_max
+        self._key_bytes = limits.key_bytes_max
+        self._sort_key_bytes = limits.sort_key_bytes_max
         self._value_bytes = table.value_bytes_max or limits.value_bytes_max
         self._stamp = latest_ms << LOGICAL_BITS
 
     def covers(self, put: Put) -> bool:
         """Return whether the put is within all limits."""
-        _, _, _, _, _, key, sort_key, _, payload, operation, _, _, _, ttl_ms = put
         return (
-            0 < len(key) <= self._key_bytes
-            and len(sort_key) <= self._sort_key_bytes
-            and (payload is None or len(payload) <= self._value_bytes)
-            and (ttl_ms == 0 or validate_put_ttl(ttl_ms) is None)
-            and len(operation) == OPERATION_BYTES
-            and operation_stamp(operation) <= self._stamp
+            0 < len(put.key) <= self._key_bytes
+            and len(put.sort_key) <= self._sort_key_bytes
+            and (put.payload is None or len(put.payload) <= self._value_bytes)
+            and (put.ttl_ms == 0 or validate_put_ttl(put.ttl_ms) is None)
+            and len(put.operation) == OPERATION_BYTES
+            and operation_stamp(put.operation) <= self._stamp
         )
 
 
@@ -199,7 +204,8 @@ def check_operation_id(
     if len(operation) != OPERATION_BYTES:
         message = f"an operation id must have {OPERATION_BYTES} bytes, got {len(operation)}"
         return Failure(Code.INVALID_REQUEST, message)
-    operation_ms, skew_ms = stamp_ms(operation_stamp(operation)), state.timing.skew_ms_max
+    operation_ms = stamp_ms(operation_stamp(operation))
+    skew_ms = state.timing.skew_ms_max
     if operation_ms - wall_ms <= skew_ms or _follows_item(state, request):
         return None
     message = f"the operation's stamp is {operation_ms - wall_ms} ms {Reason.STAMP_AHEAD}"
@@ -263,7 +269,8 @@ def build_record(
 
     TTLs count from `wall_ms`. A non-owner passes `read_hints` to supply its copy of the item.
     """
-    table, non_owner = state.tables[request.table], read_hints is not None
+    table = state.tables[request.table]
+    non_owner = read_hints is not None
     operation = request.operation
     changes = _decode_valid_changes(request.payload) if table.conflict_rule == "crdt" else ()
     excerpt: Excerpt | None = None
@@ -284,7 +291,8 @@ def build_record(
         if excerpt is None:
             record, seen = _load_record(state, key, data, request.context)
         else:
-            record, seen = excerpt.record, decode_context(key, request.context)
+            record = excerpt.record
+            seen = decode_context(key, request.context)
     except InvalidContext as error:
         return Failure(Code.INVALID_CONTEXT, str(error))
     except CorruptData as error:
@@ -405,14 +413,17 @@ def _try_overwrite(
 
     The writer has seen that value, or wins over it by `lww`.
     """
-    context, payload, operation = request.context, request.payload, request.operation
+    context = request.context
+    payload = request.payload
+    operation = request.operation
     if data is None or payload is None or request.retried or request.ttl_ms or table.ttl_ms:
         return None
     if table.conflict_rule != "lww" and (table.conflict_rule == "crdt" or not context):
         return None
     if len(data) + len(payload) + _GROWTH_BYTES > state.limits.record_bytes_max:
         return None
-    single, identity = decode_single_value(data), state.identity
+    single = decode_single_value(data)
+    identity = state.identity
     if single is None or not single.takes(operation):
         return None
     if not (single.context(key) == context if context else single.is_older_than(operation)):
@@ -423,7 +434,7 @@ def _try_overwrite(
     counter = identity.next_counter(partition, highest)
     stamp = _value_stamp(operation, single.stamp)
     after = single.overwrite((identity.actor, counter, stamp, operation, payload), state.window)
-    return BuiltRecord(after, single.context(key), stamp, 0, data[:DIGEST_BYTES])
+    return BuiltRecord(after, single.context(key), stamp, gaps=0, base=data[:DIGEST_BYTES])
 
 
 def _try_increment(
@@ -436,7 +447,9 @@ def _try_increment(
     change: Change,
 ) -> BuiltRecord | None:
     """Take the fast path for the first attempt of a single increment, or return None."""
-    payload, operation, identity = request.payload or b"", request.operation, state.identity
+    payload = request.payload or b""
+    operation = request.operation
+    identity = state.identity
     if data is None or request.retried or request.context or request.ttl_ms or table.ttl_ms:
         return None
     if len(data) + 2 * len(payload) + _GROWTH_BYTES > state.limits.record_bytes_max:
@@ -444,7 +457,8 @@ def _try_increment(
     counter = find_counter(data, change, operation)
     if counter is None:
         return None
-    record, new_dot = counter.whole.record, partial(identity.next_dot, partition)
+    record = counter.whole.record
+    new_dot = partial(identity.next_dot, partition)
     dot = identity.next_dot(partition, record.history.vector.get(identity.actor, 0))
     write = new_tuple(
         Value, (dot.actor, dot.counter, _value_stamp(operation, 0), operation, payload)
@@ -459,7 +473,8 @@ def _try_increment(
     )
     gaps_max = max(map(len, history.gaps.values())) if history.gaps else 0
     built = BuiltRecord(after, encode_context(key, seen), stamp, gaps_max, data[:DIGEST_BYTES])
-    built.patch, built.counted = patch, history.vector[dot.actor]
+    built.patch = patch
+    built.counted = history.vector[dot.actor]
     state.confirmations.track(key, confirmed, built.counted)
     return built
 
@@ -507,24 +522,30 @@ def _apply_put(
     With an `excerpt`, `record` is only that part of the document.
     """
     identity = state.identity
-    _, _, _, _, _, _, _, _, payload, operation, _, _, retried, ttl_ms = request
+    payload = request.payload
+    operation = request.operation
+    retried = request.retried
+    ttl_ms = request.ttl_ms
     actor, counter = identity.next_dot(partition, record.history.vector.get(identity.actor, 0))
     value = new_tuple(
         Value, (actor, counter, _value_stamp(operation, seen.stamp), operation, payload)
     )
     forgotten_up_to = identity.forgotten_up_to(partition, non_owner=non_owner)
-    rule, window = table.conflict_rule, state.window
+    rule = table.conflict_rule
+    window = state.window
     late_ms = 0
     if ttl_ms < KEEP_MS:
         ttl_ms = requested_ms = max(KEEP_MS - ttl_ms - wall_ms, 1)
     else:
-        ttl_ms, requested_ms = state.choose_ttl_ms(table, ttl_ms), ttl_ms or table.ttl_ms
+        requested_ms = ttl_ms or table.ttl_ms
+        ttl_ms = state.choose_ttl_ms(table, ttl_ms)
         # An earlier attempt may be reaped without this one being seen (dynamo.records.reaping). A
         # plain value therefore expires no later than that, and an old change is refused.
         is_document_retry = rule == "crdt" and retried and not is_keyed(operation)
         if (non_owner or is_document_retry) and ttl_ms > 0:
             late_ms = max(wall_ms - stamp_ms(operation_stamp(operation)), 0)
-    confirmed, shipped, increments = 0, 0, False
+    confirmed = shipped = 0
+    increments = False
     if rule == "crdt" and payload is not None:
         expiry = compute_expiry(wall_ms, state.timing.skew_ms_max, ttl_ms, ttl_ms - requested_ms)
         if late_ms and expiry.until_ms - late_ms <= expiry.after_ms:
@@ -669,7 +690,8 @@ def _is_forged(
     """
     if seen.history is record.history:
         return False
-    known, counters = record.history.vector, seen.history.vector
+    known = record.history.vector
+    counters = seen.history.vector
     me = state.identity.actor
     if counters.get(me, 0) > max(state.identity.issued(partition), known.get(me, 0)):
         return True

@@ -25,7 +25,8 @@ from dynamo.model.workers import count_nodes
 
 def skip_absent_owners(state: CoordinatorState, put: PendingPut) -> Failure | None:
     """Plan hints for disconnected and silent owners, or return that too few nodes are left."""
-    owners, peers = put.pending, state.peers
+    owners = put.pending
+    peers = state.peers
     put.pending = present = [node for node in owners if node in peers.up or node == state.me]
     put.causes = [(node, UNREACHABLE) for node in owners if node not in present]
     put.asked = candidates = len(present)
@@ -36,7 +37,9 @@ def skip_absent_owners(state: CoordinatorState, put: PendingPut) -> Failure | No
     if put.causes and put.joint is not None:
         needed = put.joint.count_needed(present, is_sloppy=put.is_sloppy)
     if candidates < needed:
-        return Failure(Code.QUORUM_NOT_REACHED, "", needed, 0, candidates, tuple(put.causes))
+        return Failure(
+            Code.QUORUM_NOT_REACHED, needed=needed, asked=candidates, causes=tuple(put.causes)
+        )
     return None
 
 
@@ -44,14 +47,21 @@ def build_as_fallback(
     state: CoordinatorState, hints: HintStore, put: PendingPut, request: Put, wall_ms: int
 ) -> BuiltRecord | Failure:
     """Admit a put that reaches no owner, and build its record on this node's hints."""
-    me, key, owners, skew_ms = state.me, put.key, tuple(put.pending), state.timing.skew_ms_max
-    partition, causes = partition_of_key(key), tuple([(node, UNREACHABLE) for node in owners])
+    me = state.me
+    key = put.key
+    owners = tuple(put.pending)
+    skew_ms = state.timing.skew_ms_max
+    partition = partition_of_key(key)
+    causes = tuple([(node, UNREACHABLE) for node in owners])
     order = state.fallbacks(partition, state.tables[request.table])
     put.fallbacks = fallbacks = assign_non_owner_slots(me, owners, order)
-    put.pending, put.asked, put.causes = [me], 1, list(causes)
-    put.is_owner, put.is_sloppy = False, True
+    put.pending = [me]
+    put.asked = 1
+    put.causes = list(causes)
+    put.is_owner = False
+    put.is_sloppy = True
     if (candidates := fallbacks.possible([me], state.peers.up)) < put.needed:
-        return Failure(Code.QUORUM_NOT_REACHED, "", put.needed, 0, candidates, causes)
+        return Failure(Code.QUORUM_NOT_REACHED, needed=put.needed, asked=candidates, causes=causes)
     no_owner = Failure(Code.NOT_SERVING, NO_OWNER, causes=causes)
     if any(me in at and count_nodes(at) >= put.needed for at in state.rings.outsiders):
         return no_owner  # Every copy could be on a node that the end of the change removes.
@@ -126,7 +136,9 @@ def _send_hints(state: CoordinatorState, put: PendingPut, fallbacks: Fallbacks) 
     hints: list[Decision] = []
     if state.me in put.pending:
         return hints
-    absent, fallbacks.absent, built = fallbacks.absent, [], put.built
+    absent = fallbacks.absent
+    fallbacks.absent = []
+    built = put.built
     for owner in absent:
         if (node := fallbacks.next(state.peers.up, state.peers.silent)) is None:
             break
