@@ -12,14 +12,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
 
-from hdrh.histogram import HdrHistogram
+from dynamo_bench.harness.histogram import LatencyHistogram
 
 Operate = Callable[[], Awaitable[object]]
 Progress = Callable[[float], None]
 """Receives the completed fraction, from 0 to 1."""
 
-LATENCY_US_MAX = 600_000_000
-SIGNIFICANT_DIGITS = 3
 ERROR_PAUSE_S = 0.005
 """Pause after a failure, to avoid a retry storm."""
 
@@ -83,16 +81,16 @@ def compute_stats(
     return summarize_histogram(build_histogram(latencies_s), seconds, errors)
 
 
-def build_histogram(latencies_s: Sequence[float] = ()) -> HdrHistogram:
+def build_histogram(latencies_s: Sequence[float] = ()) -> LatencyHistogram:
     """Return a histogram in microseconds."""
-    histogram = HdrHistogram(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS)
+    histogram = LatencyHistogram()
     for microseconds, count in Counter(round(s * 1e6) for s in latencies_s).items():
-        histogram.record_value(min(max(microseconds, 1), LATENCY_US_MAX), count)
+        histogram.record_value(microseconds, count)
     return histogram
 
 
 def summarize_histogram(
-    histogram: HdrHistogram, seconds: float, errors: Counter[str]
+    histogram: LatencyHistogram, seconds: float, errors: Counter[str]
 ) -> LatencyStats:
 
     def percentile_ms(percentile: float) -> float:

@@ -22,9 +22,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from hdrh.histogram import HdrHistogram
-
 from dynamo.toolkit.inputs.json_files import read_json
+from dynamo_bench.harness.histogram import LatencyHistogram
 from dynamo_bench.harness.ladder import LoadStep
 from dynamo_bench.harness.measure import LatencyStats, build_histogram, summarize_histogram
 from dynamo_bench.harness.staleness_curve import StalenessCurve
@@ -85,13 +84,14 @@ class ClusterSetup(NamedTuple):
 class OperationStats(NamedTuple):
     stats: LatencyStats
     histogram: str
-    """Latencies in microseconds, for `HdrHistogram.decode`."""
+    """Latencies in microseconds, in HdrHistogram's compressed format."""
 
     def as_json(self) -> dict[str, Any]:
         return {**self.stats.as_json(), "histogram": self.histogram}
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> "OperationStats":
+        LatencyHistogram.decode(document["histogram"])  # Fail now, while the file can be named.
         return cls(LatencyStats.from_json(document), document["histogram"])
 
 
@@ -192,7 +192,7 @@ class BenchResult(NamedTuple):
 def merge_stats(kinds: Iterable[OperationStats]) -> LatencyStats:
     histogram, errors, seconds = build_histogram(), Counter[str](), 0.0
     for kind in kinds:
-        histogram.add(HdrHistogram.decode(kind.histogram))
+        histogram.add(LatencyHistogram.decode(kind.histogram))
         errors.update(kind.stats.errors)
         seconds = kind.stats.seconds
     return summarize_histogram(histogram, seconds, errors)

@@ -8,10 +8,10 @@ from math import inf, isnan, nan
 from typing import Any, NamedTuple
 
 import numpy as np
-from hdrh.histogram import HdrHistogram
 
 from dynamo.model.stale_reads import weigh_evidence
 from dynamo.toolkit.staleness.wars import P99, Array, Trials, estimate_error_ms, find_quantile
+from dynamo_bench.harness.histogram import LatencyHistogram
 from dynamo_bench.harness.measure import build_histogram
 from dynamo_bench.harness.result import READING, WRITING, BenchResult
 
@@ -123,7 +123,7 @@ def with_latencies(
 def _estimate_result_error_ms(result: BenchResult, kinds: Sequence[str]) -> float:
     histogram = build_histogram()
     for kind in result.kinds.keys() & kinds:
-        histogram.add(HdrHistogram.decode(result.kinds[kind].histogram))
+        histogram.add(LatencyHistogram.decode(result.kinds[kind].histogram))
     return estimate_error_ms(
         lambda share: histogram.get_value_at_percentile(100 * share) / 1000,
         histogram.get_total_count(),

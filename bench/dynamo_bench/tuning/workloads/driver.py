@@ -7,9 +7,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from hdrh.histogram import HdrHistogram
-
 from dynamo_bench.harness.clients import ClientProcesses, Reply
+from dynamo_bench.harness.histogram import LatencyHistogram
 from dynamo_bench.harness.ladder import LoadStep
 from dynamo_bench.harness.load import ReadMode
 from dynamo_bench.harness.machine import machine_facts
@@ -148,7 +147,7 @@ def merge_measurements(replies: Sequence[Reply]) -> MergedMeasurements:
         for reply in replies:
             errors.update(reply["errors"].get(name, {}))
             for half, encoded in zip(halves, reply["halves"].get(name, ()), strict=False):
-                decoded = HdrHistogram.decode(encoded)
+                decoded = LatencyHistogram.decode(encoded)
                 half.add(decoded)
                 combined.add(decoded)
         kinds[name] = OperationStats(

@@ -77,10 +77,10 @@ def test_a_missing_extra_is_named(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(
-        "dynamo.toolkit.process.command.find_spec", lambda name: None if name == "hdrh" else name
+        "dynamo.toolkit.process.command.find_spec", lambda name: None if name == "numpy" else name
     )
     assert run_bench("run") == 1
-    assert f"hdrh not installed; {format_install_line('bench')}" in capsys.readouterr().err
+    assert f"numpy not installed; {format_install_line('bench')}" in capsys.readouterr().err
 
 
 def test_data_rejects_the_wrong_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

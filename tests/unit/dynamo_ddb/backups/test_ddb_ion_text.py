@@ -2,16 +2,18 @@
 
 import io
 import sys
+from importlib import import_module
 from typing import Any
 
 import pytest
-from amazon.ion import simpleion
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.source import Source
-from dynamo_ddb.migration import ion_reader
+
+simpleion = pytest.importorskip("amazon.ion.simpleion", reason="needs the extra `ion`")
+ion_reader = import_module("dynamo_ddb.migration.ion_reader")
 
 SCALARS = st.one_of(
     st.none(),

@@ -8,12 +8,12 @@ from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import closing
 from hashlib import md5
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import pytest
 import zstandard
-from amazon.ion import simpleion
 from ddb_backups import (
     EVERY_TYPE,
     build_import,
@@ -33,13 +33,14 @@ from dynamo_client import InvalidRequest, Unavailable, sync
 from dynamo_client.backups.repository import s3
 from dynamo_ddb.backups.options import BackupOptions
 from dynamo_ddb.jobs.runner import JobFailed
-from dynamo_ddb.migration import bucket_export, buckets, ion_reader
+from dynamo_ddb.migration import bucket_export, buckets
 from dynamo_ddb.migration.buckets import BucketPolicy
 from dynamo_ddb.migration.formats import read_object
 from dynamo_ddb.migration.reader import find_files, read_json_entries
 
 pytestmark = pytest.mark.slow
 
+NEEDS_ION = pytest.mark.skipif(not find_spec("amazon"), reason="needs the extra `ion`")
 LINE = b'{"Item": {"pk": {"S": "a"}}}\n'
 
 
@@ -91,7 +92,7 @@ def test_an_export_has_dynamodbs_layout(
 
 @pytest.mark.parametrize(
     ("format", "suffix"),
-    [("DYNAMODB_JSON", "data/"), pytest.param("ION", "", marks=pytest.mark.long)],
+    [("DYNAMODB_JSON", "data/"), pytest.param("ION", "", marks=[pytest.mark.long, NEEDS_ION])],
 )
 def test_an_export_imports_unchanged(
     ddb: Client,
@@ -230,13 +231,19 @@ def test_tokens_repeat_a_job_and_lists_have_pages(ddb: Client, table: str, bucke
         ddb.describe_export(ExportArn=done["ImportArn"].replace("/import/", "/export/"))
 
 
-def test_csv_ion_and_zstandard_are_read() -> None:
+def test_csv_and_zstandard_are_read() -> None:
     rows = '\ufeffpk;note;empty\r\n1;"a;""b""\nc";\r\n\r\n2.0;é;x\r\n'.encode()
     expected = [wire(pk=1, note='a;"b"\nc'), wire(pk=2, note="é", empty="x")]
     frames = zstandard.compress(rows[:20]) + zstandard.compress(rows[20:])
     for content in (rows, gzip.compress(rows), frames):
         assert parse(content, "CSV", Delimiter=";") == expected
     assert parse(b"1,x", "CSV", HeaderList=["pk", "v"]) == [wire(pk=1, v="x")]
+
+
+@NEEDS_ION
+def test_text_and_binary_ion_are_read() -> None:
+    from amazon.ion import simpleion
+
     ion = b'$ion_1_0 {Item:{pk:6d2,tags:$dynamodb_SS::["a"],ok:true}}\n$ion_1_0 {Item:{pk:1.}}'
     assert parse(ion, "ION") == [
         {"pk": {"N": "600"}, "tags": {"SS": ["a"]}, "ok": {"BOOL": True}},
@@ -246,8 +253,11 @@ def test_csv_ion_and_zstandard_are_read() -> None:
     assert parse(binary, "ION") == [wire(pk=1, v="é")]
 
 
+@NEEDS_ION
 def test_an_ion_list_of_items_may_be_larger_than_an_item(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ion_reader, "RECORD_BYTES_MAX", 3000)
+    from amazon.ion import simpleion
+
+    monkeypatch.setattr("dynamo_ddb.migration.ion_reader.RECORD_BYTES_MAX", 3000)
     items = [{"Item": {"pk": number, "v": "é" * 100}} for number in range(30)]
     for is_binary in (True, False):
         content = simpleion.dumps(items, binary=is_binary)
@@ -263,8 +273,18 @@ def test_an_ion_list_of_items_may_be_larger_than_an_item(monkeypatch: pytest.Mon
         ("CSV", "pk,v\n1,日本語\n".encode("shift_jis"), "not UTF-8"),
         ("DYNAMODB_JSON", '{"pk": {"S": "é"}}'.encode("cp1252"), "not UTF-8"),
         ("CSV", b"pk\n" + (b"ab," * 30_000 + b'"\n",') * 30, "longer than"),
-        ("ION", b'$ion_symbol_table::{imports:[{name:"a",max_id:9999999999}]}', "symbol table"),
-        ("ION", b"\xe0\x01\x00\xea\x2e\x10\x00\x80" + b"\x01" * (1 << 18), "digits"),
+        pytest.param(
+            "ION",
+            b'$ion_symbol_table::{imports:[{name:"a",max_id:9999999999}]}',
+            "symbol table",
+            marks=NEEDS_ION,
+        ),
+        pytest.param(
+            "ION",
+            b"\xe0\x01\x00\xea\x2e\x10\x00\x80" + b"\x01" * (1 << 18),
+            "digits",
+            marks=NEEDS_ION,
+        ),
     ],
     ids=["shift-jis", "windows-1252", "long row", "ion import", "ion integer"],
 )
@@ -284,10 +304,10 @@ def test_the_refusal_names_its_cause(format: str, content: bytes, problem: str) 
         ("CSV", b"pk,pk\n1,2"),
         ("CSV", b'pk\n"1'),
         ("CSV", b"pk\none"),
-        ("ION", b"{Item:{pk:1.}} {Item:{pk:"),
-        ("ION", b"{Item:{pk:2020T}}"),
-        ("ION", b"{Item:{pk:$dynamodb_SS::[1.]}}"),
-        ("ION", b"[" * 5000),
+        pytest.param("ION", b"{Item:{pk:1.}} {Item:{pk:", marks=NEEDS_ION),
+        pytest.param("ION", b"{Item:{pk:2020T}}", marks=NEEDS_ION),
+        pytest.param("ION", b"{Item:{pk:$dynamodb_SS::[1.]}}", marks=NEEDS_ION),
+        pytest.param("ION", b"[" * 5000, marks=NEEDS_ION),
     ],
     ids=range(12),
 )
