@@ -13,7 +13,7 @@ EVERY_CASE = "all"
 
 
 def pytest_addoption(parser):
-    parser.addoption("--rotation", default=EVERY_CASE, help="chooses the cases of costly tests")
+    parser.addoption("--rotation", help="chooses the cases of costly tests; `all` runs every case")
 
 
 def pytest_configure(config):
@@ -22,7 +22,7 @@ def pytest_configure(config):
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
-    if (rotation := config.getoption("rotation")) == EVERY_CASE:
+    if (rotation := config.getoption("rotation")) in (None, EVERY_CASE):
         return
     functions = defaultdict(list)
     for item in items:

@@ -1,7 +1,9 @@
-"""Assigns each test to one stage, which `--stage NAME` runs. The Makefile has a target for each.
+"""Assigns each test to one stage, which `--stage NAME` runs. Each stage is a make target.
 
 A stage has tests of one kind, so that those in real time never compete with the CPU-bound ones in
 virtual time. Importing all modules takes half a minute, so a stage skips those that it can.
+
+If its command line selects no tests, pytest runs the short stages, as `make test` does.
 """
 
 import re
@@ -12,8 +14,9 @@ import pytest
 ROOT = Path(__file__).parents[2]
 RELEASE = re.search(r"(?m)^RELEASE \?= (\w+)", (ROOT / "Makefile").read_text())[1]
 
+SHORT_STAGES = ("short-virtual", "short-real")
 STAGES = (
-    *("short-virtual", "short-real"),  # `make test`
+    *SHORT_STAGES,  # `make test`
     *("virtual", "real", "newest", "processes", "operations"),  # the rest of `.ci/run`
     *("long-virtual", "long-real", "exclusive"),  # the rest of `make test-all`
     "external",
@@ -61,6 +64,12 @@ NEWEST_FOLDERS = ("tests/unit/dynamo_client/", "tests/unit/dynamo_node/")
 """Their slow tests are the stage `newest`, which runs on the newest Python."""
 OWN_MARKERS = {"processes": "integration", "exclusive": "exclusive"}
 """Stages that import only the modules which name their marker. In tests/deploy, a helper does."""
+SHORT_SUITE_NOTE = (
+    "This was the short suite. For other tests, name a path, a marker (-m) or a --subject,"
+    " or run `make test-all`."
+)
+_SELECTED = pytest.StashKey[tuple[str, ...]]()
+"""The stages of this run. If there are none, tests are not filtered by stage."""
 
 
 def is_listed(item, patterns):
@@ -98,21 +107,42 @@ def may_have_tests(stage, path):
     return stage != "operations" or path in OPERATIONS
 
 
+def select_stages(config):
+    if stage := config.getoption("stage"):
+        return (stage,)
+    has_paths = config.args_source is not config.ArgsSource.TESTPATHS
+    has_filter = any(config.getoption(name, None) for name in ("markexpr", "keyword", "subject"))
+    repeats_failures = config.getoption("lf", False) and config.cache.get("cache/lastfailed", {})
+    return () if has_paths or has_filter or repeats_failures else SHORT_STAGES
+
+
 def pytest_addoption(parser):
     parser.addoption("--stage", choices=STAGES, help="run the tests of one stage")
 
 
+def pytest_configure(config):
+    config.stash[_SELECTED] = select_stages(config)
+    if config.stash[_SELECTED] == SHORT_STAGES and config.option.rotation is None:
+        config.option.rotation = RELEASE  # Any fixed name runs as many cases as `make test`.
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    if config.stash[_SELECTED] == SHORT_STAGES:
+        terminalreporter.line(SHORT_SUITE_NOTE)
+
+
 def pytest_ignore_collect(collection_path, config):
-    if (stage := config.getoption("stage")) and collection_path.match("test_*.py"):
+    if (selected := config.stash[_SELECTED]) and collection_path.match("test_*.py"):
         path = collection_path.relative_to(ROOT).as_posix()
-        if stage in OWN_MARKERS and not path.startswith("tests/deploy/"):
-            return f"mark.{OWN_MARKERS[stage]}" not in collection_path.read_text("utf-8") or None
-        return not may_have_tests(stage, path) or None
+        marker = OWN_MARKERS.get(config.getoption("stage"))
+        if marker and not path.startswith("tests/deploy/"):
+            return f"mark.{marker}" not in collection_path.read_text("utf-8") or None
+        return not any(may_have_tests(stage, path) for stage in selected) or None
     return None
 
 
 def pytest_collection_modifyitems(config, items):
-    if not (stage := config.getoption("stage")):
+    if not (selected := config.stash[_SELECTED]):
         return
     paths = {item.nodeid.partition("::")[0] for item in items}
     for path, pattern in (*SAMPLES.items(), *OPERATIONS.items()):
@@ -120,5 +150,7 @@ def pytest_collection_modifyitems(config, items):
         is_stale = path in paths and not any(re.match(pattern, name) for name in names)
         if not (ROOT / path).exists() or (is_stale and not config.option.file_or_dir):
             raise pytest.UsageError(f"no test of {path} matches {pattern}; update {__file__}")
-    config.hook.pytest_deselected(items=[item for item in items if find_stage(item) != stage])
-    items[:] = [item for item in items if find_stage(item) == stage]
+    config.hook.pytest_deselected(
+        items=[item for item in items if find_stage(item) not in selected]
+    )
+    items[:] = [item for item in items if find_stage(item) in selected]
