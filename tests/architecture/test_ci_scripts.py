@@ -1,8 +1,10 @@
 """The CI scripts fail when a program is missing or a stage fails."""
 
 import os
+import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -69,3 +71,27 @@ def test_make_run_reports_no_error_after_the_tours_ctrl_c(tmp_path: Path, is_int
     make = ["make", "run", "ARGS=--no-restart", f"BIN={tmp_path}", "RUNNABLE="]
     done = run("setsid", "--wait", "env", "--default-signal=INT", *make, cwd=ROOT)
     assert ("***" in done.stderr) != is_interrupted, done.stderr
+
+
+def test_make_help_lists_targets_that_exist(tmp_path: Path) -> None:
+    done = run("make", "-f", ROOT / "Makefile", "help", cwd=tmp_path)
+    listed = set(re.findall(r"(?m)^make (\S+)", done.stdout))
+    rules = "".join(file.read_text() for file in (ROOT / "Makefile", *ROOT.glob("tools/make/*.mk")))
+    assert {"run", "test"} < listed < set(re.findall(r"(?m)^([a-z-]+):", rules))
+
+
+@pytest.mark.parametrize("failing", ["3.13*aarch64-manylinux", "no-platform"])
+def test_every_python_and_platform_needs_wheels(tmp_path: Path, failing: str) -> None:
+    uv = tmp_path / "uv"
+    uv.write_text(f'#!/bin/sh\necho "$@" >&2\ncase "$*" in *{failing}*) exit 1;; esac\n')
+    uv.chmod(0o755)
+    (tmp_path / "pip").touch()
+    done = run("make", "check-wheels", f"BIN={tmp_path}", "PIP_INSTALL=true", cwd=ROOT)
+    resolved = re.findall(r"version 3\.(\d+) --python-platform (\w+-[a-z]+)", done.stderr)
+    built = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["cibuildwheel"]["build"]
+    assert set(resolved) == {
+        (minor, platform)
+        for minor in re.findall(r"cp3(\d+)", " ".join(built))
+        for platform in ("x86_64-manylinux", "aarch64-manylinux", "aarch64-apple")
+    }
+    assert (done.returncode == 0) == (failing == "no-platform")

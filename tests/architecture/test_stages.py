@@ -46,6 +46,40 @@ def test_spinning(): spin(0.3)
 @pytest.mark.parametrize("n", ["a b"])
 def test_failing(n, shared): assert False
 """
+QUICK_AND_LONG = """
+import pytest
+
+@pytest.mark.rotating
+@pytest.mark.parametrize("n", range(3))
+def test_quick(n): ...
+
+@pytest.mark.long
+def test_lengthy(): ...
+"""
+SETTINGS = """
+[pytest]
+testpaths = tests
+pythonpath = tests/support
+addopts = -p rotation -p stages -p subjects
+markers = long
+"""
+
+
+@pytest.fixture
+def project(tmp_path):
+    """A tree with this project's plugins, a module for each short stage, and one for neither."""
+    modules = "guarantees/test_virtual.py", "unit/dynamo/test_real.py", "unit/test_shop.py"
+    plugins = [f"tests/support/{name}.py" for name in ("rotation", "stages", "subjects")]
+    files = {
+        "pytest.ini": SETTINGS,
+        **dict.fromkeys([*stages.SAMPLES, *stages.OPERATIONS], ""),
+        **{f"tests/{path}": QUICK_AND_LONG for path in modules},
+        **{path: (stages.ROOT / path).read_text() for path in ("Makefile", *plugins)},
+    }
+    for path, text in files.items():
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_text(text)
+    return tmp_path
 
 
 def run_sample(folder, *options):
@@ -85,9 +119,32 @@ def test_only_test_modules_apply_the_markers_that_stages_search_for():
 
 
 def test_make_runs_every_stage():
-    makefile = (stages.ROOT / "Makefile").read_text()
+    makefile = (stages.ROOT / "tools/make/tests.mk").read_text()
     assert f"STAGES := {' '.join(stages.STAGES[:-1])}\n" in makefile
     assert "-m external" in makefile
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arguments", "passed", "is_short"),
+    [
+        ("", 2, True),
+        ("-p xdist -n 1", 2, True),
+        ("--last-failed", 2, True),
+        ("--rotation all", 6, True),
+        ("--stage short-real", 3, False),
+        ("tests", 12, False),
+        ("tests/unit/dynamo/test_real.py", 4, False),
+        ("-m long", 3, False),
+        ("-k lengthy", 3, False),
+        ("--subject shop", 4, False),
+    ],
+)
+def test_pytest_runs_the_short_suite_by_default(project, arguments, passed, is_short):
+    command = sys.executable, "-m", "pytest", "--disable-plugin-autoload", *arguments.split()
+    done = subprocess.run(command, cwd=project, capture_output=True, text=True, timeout=120)
+    assert f" {passed} passed" in done.stdout, done.stdout + done.stderr
+    assert (stages.SHORT_SUITE_NOTE in done.stdout) == is_short
 
 
 @pytest.mark.slow
