@@ -1030,7 +1030,7 @@ class Database:
         if len(self._seeds) > 1 and not self._cluster:
             vote = SeedVote(links)
             self._stack.push_async_callback(vote.close)
-        await wait_for_dials(links, router.list_local_peers())
+        await wait_for_dials(router)
         if vote is not None and (cluster := await vote.decide()) != links.cluster:
             await self._stack.aclose()
             self._cluster = cluster

@@ -12,7 +12,7 @@ import pytest
 from dynamo.config import PRESETS
 from dynamo.toolkit.health import reports
 from dynamo_client import Database, connect, security, sync
-from dynamo_client._cluster import calls, hedging, resumption
+from dynamo_client._cluster import calls, discovery, resumption
 from dynamo_client.cli import app
 from dynamo_node.api import service
 from dynamo_node.api.grpc import calls as grpc_calls
@@ -40,6 +40,7 @@ def raise_default_timeouts(patch: pytest.MonkeyPatch) -> None:
             _raise_default(patch, method, "timeout_ms")
     _raise_default(patch, Database.change_members, "timeout_ms")
     patch.setattr(resumption, "LONG_PAUSE_MS", TIMEOUT_MS)
+    patch.setattr(discovery, "DIAL_DELAYS", TIMEOUT_MS)
     patch.setattr(security, "TIMEOUT_MS", TIMEOUT_MS)
     patch.setattr(app.info, "context_settings", {"default_map": {"timeout_ms": TIMEOUT_MS}})
     patch.setattr(cluster, "PRESETS", {**PRESETS, "test": TIMING})
@@ -52,7 +53,6 @@ def delay_failover(patch: pytest.MonkeyPatch) -> None:
     """Keep a client from sending a request to a second coordinator when the first is slow."""
     for name in ("FAILOVER_MS_MIN", "FAILOVER_MS_MAX"):
         patch.setattr(calls, name, float(TIMEOUT_MS))
-    patch.setattr(hedging, "WRITE_DELAY_MS_MIN", float(TIMEOUT_MS))
 
 
 def _raise_default(patch: pytest.MonkeyPatch, function: Callable[..., object], name: str) -> None:

@@ -19,7 +19,7 @@ from typing import Any
 
 from dynamo_client import DynamoError, LeaseLost, ReadCache, connect, sync
 from dynamo_client._cluster import calls as requests
-from dynamo_client._cluster import connections, hedging, router, table_lookup
+from dynamo_client._cluster import connections, router, table_lookup
 
 TIMEOUTS: dict[str, Any] = {"timeout_ms": 20_000, "connect_timeout_ms": 20_000}
 CALLS: dict[str, Callable[[Any], object]] = {
@@ -106,7 +106,6 @@ if __name__ == "__main__":
         connections.LinkLimits, idle_timeout_ms=120_000, ping_interval_ms=20_000
     )
     table_lookup.LOOKUP_TIMEOUT_MS, router.REFRESH_TIMEOUT_MS = 20_000, 20_000.0
-    hedging.WRITE_DELAY_MS_MIN = 10_000.0
     requests.FAILOVER_MS_MIN = requests.FAILOVER_MS_MAX = 10_000.0  # for a loaded machine
     stop_clocks(*sys.argv[2:])
     with ExitStack() as resources:

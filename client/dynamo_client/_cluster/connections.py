@@ -238,6 +238,10 @@ class ConnectionPool:
         """Wait for the end of the first attempt to link this peer."""
         await self.wait_until(lambda: peer.link is not None or peer.node not in self._undecided)
 
+    def is_dialing(self, peer: Peer) -> bool:
+        """Return whether the first attempt to link this peer is still under way."""
+        return peer.is_undecided and peer.node in self._undecided
+
     def abandon(self) -> None:
         """Release all sockets without using them; see `LinkSet.abandon`."""
         self._set.abandon()

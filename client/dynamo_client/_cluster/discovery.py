@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from math import inf
 
 from dynamo.errors import (
     DynamoError,
@@ -23,6 +24,9 @@ from dynamo_client.errors import NoNodeAnswered
 
 SETTLE_S = 0.25
 """How long opening waits for the other nodes, so that the first operations find their links."""
+DIAL_DELAYS = 1.0
+"""The failover delays for which opening waits for a minority. Raising it lets a frozen node delay
+a new client; lowering it sends more first requests to other owners."""
 GRACE_S = 0.05
 """Added to the timeout, so that a dial that times out can report its own, more specific error."""
 
@@ -70,13 +74,29 @@ async def fetch_first_view(
     raise _combine_errors(seeds, errors) from next(foreign, None)
 
 
-async def wait_for_dials(links: ConnectionPool, peers: list[Peer]) -> None:
-    """Wait up to SETTLE_S for these peers' pending dials to succeed or fail."""
-    undecided = [peer for peer in peers if peer.is_undecided]
-    if undecided:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(SETTLE_S):
-                await asyncio.gather(*(links.wait_for_dial(peer) for peer in undecided))
+async def wait_for_dials(router: Router) -> None:
+    """Wait up to SETTLE_S for the pending dials of the local members to succeed or fail.
+
+    Once a majority is linked, the others get DIAL_DELAYS, or as long as the majority took.
+    """
+    links, calls, peers = router.links, router.calls, router.list_local_peers()
+    began_ms = calls.now_ms()
+
+    def is_settled() -> bool:
+        return not any(map(links.is_dialing, peers))
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(SETTLE_S):
+            await links.wait_until(lambda: is_settled() or _is_majority_linked(peers))
+            wait_ms = max(
+                calls.now_ms() - began_ms, DIAL_DELAYS * calls.compute_failover_delay_ms(inf)
+            )
+            async with asyncio.timeout(wait_ms / 1000):
+                await links.wait_until(is_settled)
+
+
+def _is_majority_linked(peers: list[Peer]) -> bool:
+    return 2 * sum(peer.link is not None for peer in peers) > len(peers)
 
 
 async def catch_up(router: Router, seed_timeout_ms: int = 0) -> None:
@@ -87,7 +107,7 @@ async def catch_up(router: Router, seed_timeout_ms: int = 0) -> None:
     """
     while True:
         epoch, peers = router.view.ring.epoch, router.list_local_peers()
-        has_majority = 2 * sum(peer.link is not None for peer in peers) > len(peers)
+        has_majority = _is_majority_linked(peers)
         if seed_timeout_ms and not has_majority and _find_newer(router.links, epoch) is None:
             await _dial_other_seeds(router.links, epoch, seed_timeout_ms)
         if (newer := _find_newer(router.links, epoch)) is not None:
@@ -97,7 +117,7 @@ async def catch_up(router: Router, seed_timeout_ms: int = 0) -> None:
                 )
         if router.view.ring.epoch <= epoch:
             return
-        await wait_for_dials(router.links, router.list_local_peers())
+        await wait_for_dials(router)
 
 
 def _find_newer(links: ConnectionPool, epoch: int) -> Peer | None:

@@ -1,7 +1,7 @@
-"""Hedged requests (Dean and Barroso, "The Tail at Scale", 2013).
+"""Hedged reads (Dean and Barroso, "The Tail at Scale", 2013).
 
-A read goes to one more replica after the 95th percentile of latency, for at most 5 % of reads. A
-put goes to a second coordinator after several times the median, for at most 5 % of puts.
+A read goes to one more replica after the 95th percentile of latency, for at most 5 % of reads. That
+shortens the tail on healthy nodes. `failover_timer` gets a request past a stalled one.
 """
 
 from typing import Final
@@ -21,23 +21,16 @@ _STEP_DOWN: Final = 1 - STEP * (1 - QUANTILE)
 SHARE = 0.05
 BURST = 32.0
 
-WRITE_DELAY_MS_MIN = 25.0
-WRITE_DELAY_MEDIANS = 4.0
-"""A put is hedged after the longer of these. Raising them lets a frozen node delay it longer;
-lowering them duplicates puts that only wait for a slow sync."""
-
 
 class Hedging:
-    """The adaptive hedge delay of reads, and the hedge budgets."""
+    """The adaptive hedge delay of reads, and their budget."""
 
-    __slots__ = ("_quantile_ms", "budget", "hedges", "write_budget")
+    __slots__ = ("_quantile_ms", "budget", "hedges")
 
     def __init__(self) -> None:
         self.budget = TokenBucket(SHARE, BURST)
-        self.write_budget = TokenBucket(SHARE, BURST)
-        """Separate, because reads are hedged at the 95th percentile and so spend all theirs."""
         self.hedges = 0
-        """The number of hedged requests sent."""
+        """The number of hedged reads and failovers."""
         self._quantile_ms = DELAY_MS_MIN
 
     @property
@@ -53,9 +46,3 @@ class Hedging:
             self._quantile_ms = estimate * _STEP_UP
         elif estimate > QUANTILE_MS_MIN:
             self._quantile_ms = estimate * _STEP_DOWN
-
-
-def compute_write_delay_ms(median_ms: float) -> float:
-    """Return the time after which a put is hedged."""
-    delay_ms = WRITE_DELAY_MEDIANS * median_ms
-    return delay_ms if delay_ms > WRITE_DELAY_MS_MIN else WRITE_DELAY_MS_MIN

@@ -56,6 +56,8 @@ class Peer:
         "node",
         "on_slow",
         "overtaken_wait_ms",
+        "progress_ms",
+        "progress_took_ms",
         "reason",
         "refusal_ms",
         "refuses_until_ms",
@@ -86,7 +88,11 @@ class Peer:
         self.has_new_sample = False
         self.waiting_since_ms = 0.0
         self.overtaken_wait_ms = 0.0
-        """The `waiting_since_ms` of the last silence in which a hedged write overtook the node."""
+        """The `waiting_since_ms` of the last silence in which a request left the node."""
+        self.progress_ms = -inf
+        """When it last passed a probe or acknowledged a call's write."""
+        self.progress_took_ms = 0.0
+        """The latency of that probe or write, without the distance."""
         self.refusal_ms = self.refuses_until_ms = 0.0
         self.rtt_ms = 0.0
         """The round trip to its region; 0 for a nearby one, and without regions."""
@@ -170,10 +176,13 @@ class Peer:
     def record_write_success(self) -> None:
         self.refusal_ms = self.refuses_until_ms = 0.0
 
-    def record_overtaken(self, sent_ms: float) -> None:
-        """Record that a hedge won. A node silent since `sent_ms` is avoided until it responds."""
-        if self.waiting_since_ms <= sent_ms:
-            self.overtaken_wait_ms = self.waiting_since_ms
+    def record_progress(self, now_ms: float, took_ms: float) -> None:
+        self.progress_ms = now_ms
+        self.progress_took_ms = took_ms
+
+    def record_stall(self, now_ms: float) -> None:
+        """Treat the node as silent until its next message."""
+        self.overtaken_wait_ms = self.waiting_since_ms = self.waiting_since_ms or now_ms
 
     def record_fitness(self, now_ms: float) -> None:
         """Note that the node has just shown that it can complete a write."""

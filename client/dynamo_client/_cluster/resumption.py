@@ -63,7 +63,7 @@ class Resumption:
                     peers = [*links.peers.values(), *links.relayed.values()]
                     await asyncio.gather(*[self._test(peer, may_be_dropped) for peer in peers])
                     await links.wait_until(links.has_link)
-                    await wait_for_dials(links, router.list_local_peers())
+                    await wait_for_dials(router)
                     await catch_up(router)
                     if router.clock.may_have_paused(router.calls.now_ms()):
                         await router.sample_clocks()

@@ -85,20 +85,28 @@ class SlowNodeMonitor:
         call.future.add_done_callback(ProbeListener(then, self._get_epoch()).report)
         return call
 
-    def check(self, peer: Peer, then: Callable[[Peer, bool], object]) -> None:
-        """Like `probe`, before a request that cannot be repeated. Callers share one probe."""
+    def check(self, peer: Peer, then: Callable[[Peer, bool], object] | None = None) -> None:
+        """Like `probe`, but callers share one probe, and the peer records a pass."""
         if peer not in self._checks:
             self._checks[peer] = []
-            self.probe(peer, partial(self._end_check, peer))
-        self._checks[peer].append(then)
+            self.probe(peer, partial(self._end_check, peer, self._calls.now_ms()))
+        if then is not None:
+            self._checks[peer].append(then)
+
+    def choose_alternative(self, peer: Peer) -> Peer | None:
+        """Return a responsive node to compare with, for a batch whose items have many owners."""
+        node = self.choose_reference(peer.node)
+        return None if node is None else self._peers[node]
 
     def reset(self) -> None:
         """Forget the shared probes, one of which an interrupt may have lost."""
         self._checks.clear()
 
-    def _end_check(self, peer: Peer, is_fit: bool) -> None:
+    def _end_check(self, peer: Peer, sent_ms: float, is_fit: bool) -> None:
         if is_fit:
-            peer.record_fitness(self._calls.now_ms())
+            now_ms = self._calls.now_ms()
+            peer.record_fitness(now_ms)
+            peer.record_progress(now_ms, now_ms - sent_ms - peer.rtt_ms)
         for then in self._checks.pop(peer, ()):
             then(peer, is_fit)
 

@@ -19,7 +19,7 @@ from dynamo.messages.fitness import FITNESS_PROBE
 from dynamo.messages.kv import DIGEST_ONLY, FAILED, REPLICA_DIGEST, REPLICA_GET, REPLICA_RECORD
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTES, VALUES
 from dynamo.messages.registry import parse
-from dynamo.model.outliers import SLOW_MS_MIN, compute_slow_ms
+from dynamo.model.outliers import SLOW_MS_MIN
 from dynamo.model.placements import count_owners
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
@@ -27,7 +27,6 @@ from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import V_FITNESS_PROBES, V_READ_TIMEOUTS, V_TOUCH_IDS
 from dynamo.wire import Link, Message
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
-from dynamo_client._cluster.hedging import compute_write_delay_ms
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.slow_nodes import shows_fitness
@@ -145,11 +144,9 @@ class FirstRound:
         if peer is None or deadline_ms - now_ms < MARGIN_MS + 1:
             peer = None
         else:
-            median_ms = calls.median_ms
-            wait_ms = compute_slow_ms(median_ms, 0.0) if once else compute_write_delay_ms(median_ms)
             if peer.refusal_ms:
                 peer.record_write_attempt(now_ms)
-            response = self._ask(peer, kind, (*body, False, *trailer), now_ms, wait_ms, deadline_ms)
+            response = self._ask(peer, kind, (*body, False, *trailer), now_ms, deadline_ms)
             if response is not None:
                 if peer.refusal_ms:
                     peer.record_write_success()
@@ -177,8 +174,7 @@ class FirstRound:
         if peer is None or peer.link is None or peer.link.version < protocol:
             peer = None
         else:
-            wait_ms = calls.limit_failover_ms(left_ms)
-            response = self._ask(peer, kind, body, now_ms, wait_ms, deadline_ms)
+            response = self._ask(peer, kind, body, now_ms, deadline_ms)
             if response is not None:
                 peer.in_flight += 1
                 peer.record_response(self._slowest_ms)
@@ -187,19 +183,14 @@ class FirstRound:
         return self._continue_call(call, peer, now_ms, False)
 
     def _ask(
-        self,
-        peer: Peer,
-        kind: int,
-        fields: tuple[Any, ...],
-        now_ms: float,
-        wait_ms: float,
-        deadline_ms: float,
+        self, peer: Peer, kind: int, fields: tuple[Any, ...], now_ms: float, deadline_ms: float
     ) -> Any:
-        """Return a coordinator's response if it reports a success within `wait_ms`, else None."""
+        """Return a coordinator's response if it succeeds before a probe is due, else None."""
         calls, link, left_ms = self._calls, peer.link, deadline_ms - now_ms
         assert link is not None, "only linked nodes are chosen"
         self._id, self._sent_ms, self._peers = calls.reserve_id(), now_ms, [peer]
         head = kind, self._id, int(left_ms - MARGIN_MS), self._router.view.ring.epoch
+        wait_ms = calls.compute_probe_delay_ms(left_ms)
         until_ms = now_ms + wait_ms if wait_ms < left_ms else deadline_ms
         request = downgrade_request(head + fields) if link.version < V_TOUCH_IDS else head + fields
         response = _parse(self._exchange([link], request, (), until_ms))

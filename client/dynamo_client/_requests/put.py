@@ -75,7 +75,6 @@ class Puts(Requests):
                 if once:  # reserve half of the time for polling the outcome
                     until_ms = (now_ms + until_ms) / 2
                 body = (*item, covered, payload, operation, w, strict)
-                calls.hedging.write_budget.earn()
                 response = self.first_round.write(
                     PUT, body, (ttl_ms,), place, now_ms, until_ms, w or table.w, once, is_open
                 )

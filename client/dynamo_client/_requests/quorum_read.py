@@ -3,7 +3,7 @@
 The best owner returns its record and R - 1 others return digests. An owner whose digest differs is
 then asked for its record. A slow response triggers a hedge, within the hedge budget; an owner that
 rejects the read, disconnects or is suspect is replaced regardless of the budget. So is one that
-`catching_up` avoids.
+`catching_up` avoids, and one that a `FailoverTimer` finds stalled.
 
 Clients never write records, so read repair is delegated to an owner.
 """
@@ -27,6 +27,7 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.wire import Message
 from dynamo_client._cluster.catching_up import list_avoided, select_current
+from dynamo_client._cluster.failover_timer import FailoverTimer
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
 from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
@@ -74,6 +75,7 @@ class ReplicaRead:
     __slots__ = (
         "_calls",
         "_digest_peers",
+        "_failover",
         "_generation",
         "_hedge_ms",
         "_hedged",
@@ -113,6 +115,7 @@ class ReplicaRead:
         self._digest_peers: list[Peer] = []
         self._hedge_ms = inf
         self._hedged = False
+        self._failover: FailoverTimer | None = None
         self.is_counted = False
         """Whether a node has counted this read in its load report."""
 
@@ -290,12 +293,32 @@ class ReplicaRead:
         hedging, best = self._calls.hedging, self._rank_owners(now_ms)
         suspect = any(peer.is_suspect(now_ms) for peer in self._sent_ms)
         better = bool(best) and not self._hedged and not best[0].is_suspect(now_ms)
-        if best and (suspect or (better and hedging.budget.spend())):
-            self._hedged = True
-            hedging.hedges += 1
-            for peer in best[: self._read.quorum.hedge_width]:
-                self._ask(peer, now_ms)
         self._hedge_ms = now_ms + 4 * hedging.delay_ms
+        if best and (suspect or (better and hedging.budget.spend())):
+            hedging.hedges += 1
+        elif not (best and self._sent_ms and self._should_fail_over(best[0], now_ms)):
+            return
+        self._hedged = True
+        for peer in best[: self._read.quorum.hedge_width]:
+            self._ask(peer, now_ms)
+
+    def _should_fail_over(self, alternative: Peer, now_ms: float) -> bool:
+        """Time the oldest request. Hedges routinely use up their budget, even on healthy nodes."""
+        peer, timer = next(iter(self._sent_ms)), self._failover
+        if timer is None or timer.peer is not peer:
+            timer = self._failover = FailoverTimer(
+                self._router,
+                peer,
+                self._sent_ms[peer],
+                self.deadline_ms,
+                allowance_ms=2 * (peer.rtt_ms + self._calls.hedging.delay_ms),
+                may_leave_early=True,
+                waits_while_responsive=True,
+            )
+        if timer.should_fail_over(alternative, now_ms):
+            return True
+        self._hedge_ms = min(self._hedge_ms, timer.due_ms)
+        return False
 
     def _is_cut_off(self, now_ms: float) -> bool:
         """Return whether the quorum depends on silent links while another owner has answered.

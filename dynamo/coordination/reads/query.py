@@ -57,6 +57,7 @@ from dynamo.metrics import LatencyHistogram
 from dynamo.model.keys import partition_of_key, table_bounds, table_of_key
 from dynamo.model.load import QUERY as QUERY_OPERATION
 from dynamo.model.load import Wait
+from dynamo.model.outliers import compute_slow_ms
 from dynamo.model.ranges import KeyRange, cut_to_partition_key
 from dynamo.model.types import Instant, ItemKey, NodeId, Stamp
 from dynamo.protocol import PROTOCOL_MIN, V_REGISTER_QUERIES
@@ -107,6 +108,7 @@ class QueryCoordinator(Component):
         self._ids = RequestIds(QUERIES, state.identity.first_request())
         self._open: dict[int, _PendingQuery] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
+        self._early_hedges: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {Query: self.begin, QueryKeys: self._begin_strong, ReplicaRange: self._receive_range}
@@ -141,6 +143,9 @@ class QueryCoordinator(Component):
             decisions += state.freshness.watch(sorted(state.peers.up), state.versions)
             state.freshness.prefer_current(query.candidates, table.id, now_ms)
         self._schedule_hedge(id, query.candidates[: query.read.quorum.needed], now_ms)
+        if not state.peers.remote:
+            state.peers.earn_hedge()
+            self._early_hedges.add(now_ms + compute_slow_ms(state.peers.hedge_delay_ms(), 0.0), id)
         return decisions + self._ask_more(id, query, now_ms)
 
     def same(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
@@ -172,6 +177,9 @@ class QueryCoordinator(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """End tiebreaks, fail pages that timed out, and hedge slow ones."""
         state, decisions = self._state, list[Decision]()
+        for id in self._early_hedges.due(now_ms):
+            if id in self._open:
+                decisions += self._hedge_early(id, self._open[id], now_ms)
         for id in self._timers.due(now_ms):
             query = self._open.get(id)
             if query is None:
@@ -189,7 +197,8 @@ class QueryCoordinator(Component):
         return decisions
 
     def deadline(self) -> float | None:
-        return self._timers.deadline()
+        one, other = self._early_hedges.deadline(), self._timers.deadline()
+        return other if one is None or (other is not None and other < one) else one
 
     def admitted(self) -> int:
         return len(self._open)
@@ -200,6 +209,18 @@ class QueryCoordinator(Component):
             is_valid = query.partial_r or query.read.reached == is_tiebreak
             assert is_valid, "a page with R answers was not answered"
             assert query.read.pending, "a page has no pending replica"
+
+    def _hedge_early(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
+        """Ask one more owner within the budget of reads, before the slow one is even suspect."""
+        peers = self._state.peers
+        if query.read.reached or not query.candidates or self._state.me in query.read.pending:
+            return []
+        if peers.is_suspect(query.candidates[0], now_ms) or not peers.may_hedge():
+            return []
+        self._state.metrics.hedges += 1
+        for node in query.read.pending:
+            peers.note_latency(node, now_ms - query.started_ms)
+        return [self._ask(id, query, now_ms)]
 
     def _schedule_hedge(self, id: int, asked: list[NodeId], now_ms: float) -> None:
         round_trip_ms = self._state.peers.round_trips.to_farthest_ms(asked)

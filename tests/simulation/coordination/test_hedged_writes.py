@@ -8,13 +8,12 @@ import pytest
 from simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
-from dynamo.limits import LARGE_WRITE_BYTES
 from dynamo.model.types import NodeId, TableId
 from dynamo.protocol import PROTOCOL_14, PROTOCOL_MAX
 from dynamo.records.codec import decode_record
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
 from dynamo_client import MSGPACK, Database
-from dynamo_client._cluster.hedging import BURST, SHARE
+from dynamo_client._cluster import calls
 from dynamo_client._requests.coordinated import CoordinatedCall
 
 pytestmark = pytest.mark.slow
@@ -92,10 +91,12 @@ async def overwrite_before_the_hedge_returns(simulation: Simulation, db: Databas
     first, second, _ = list_owners(db, "cart")
     routes = [(second, node) for node in simulation.cluster.machines if node != second]
     routes += [(node, second) for _, node in routes]
-    for route in (*routes, (CLIENT, first)):
-        network.silence(*route)
+    network.silence(CLIENT, first)
     put = asyncio.create_task(table.put("k", 0))
-    await simulation.passing(35)
+    await simulation.passing(24)  # the second owner has passed its probe
+    for route in routes:
+        network.silence(*route)
+    await simulation.passing(11)
     assert count_hedges(db) == 1
     network.unsilence(CLIENT, first)
     context = await put
@@ -115,7 +116,7 @@ def test_a_late_hedge_does_not_revive_an_overwritten_value() -> None:
 
 
 def test_it_would_without_the_mark(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(CoordinatedCall, "_settle_hedge", lambda *_: None)
+    monkeypatch.setattr(CoordinatedCall, "_mark_first_attempt", lambda *_: None)
     assert Simulation(0, SHORT_MEMORY).run(overwrite_before_the_hedge_returns) == {0, 29}
 
 
@@ -140,37 +141,54 @@ def test_hedges_leave_no_ids_in_an_lww_item() -> None:
     Simulation(0, SHORT_MEMORY).run(scenario)
 
 
-def test_an_overload_hedges_only_the_budgets_share() -> None:
+def test_a_stall_of_all_nodes_repeats_nothing() -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
-        """In each round, requests queue before every node for longer than the hedge delay."""
-        table, network, puts = db.table("visit"), simulation.cluster.network, 0
-        for _ in range(8):
-            for number in range(40):  # keeps the median, and so the delay, low
-                await table.put(b"%d" % number, 0)
-            for node in simulation.cluster.machines:
-                network.silence(CLIENT, node)
-            stalled = asyncio.gather(*[table.put(b"%d" % number, 1) for number in range(40)])
-            await simulation.passing(80)
-            for node in simulation.cluster.machines:
-                network.unsilence(CLIENT, node)
-            await stalled
-            puts += 80
-        assert BURST < count_hedges(db) <= BURST + SHARE * puts
+        table, network = db.table("visit"), simulation.cluster.network
+        for node in simulation.cluster.machines:
+            network.silence(CLIENT, node)
+        stalled = asyncio.gather(*[table.put(b"%d" % number, 1) for number in range(40)])
+        await simulation.passing(80)
+        for node in simulation.cluster.machines:
+            network.unsilence(CLIENT, node)
+        await stalled
+        assert count_hedges(db) == 0
 
     Simulation(0, CONFIG).run(scenario)
 
 
-def test_other_writes_are_not_hedged() -> None:
+def test_a_brief_stall_repeats_no_more_than_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        table, first = db.table("visit"), simulation.cluster.machines[list_owners(db, "visit")[0]]
+        first.pause()
+        stalled = asyncio.gather(*[table.put("k", 1, sort_key=str(at)) for at in range(20)])
+        await simulation.passing(50)
+        first.resume()
+        await stalled
+        assert count_hedges(db) == 5
+
+    monkeypatch.setattr(calls, "RETRY_BURST", 5.0)
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_a_put_stays_at_a_healthy_coordinator_that_waits_for_a_replica() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        first, _, third = list_owners(db, "cart")
+        simulation.cluster.network.route(first, third).wan_ms = 100.0
+        await db.table("cart").put("k", 1, w=3)
+        assert count_hedges(db) == 0
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_writes_whose_late_copy_could_do_harm_are_not_hedged() -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         cart, document = db.table("cart"), db.table("document")
         peers = db._router.links.peers
+        await db.strong("ledger").put("k", 1, ttl="1h")
         requests: list[tuple[str, Callable[[], Awaitable[object]], int]] = [
             ("document", lambda: document.counter("k").add(1), 0),
-            ("document", lambda: document.set("k", sort_key="s").add(1), 0),
-            ("ledger", lambda: db.strong("ledger").put("k", 1), 0),
-            ("cart", lambda: cart.put("k", bytes(LARGE_WRITE_BYTES)), 0),
+            ("ledger", lambda: db.strong("ledger").touch("k", ttl="2h"), 0),
             ("cart", lambda: cart.put("k", 1, ttl="1s", timeout_ms=2000), 0),
-            ("cart", lambda: cart.put("k", 1, w=3), 0),
             ("cart", lambda: cart.put("k", 1), 1),
         ]
         for name, request, hedges in requests:

@@ -61,7 +61,7 @@ def measure(
     # A 95 % interval misses the truth for some seeds. The seeds here assume no hedged puts,
     # which change the schedule but not how a read is judged.
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dynamo_client._cluster.hedging.WRITE_DELAY_MS_MIN", 1e6)
+        patch.setattr("dynamo_client._cluster.calls.FAILOVER_MS_MIN", 1e6)
         return build_simulation(replace(CATALOG, r=r), seed=seed).run(scenario)
 
 

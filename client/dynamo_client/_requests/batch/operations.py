@@ -312,9 +312,7 @@ class BatchOperations(Operations):
             body = (min(max(len(for_digests) - first, 0), len(chunk)), keys)
             kinds = (REPLICA_GETS, REPLICA_RECORDS)
             sub_batches.append(
-                SubBatch(
-                    self._calls, peer, kinds, body, chunk, batch.deadline_ms, peer.suspect_after_ms
-                )
+                SubBatch(self.router, peer, kinds, body, chunk, batch.deadline_ms, peer.rtt_ms)
             )
         return sub_batches
 
@@ -514,7 +512,7 @@ class BatchOperations(Operations):
         table, to_write = places.table, kind == BATCH_PUT
         if router.view.region:  # the region may have changed since the first attempt
             table = router.view.tables.get(table.id, table)
-        silence_ms = calls.limit_failover_ms(deadline_ms - now_ms) + router.allow_for_wan_ms(table)
+        wan_ms = router.allow_for_wan_ms(table)
         is_local, r = router.regions.is_local, options[0] or table.r
         # Without overlapping quorums, write through the first owner, which this client then reads.
         any_owner = to_write and table.r + (options[0] or table.w) > table.n
@@ -541,9 +539,7 @@ class BatchOperations(Operations):
                 chunk = indexes[first:end]
                 body = (*head, tuple([items[index] for index in chunk]), *options)
                 kinds = (kind, BATCH_RESPONSE)
-                sub_batches.append(
-                    SubBatch(calls, peer, kinds, body, chunk, deadline_ms, silence_ms)
-                )
+                sub_batches.append(SubBatch(router, peer, kinds, body, chunk, deadline_ms, wan_ms))
         return sub_batches
 
     def _group_by_owners(

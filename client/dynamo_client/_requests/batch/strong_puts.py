@@ -29,7 +29,11 @@ from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import V_STRONG_BATCHES
 from dynamo.strong.register import Verdict
 from dynamo.wire import Message
-from dynamo_client._cluster.calls import RECHECK_MS
+from dynamo_client._cluster.failover_timer import (
+    ITEM_ALLOWANCE_MS,
+    FailoverTimer,
+    is_early_retry_safe,
+)
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.scheduler import Future
@@ -99,7 +103,8 @@ class StrongPutBatch:
         self._rows: list[tuple[bytes, bytes, int, bytes | None, OperationId, int]] = []
         self._open = self._applied = 0
         self.progress: _Progress | None = None
-        self._sent_ms = self._progress_ms = self._patience_ms = 0.0
+        self._sent_ms = self._progress_ms = 0.0
+        self._failover: FailoverTimer | None = None
 
     def add(self, index: int, write: RegisterWrite, operation: OperationId) -> int:
         """Add a write, and return their number."""
@@ -147,9 +152,7 @@ class StrongPutBatch:
         left_ms = self.deadline_ms - now_ms
         head = STRONG_PUTS, self.id, max(1, int(left_ms - MARGIN_MS)), router.view.ring.epoch
         link.send((*head, self._table.id, tuple(self._rows)))
-        wan_ms = router.allow_for_wan_ms(self._table)
-        self._patience_ms = self._calls.limit_failover_ms(left_ms) + wan_ms
-        self._calls.wake(self, min(now_ms + self._patience_ms, self.deadline_ms))
+        self._calls.wake(self, now_ms + min(self._calls.compute_probe_delay_ms(left_ms), left_ms))
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
         response: Any = parse(message)
@@ -164,9 +167,11 @@ class StrongPutBatch:
         if self._responses[at] is not None:
             return
         self._responses[at], self._progress_ms = response, now_ms
+        self._failover = None
         self._open -= 1
         if message[0] == STRONG_RESPONSE and response.verdict != _CONFLICT:
             self._applied += 1
+            peer.record_progress(now_ms, now_ms - self._sent_ms - self._calls.distance_ms)
         peer.release_slot()
         if self._waiters is not None and not self._waiters[at].done():
             self._waiters[at].set_result(self.find_outcome(at, None))
@@ -176,7 +181,7 @@ class StrongPutBatch:
             peer.record_write_success()
             took_ms = max(now_ms - self._sent_ms - self._router.allow_for_wan_ms(self._table), 0.0)
             peer.on_slow(peer, took_ms)
-            self._calls.record_coordinator_latency(took_ms)
+            self._calls.update_median(took_ms)
         self._calls.finish(self, True)
 
     def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
@@ -185,28 +190,28 @@ class StrongPutBatch:
 
     def on_timer(self, now_ms: float) -> None:
         """Leave a node that has stopped answering the writes, as a single put would."""
-        due_ms = self._progress_ms + self._patience_ms
         if now_ms >= self.deadline_ms:
             self._calls.finish(self, _NO_ANSWER._replace(unknown=self._open > 0))
-        elif self._open and now_ms >= due_ms and self._may_fail_over(now_ms):
+            return
+        router = self._router
+        timer = self._failover = self._failover or FailoverTimer(
+            router,
+            self._peer,
+            self._progress_ms,
+            self.deadline_ms,
+            allowance_ms=ITEM_ALLOWANCE_MS * self._open + router.allow_for_wan_ms(self._table),
+            may_leave_early=is_early_retry_safe(router, router.links.peers.values()),
+        )
+        if timer.should_fail_over(router.slow_nodes.choose_alternative(self._peer), now_ms):
             self._calls.finish(self, _NO_ANSWER)
         else:
-            self._calls.wake(self, min(max(due_ms, now_ms + RECHECK_MS), self.deadline_ms))
+            self._calls.wake(self, min(timer.due_ms, self.deadline_ms))
 
     def release(self) -> None:
         for _ in range(self._open):
             self._peer.release_slot()
         if self.progress is not None:
             self.progress.record_end(self._applied == len(self._rows))
-
-    def _may_fail_over(self, now_ms: float) -> bool:
-        self._router.slow_nodes.watch(self._peer)
-        peers = [each for each in self._router.links.peers.values() if each is not self._peer]
-        others = [each for each in peers if each.link is not None]
-        is_free = self._peer.is_suspect(now_ms) and not all(
-            each.is_suspect(now_ms) for each in others
-        )
-        return bool(others) and (is_free or self._calls.retries.spend())
 
 
 async def put_in_batches(

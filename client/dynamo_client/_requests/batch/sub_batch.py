@@ -1,7 +1,7 @@
 """Sub-batches: the items of a batch that go to one node in one message.
 
 Each has at most ITEMS_AT_ONCE_MAX items or about 1 MiB. A sub-batch does not fail over: if its node
-disconnects, stays silent or is ejected it fails, and the batch retries its items.
+disconnects, is ejected or stalls it fails, and the batch retries its items.
 """
 
 import asyncio
@@ -13,8 +13,15 @@ from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE, REPLICA_RECORDS
 from dynamo.messages.kv import Failed, ReplicaRefused, failure_of
 from dynamo.messages.registry import parse
 from dynamo.wire import Message
-from dynamo_client._cluster.calls import RECHECK_MS, Calls
+from dynamo_client._cluster.calls import Calls
+from dynamo_client._cluster.failover_timer import (
+    BYTE_ALLOWANCE_MS,
+    ITEM_ALLOWANCE_MS,
+    FailoverTimer,
+    is_early_retry_safe,
+)
 from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.scheduler import Future
 from dynamo_client._requests.coordinated import REJECTION_CODES
 
@@ -27,9 +34,11 @@ class SubBatch:
 
     __slots__ = (
         "_calls",
-        "_failover_timeout_ms",
+        "_distance_ms",
+        "_failover",
         "_kind",
         "_response_kind",
+        "_router",
         "_sent_ms",
         "_was_ejected",
         "body",
@@ -43,22 +52,24 @@ class SubBatch:
 
     def __init__(
         self,
-        calls: Calls,
+        router: Router,
         peer: Peer,
         kinds: tuple[int, int],
         body: tuple[Any, ...],
         items: list[int],
         deadline_ms: float,
-        failover_timeout_ms: float,
+        distance_ms: float,
     ) -> None:
         """`kinds` is (request, response), `items` has indexes into the batch, and
-        `failover_timeout_ms` is how long the node may be completely silent."""
+        `distance_ms` is the latency that other regions add."""
         self.id = 0
-        self.future: Future = calls.future()
-        self._calls, self.peer, self.items = calls, peer, items
+        self.future: Future = router.calls.future()
+        self._router = router
+        self._failover: FailoverTimer | None = None
+        self._calls, self.peer, self.items = router.calls, peer, items
         self._kind, self._response_kind = kinds
         self.body, self.deadline_ms = body, deadline_ms
-        self._failover_timeout_ms = failover_timeout_ms
+        self._distance_ms = distance_ms
         self.was_sent = self._was_ejected = False
         self._sent_ms = 0.0
 
@@ -76,7 +87,8 @@ class SubBatch:
         else:
             self.peer.record_request(now_ms)
             self.peer.link.send(request)
-        self._calls.wake(self, min(self.deadline_ms, now_ms + self._failover_timeout_ms))
+        left_ms = self.deadline_ms - now_ms
+        self._calls.wake(self, now_ms + min(self._calls.compute_probe_delay_ms(left_ms), left_ms))
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
         parsed = parse(message)
@@ -85,6 +97,8 @@ class SubBatch:
         elif isinstance(parsed, ReplicaRefused):
             self._calls.finish(self, Failure(Code.NOT_SERVING, parsed.cause))
         elif message[0] == self._response_kind and self._is_valid_count(len(message[2])):
+            if self._kind == BATCH_PUT:
+                peer.record_progress(now_ms, now_ms - self._sent_ms - self._distance_ms)
             peer.on_slow(peer, now_ms - self._sent_ms)
             self._calls.update_median(now_ms - self._sent_ms - peer.rtt_ms)
             self._calls.finish(self, parsed)
@@ -115,14 +129,36 @@ class SubBatch:
             self._fail(Code.NOT_SERVING, reason)
 
     def on_timer(self, now_ms: float) -> None:
-        """Time out a silent or newly ejected node. Any other gets until the deadline."""
-        peer = self.peer
-        peer.on_slow(peer, now_ms - self._sent_ms)
-        is_silent = now_ms - (peer.waiting_since_ms or now_ms) >= self._failover_timeout_ms
-        if now_ms >= self.deadline_ms or is_silent or (peer.is_ejected and not self._was_ejected):
+        """Time out a stalled or newly ejected node. Any other gets until the deadline."""
+        peer, router = self.peer, self._router
+        timer = self._failover = self._failover or self._start_failover_timer()
+        if (
+            now_ms >= self.deadline_ms
+            or (peer.is_ejected and not self._was_ejected)
+            or timer.should_fail_over(router.slow_nodes.choose_alternative(peer), now_ms)
+        ):
             self._fail(Code.DEADLINE_EXCEEDED, "no answer in time")
         else:
-            self._calls.wake(self, min(self.deadline_ms, now_ms + RECHECK_MS))
+            self._calls.wake(self, min(self.deadline_ms, timer.due_ms))
+
+    def _start_failover_timer(self) -> FailoverTimer:
+        """A node that was chosen despite its ejection has no better replacement."""
+        router = self._router
+        allowance_ms = ITEM_ALLOWANCE_MS * len(self.items) + 2 * self._distance_ms
+        is_safe = True
+        if self._kind == BATCH_PUT:
+            _, _, _, writes, *_ = self.body
+            allowance_ms += BYTE_ALLOWANCE_MS * sum([len(write[3] or b"") for write in writes])
+            is_safe = is_early_retry_safe(router, router.links.peers.values())
+        return FailoverTimer(
+            router,
+            self.peer,
+            self._sent_ms,
+            self.deadline_ms,
+            allowance_ms=allowance_ms,
+            may_leave_early=is_safe and not self._was_ejected,
+            waits_while_responsive=True,
+        )
 
     def release(self) -> None:
         if self.was_sent:

@@ -118,7 +118,7 @@ async def test_a_batch_leaves_a_node_that_answers_only_probes(
     cluster[name].rule(FITNESS_PROBE, reply(FITNESS_REPORT, 1, False))
     results = await db.table("session").batch_put([(key, 1) for key in KEYS])
     assert all(isinstance(each, bytes) for each in results)
-    assert is_ejected(db, name)
+    await until(lambda: is_ejected(db, name))
 
 
 async def test_a_node_that_missed_an_epoch_fails_no_write(

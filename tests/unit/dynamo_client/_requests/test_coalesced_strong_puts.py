@@ -101,6 +101,7 @@ async def test_unanswered_puts_fail_over_and_apply_once(
 ) -> None:
     if rule is not hang_up:
         monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 50.0)
+        monkeypatch.setattr(calls, "FAILOVER_TIMEOUT_MS_MIN", 50.0)
     cluster["n1"].rule(STRONG_PUTS, rule)
     assert await insert(db) == [1] * len(KEYS)
     assert sum(list_retries(cluster)) >= count_writes(cluster["n1"]) > 0

@@ -41,7 +41,7 @@ from dynamo.messages.strong import STRONG_PUT
 from dynamo.util.build import BUILD
 from dynamo.wire import Link
 from dynamo.wire.link import KIND_PING
-from dynamo_client._cluster import hedging
+from dynamo_client._cluster import calls
 from dynamo_client._cluster.calls import Calls
 from dynamo_client.sync import RAW, Database, InvalidRequest, PermissionDenied, connect
 from dynamo_node import ThreadedCluster
@@ -274,14 +274,14 @@ def test_a_put_that_outlasts_its_first_round_is_hedged(
         table = db.table("cart")
         db.wait(partial(linked, db._database))
         run_until_short(counts, partial(table.get, "k"))
-        monkeypatch.setattr(hedging, "WRITE_DELAY_MS_MIN", 25.0)
+        monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 25.0)
         cluster.do(ignore_first_attempts)
         context = None
         for number in range(20):  # the loop's thread may be busy, and then takes the put
             counts.clear()
             flags.clear()
             context = table.put("k", number, context)
-            assert flags.count(True) == 1
+            assert flags.count(False) == 1 <= flags.count(True)  # a slow retry fails over too
             if has_continued := counts["adopt"] == 1:
                 break
         assert has_continued

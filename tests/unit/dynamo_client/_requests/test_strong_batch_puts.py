@@ -95,6 +95,7 @@ async def test_unanswered_writes_fail_over_and_apply_once(
 ) -> None:
     if rule in (silent, apply_in_silence):
         monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 50.0)
+        monkeypatch.setattr(calls, "FAILOVER_TIMEOUT_MS_MIN", 50.0)
     cluster["n1"].rule(STRONG_PUTS, rule)
     assert await ledger.batch_put(INSERTS) == [1] * len(KEYS)
     assert len(list_retries(cluster)) >= count_writes(cluster["n1"]) > 0

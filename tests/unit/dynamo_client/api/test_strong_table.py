@@ -150,6 +150,7 @@ async def test_conflict_is_not_final_while_another_attempt_is_pending(
 ) -> None:
     """The other coordinator may still apply the write, so the client resends it as a retry."""
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 10.0)
+    monkeypatch.setattr(calls, "FAILOVER_TIMEOUT_MS_MIN", 10.0)
     first, *others = owners_of(cluster, LEDGER, b"alice")
     first.rule(STRONG_PUT, conflict_late)
     for other in others:

@@ -24,6 +24,7 @@ def slow_failover(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def fast_failover(slow_failover: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 10.0)
+    monkeypatch.setattr(calls, "FAILOVER_TIMEOUT_MS_MIN", 10.0)
 
 
 @pytest.fixture

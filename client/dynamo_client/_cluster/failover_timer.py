@@ -1,0 +1,136 @@
+"""The rule that decides when an unanswered request goes to the next owner.
+
+    half of the delay ─▶ probe the node and its alternative
+    the delay ─────────▶ only the alternative has made progress ─▶ fail over
+                         the node has made progress ─────────────▶ probe again, half as often
+    the timeout ───────▶ fail over even from a node that makes progress
+
+The delay follows the measured latency (`Calls.compute_failover_delay_ms`). Progress is a passed
+probe or an acknowledged write. The probes tell a stalled node from a request that is slow by
+itself, such as a large or contended one, and from an overload or a pause of the client. Repeating
+those requests would only add work, or start a second Paxos proposer.
+
+Invariants:
+
+- A request does not leave a responding node for one that has meanwhile been about as slow.
+- A failover spends the client's retry budget, unless it leaves a node that is ejected or has long
+  been silent for one that is not.
+
+See design/retries.md#failover.
+"""
+
+from collections.abc import Iterable
+from math import inf
+from typing import Final
+
+from dynamo.protocol import V_HEDGED_PUTS
+from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.router import Router
+
+SPEEDUP_MIN: Final = 3.0
+"""A request first waits this many times the alternative's latest latency. Raising it delays
+failover on a busy cluster; lowering it moves requests between the queues of an overloaded one."""
+ITEM_ALLOWANCE_MS: Final = 1.0
+BYTE_ALLOWANCE_MS: Final = 1 / (32 << 10)
+"""Added to the delay for each item and byte of a batch, behind which a probe has to wait. Raising
+them lets a frozen node delay batches longer; lowering them repeats large batches on a busy node."""
+
+
+class FailoverTimer:
+    """Times one attempt. Create it after `Calls.compute_probe_delay_ms`; most end before that."""
+
+    def __init__(
+        self,
+        router: Router,
+        peer: Peer,
+        sent_ms: float,
+        deadline_ms: float,
+        *,
+        allowance_ms: float,
+        may_leave_early: bool,
+        waits_while_responsive: bool = False,
+    ) -> None:
+        """`allowance_ms` is the time that the request's size and distance add.
+
+        Without `may_leave_early`, the delay is the timeout; see `is_early_retry_safe`. With
+        `waits_while_responsive`, the timeout counts from the start of the node's silence.
+        """
+        calls, left_ms = router.calls, deadline_ms - sent_ms
+        timeout_ms = calls.compute_failover_timeout_ms(left_ms)
+        delay_ms = calls.compute_failover_delay_ms(left_ms) if may_leave_early else timeout_ms
+        self.peer = peer
+        self._router = router
+        self._sent_ms = sent_ms
+        self._half_time_ms = left_ms / 2
+        self._waits_while_responsive = waits_while_responsive
+        self._timeout_ms = timeout_ms + allowance_ms
+        self._interval_ms = (delay_ms + allowance_ms) / 2
+        self._probed_ms = inf
+        self.due_ms = sent_ms + self._interval_ms
+        """When to call `should_fail_over` next."""
+
+    def should_fail_over(self, alternative: Peer | None, now_ms: float) -> bool:
+        """Return whether to send the request to `alternative` now. If so, it has been charged."""
+        if now_ms < self.due_ms:
+            return False
+        if alternative is not None:
+            is_stalled = self._is_overtaken_by(alternative, now_ms)
+            is_due = is_stalled or self._has_timed_out(now_ms)
+            if is_due and not self._is_as_slow(alternative, now_ms):
+                self._router.slow_nodes.watch(self.peer)
+                if self._charge(alternative, now_ms):
+                    if is_stalled:
+                        self.peer.record_stall(now_ms)
+                    return True
+            self._probe(alternative, now_ms)
+        self.due_ms = now_ms + self._interval_ms
+        if now_ms < (timeout_at_ms := self._sent_ms + self._timeout_ms):
+            self.due_ms = min(self.due_ms, timeout_at_ms)
+        return False
+
+    def _is_overtaken_by(self, alternative: Peer, now_ms: float) -> bool:
+        if alternative.is_suspect(now_ms) or alternative.rejects_writes(now_ms):
+            return False
+        return self.peer.progress_ms < self._probed_ms <= alternative.progress_ms
+
+    def _is_as_slow(self, alternative: Peer, now_ms: float) -> bool:
+        if 0 < self.peer.waiting_since_ms <= now_ms - self._half_time_ms:
+            return False  # Even a slow node is better than a frozen one.
+        is_current = alternative.progress_ms >= self._sent_ms
+        return is_current and now_ms - self._sent_ms < SPEEDUP_MIN * alternative.progress_took_ms
+
+    def _has_timed_out(self, now_ms: float) -> bool:
+        since_ms = self._sent_ms
+        if self._waits_while_responsive:
+            since_ms = max(since_ms, self.peer.waiting_since_ms or now_ms)
+        return now_ms >= since_ms + self._timeout_ms
+
+    def _probe(self, alternative: Peer, now_ms: float) -> None:
+        """Probe both nodes, unless the node has yet to pass the previous probe."""
+        if self.peer.progress_ms >= self._probed_ms:
+            self._interval_ms = min(2 * self._interval_ms, self._timeout_ms / 2)
+        elif self._probed_ms < inf:
+            return
+        self._probed_ms = now_ms
+        self._router.slow_nodes.check(self.peer)
+        self._router.slow_nodes.check(alternative)
+
+    def _charge(self, alternative: Peer, now_ms: float) -> bool:
+        peer, calls = self.peer, self._router.calls
+        is_down = peer.is_ejected or 0 < peer.waiting_since_ms < now_ms - peer.suspect_after_ms
+        if (is_down and not alternative.is_suspect(now_ms)) or calls.retries.spend():
+            calls.hedging.hedges += 1
+            return True
+        return False
+
+
+def is_early_retry_safe(
+    router: Router, owners: Iterable[Peer], protocol: int = V_HEDGED_PUTS
+) -> bool:
+    """Return whether the owners make a write's late copy harmless, as nodes do from `protocol`.
+
+    With regions, two attempts might be merged only after their id is forgotten.
+    """
+    return not router.view.ring.regions and all(
+        peer.link is not None and peer.link.version >= protocol for peer in owners
+    )
