@@ -28,7 +28,8 @@ from dynamo_client.item import Item
 class Gets(Requests):
     def __init__(self, router: Router, first_round: FirstRound, reads: Reads) -> None:
         super().__init__(router, first_round)
-        self._uses_server, self._coalescer = reads == "server", ReadCoalescer(router)
+        self._uses_server = reads == "server"
+        self._coalescer = ReadCoalescer(router)
         self.local_reads = None if reads == "server" else create_local_reads(router)
 
     async def get(
@@ -58,28 +59,28 @@ class Gets(Requests):
             if found is not None:
                 return found if type(found) is Item else await found()
         place = self.place(handle.table, key, sort_key, handle.strict)
-        router, table, partition = self.router, place.table, place.partition
+        table = place.table
         quorum = table.r if r is None else as_quorum("R", r, table)
-        stored_key = item_key(partition, table.id, place.key, place.sort_key)
-        shared = self._coalescer.add(table, partition, stored_key, quorum, deadline_ms)
+        stored_key = item_key(place.partition, table.id, place.key, place.sort_key)
+        shared = self._coalescer.add(table, place.partition, stored_key, quorum, deadline_ms)
         if shared is None:
             calls.hedging.budget.earn()
-            read = ReplicaRead(router, stored_key, partition, table, quorum, deadline_ms)
+            read = ReplicaRead(self.router, stored_key, place.partition, table, quorum, deadline_ms)
             response = await calls.run(read, calls.now_ms())
         else:
             response = await shared
         if response is None or type(response) is bytes:
-            return resolve_record(router, table, handle.codec, stored_key, response)
+            return resolve_record(self.router, table, handle.codec, stored_key, response)
         if type(response) is QuorumRead:
-            return resolve_read(router, place, handle.codec, stored_key, response)
+            return resolve_read(self.router, place, handle.codec, stored_key, response)
         return await self._recover(handle, place, r, deadline_ms, response)
 
     def get_blocking(
         self,
         handle: TableHandle,
         timeout_ms: float,
-        raw_key: object,
-        raw_sort_key: object,
+        key: object,
+        sort_key: object,
         r: object,
         deadline_ms: float = 0.0,
     ) -> Any:
@@ -90,30 +91,30 @@ class Gets(Requests):
         now_ms = self._calls.now_ms()
         if self._clock.may_have_paused(now_ms):
             return None
-        place = self.place(handle.table, raw_key, raw_sort_key, handle.strict)
-        table, key, sort_key, partition, _ = place
+        place = self.place(handle.table, key, sort_key, handle.strict)
+        table = place.table
         quorum = table.r if r is None else as_quorum("R", r, table)
-        stored_key = item_key(partition, table.id, key, sort_key)
+        stored = item_key(place.partition, table.id, place.key, place.sort_key)
         deadline_ms = deadline_ms or now_ms + timeout_ms
-        sent = self.first_round.read(stored_key, partition, table, quorum, now_ms, deadline_ms)
+        sent = self.first_round.read(stored, place.partition, table, quorum, now_ms, deadline_ms)
         if type(sent) is bytes or sent is None:
-            return resolve_record(self.router, table, handle.codec, stored_key, sent)
+            return resolve_record(self.router, table, handle.codec, stored, sent)
         return None if sent is NOT_SENT else partial(self._join, handle, place, r, sent)
 
     def get_locally(
-        self, handle: TableHandle, raw_key: object, raw_sort_key: object, r: object = None
+        self, handle: TableHandle, key: object, sort_key: object, r: object = None
     ) -> Item | None:
         """Read an embedded store, in any thread. Return None if the get needs a message."""
         assert self.local_reads is not None, "the store is embedded"
         epoch = self.router.view.ring.epoch  # first, so that it is no newer than the table
-        table, key, sort_key, partition, _ = self.place(handle.table, raw_key, raw_sort_key)
+        place = self.place(handle.table, key, sort_key)
         if r is not None:
-            as_quorum("R", r, table)
-        stored_key = item_key(partition, table.id, key, sort_key)
+            as_quorum("R", r, place.table)
+        stored_key = item_key(place.partition, place.table.id, place.key, place.sort_key)
         record = self.local_reads.read(stored_key, epoch, False)
         if record is DECLINED:
             return None
-        return resolve_record(self.router, table, handle.codec, stored_key, record)
+        return resolve_record(self.router, place.table, handle.codec, stored_key, record)
 
     async def _join(
         self, handle: TableHandle, place: ItemLocation, r: object, read: ReplicaRead

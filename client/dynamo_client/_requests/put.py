@@ -14,7 +14,6 @@ from dynamo.messages.kv import PUT
 from dynamo.messages.ttl import FOREVER_MS, KEEP_MS
 from dynamo.model.types import OperationId
 from dynamo.records.expiry_times import NEVER
-from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.calls import SHED
 from dynamo_client._requests.arguments import as_context, as_quorum
 from dynamo_client._requests.base import Requests
@@ -43,26 +42,31 @@ class Puts(Requests):
         The context is empty if the response was lost and only the outcome could be recovered.
         `previous` is the operation id of an attempt in a batch, and whether it may have applied.
         """
-        calls, place = self._calls, self.place(handle.table, key, sort_key, handle.strict)
+        place = self.place(handle.table, key, sort_key, handle.strict)
         payload = None if value is REMOVED else encode_value(handle.codec, value)
-        deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
         self.check(place, payload)
-        covered = None if context is None else as_context(context)
-        ttl_ms = 0 if handle.ttl is None else _encode_ttl(handle.ttl)
-        wire_w = 0 if w is None else as_quorum("W", w, place.table)
-        if self._bulk.running and previous is None:
+        put = PutAttempt(
+            payload=payload,
+            deadline_ms=time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms),
+            context=None if context is None else as_context(context),
+            ttl_ms=0 if handle.ttl is None else _encode_ttl(handle.ttl),
+            w=0 if w is None else as_quorum("W", w, place.table),
+        )
+        if previous is not None:
+            operation, is_open = previous
+            return self._send(handle, place, put._replace(operation=operation, is_open=is_open))
+        if self._bulk.running:
             self._bulk.note_other_request()
-        if calls.early_rejections and previous is None and calls.sheds_early(deadline_ms):
+        if self._calls.early_rejections and self._calls.sheds_early(put.deadline_ms):
             raise Overloaded(SHED)
-        operation, is_open = previous or (None, False)
-        fields = payload, covered, wire_w, ttl_ms, deadline_ms, operation, is_open, 0, False
-        return self._send(handle, place, new_tuple(PutAttempt, fields))
+        return self._send(handle, place, put)
 
     async def _send(self, handle: TableHandle, place: ItemLocation, put: PutAttempt) -> bytes:
         """Send the put to a coordinator, and again for as long as `plan_retry` asks for it."""
-        calls, clock, once = self._calls, self._clock, handle.once
-        table, key, sort_key, _, strict = place
-        item = table.id, key, sort_key
+        calls = self._calls
+        clock = self._clock
+        item = place.table.id, place.key, place.sort_key
+        w = put.w or place.table.w
         if clock.may_have_paused(now_ms := calls.now_ms()):
             await self.router.wait_for_clock(put.deadline_ms)
             now_ms = calls.now_ms()
@@ -70,13 +74,12 @@ class Puts(Requests):
             while True:  # usually once
                 if clock.items_ahead and put.operation is None:
                     put = order_after_future(self.router, place, put)
-                payload, covered, w, ttl_ms, until_ms, operation, is_open, ahead_ms, _ = put
-                operation = operation or clock.operation(now_ms, ahead_ms, item)
-                if once:  # reserve half of the time for polling the outcome
-                    until_ms = (now_ms + until_ms) / 2
-                body = (*item, covered, payload, operation, w, strict)
+                operation = put.operation or clock.operation(now_ms, put.ahead_ms, item)
+                # A write that cannot be repeated keeps half of its time for polling the outcome.
+                until_ms = (now_ms + put.deadline_ms) / 2 if handle.once else put.deadline_ms
+                body = (*item, put.context, put.payload, operation, put.w, place.strict)
                 response = self.first_round.write(
-                    PUT, body, (ttl_ms,), place, now_ms, until_ms, w or table.w, once, is_open
+                    PUT, body, (put.ttl_ms,), place, now_ms, until_ms, w, handle.once, put.is_open
                 )
                 if type(response) is CoordinatedCall:
                     response = await calls.join(response)
@@ -86,13 +89,14 @@ class Puts(Requests):
                         handle.on_written(response.expires_ms)
                     if not clock.items_ahead:
                         break
-                retry = await plan_retry(self, place, put, operation, response, once)
+                retry = await plan_retry(self, place, put, operation, response, handle.once)
                 if retry is None:
                     break
-                put, now_ms = retry, calls.now_ms()
+                put = retry
+                now_ms = calls.now_ms()
         finally:
             if CACHED_SINCE_S:
-                record_write(table.name, key, sort_key, put.w)
+                record_write(place.table.name, place.key, place.sort_key, put.w)
         return b"" if type(response) is Failure else response.context
 
 

@@ -39,13 +39,13 @@ class PutAttempt(NamedTuple):
     """0 selects the table's."""
     ttl_ms: int
     deadline_ms: float
-    operation: OperationId | None
+    operation: OperationId | None = None
     """None asks for a new id."""
-    is_open: bool
+    is_open: bool = False
     """Whether an earlier attempt with this id may have been applied."""
-    ahead_ms: int
+    ahead_ms: int = 0
     """How far the timestamp of a new id is advanced."""
-    is_rewrite: bool
+    is_rewrite: bool = False
     """Whether it repeats an acknowledged write that lost to a future timestamp."""
 
 
