@@ -48,21 +48,18 @@ class FailoverTimer:
         *,
         allowance_ms: float,
         may_leave_early: bool,
-        waits_while_responsive: bool = False,
     ) -> None:
         """`allowance_ms` is the time that the request's size and distance add.
 
-        Without `may_leave_early`, the delay is the timeout; see `is_early_retry_safe`. With
-        `waits_while_responsive`, the timeout counts from the start of the node's silence.
+        Without `may_leave_early`, the delay is the timeout; see `is_early_retry_safe`.
         """
         calls, left_ms = router.calls, deadline_ms - sent_ms
         timeout_ms = calls.compute_failover_timeout_ms(left_ms)
         delay_ms = calls.compute_failover_delay_ms(left_ms) if may_leave_early else timeout_ms
         self.peer = peer
         self._router = router
-        self._sent_ms = sent_ms
+        self.sent_ms = sent_ms
         self._half_time_ms = left_ms / 2
-        self._waits_while_responsive = waits_while_responsive
         self._timeout_ms = timeout_ms + allowance_ms
         self._interval_ms = (delay_ms + allowance_ms) / 2
         self._probed_ms = inf
@@ -73,9 +70,10 @@ class FailoverTimer:
         """Return whether to send the request to `alternative` now. If so, it has been charged."""
         if now_ms < self.due_ms:
             return False
+        timeout_at_ms = self.sent_ms + self._timeout_ms
         if alternative is not None:
             is_stalled = self._is_overtaken_by(alternative, now_ms)
-            is_due = is_stalled or self._has_timed_out(now_ms)
+            is_due = is_stalled or now_ms >= timeout_at_ms
             if is_due and not self._is_as_slow(alternative, now_ms):
                 self._router.slow_nodes.watch(self.peer)
                 if self._charge(alternative, now_ms):
@@ -84,7 +82,7 @@ class FailoverTimer:
                     return True
             self._probe(alternative, now_ms)
         self.due_ms = now_ms + self._interval_ms
-        if now_ms < (timeout_at_ms := self._sent_ms + self._timeout_ms):
+        if now_ms < timeout_at_ms:
             self.due_ms = min(self.due_ms, timeout_at_ms)
         return False
 
@@ -96,14 +94,8 @@ class FailoverTimer:
     def _is_as_slow(self, alternative: Peer, now_ms: float) -> bool:
         if 0 < self.peer.waiting_since_ms <= now_ms - self._half_time_ms:
             return False  # Even a slow node is better than a frozen one.
-        is_current = alternative.progress_ms >= self._sent_ms
-        return is_current and now_ms - self._sent_ms < SPEEDUP_MIN * alternative.progress_took_ms
-
-    def _has_timed_out(self, now_ms: float) -> bool:
-        since_ms = self._sent_ms
-        if self._waits_while_responsive:
-            since_ms = max(since_ms, self.peer.waiting_since_ms or now_ms)
-        return now_ms >= since_ms + self._timeout_ms
+        is_current = alternative.progress_ms >= self.sent_ms
+        return is_current and now_ms - self.sent_ms < SPEEDUP_MIN * alternative.progress_took_ms
 
     def _probe(self, alternative: Peer, now_ms: float) -> None:
         """Probe both nodes, unless the node has yet to pass the previous probe."""

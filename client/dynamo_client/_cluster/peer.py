@@ -43,6 +43,7 @@ class Peer:
 
     __slots__ = (
         "address",
+        "answered_batch_ms",
         "behind",
         "behind_since",
         "fit_until_ms",
@@ -93,6 +94,7 @@ class Peer:
         """When it last passed a probe or acknowledged a call's write."""
         self.progress_took_ms = 0.0
         """The latency of that probe or write, without the distance."""
+        self.answered_batch_ms = -inf
         self.refusal_ms = self.refuses_until_ms = 0.0
         self.rtt_ms = 0.0
         """The round trip to its region; 0 for a nearby one, and without regions."""

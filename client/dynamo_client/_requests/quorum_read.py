@@ -313,7 +313,6 @@ class ReplicaRead:
                 self.deadline_ms,
                 allowance_ms=2 * (peer.rtt_ms + self._calls.hedging.delay_ms),
                 may_leave_early=True,
-                waits_while_responsive=True,
             )
         if timer.should_fail_over(alternative, now_ms):
             return True

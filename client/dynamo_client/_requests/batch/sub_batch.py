@@ -99,6 +99,7 @@ class SubBatch:
         elif message[0] == self._response_kind and self._is_valid_count(len(message[2])):
             if self._kind == BATCH_PUT:
                 peer.record_progress(now_ms, now_ms - self._sent_ms - self._distance_ms)
+            peer.answered_batch_ms = now_ms
             peer.on_slow(peer, now_ms - self._sent_ms)
             self._calls.update_median(now_ms - self._sent_ms - peer.rtt_ms)
             self._calls.finish(self, parsed)
@@ -129,9 +130,11 @@ class SubBatch:
             self._fail(Code.NOT_SERVING, reason)
 
     def on_timer(self, now_ms: float) -> None:
-        """Time out a stalled or newly ejected node. Any other gets until the deadline."""
+        """Leave a stalled or newly ejected node. Each batch that it answers restarts the timer."""
         peer, router = self.peer, self._router
-        timer = self._failover = self._failover or self._start_failover_timer()
+        timer = self._failover
+        if timer is None or timer.sent_ms < peer.answered_batch_ms:
+            timer = self._failover = self._start_failover_timer()
         if (
             now_ms >= self.deadline_ms
             or (peer.is_ejected and not self._was_ejected)
@@ -153,11 +156,10 @@ class SubBatch:
         return FailoverTimer(
             router,
             self.peer,
-            self._sent_ms,
+            max(self._sent_ms, self.peer.answered_batch_ms),
             self.deadline_ms,
             allowance_ms=allowance_ms,
             may_leave_early=is_safe and not self._was_ejected,
-            waits_while_responsive=True,
         )
 
     def release(self) -> None:
