@@ -4,7 +4,8 @@ The benchmark measures gets and puts of 1 KiB, and a shop's other calls on sessi
 counters, locks and Django's cache. The case `get lww, cached` compares hits in a warm read cache
 with Redis's uncached get.
 
-The processes run against three nodes, and then against a Redis primary with two replicas.
+The processes run against three nodes, and then against a Redis primary with two replicas. With
+`--compiled`, the gets and puts also run on a compiled client and cluster, in the same rounds.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ from rich.text import Text
 
 from dynamo_bench.harness import output
 from dynamo_bench.harness.clients import ClientProcesses
-from dynamo_bench.harness.cluster import Cluster, issue_client
+from dynamo_bench.harness.cluster import PYTHON, Cluster, issue_client
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
@@ -34,6 +35,9 @@ from dynamo_bench.performance.other_stores.adapter import (
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup
 from dynamo_bench.performance.other_stores.servers.redis import start_redis
 from dynamo_bench.performance.other_stores.web_worker import REDIS
+
+COMPILED = ", compiled"
+COMPILED_CASES = ("get lww", "get lww, R=1", "put lww")
 
 
 class WebPlan(NamedTuple):
@@ -50,10 +54,12 @@ class Sample(NamedTuple):
     servers_cpu_us: float
 
 
-def compare_web_workers(plan: WebPlan, directory: Path | None, as_json: bool) -> None:
+def compare_web_workers(
+    plan: WebPlan, directory: Path | None, as_json: bool, compiled: Path | None = None
+) -> None:
     """Show each case's medians, and the median of its rounds' ratios to Redis's rate."""
     absent: dict[str, str] = {}
-    samples, peers = asyncio.run(_measure(plan, directory, absent))
+    samples, peers = asyncio.run(_measure(plan, directory, absent, compiled))
     medians = {case: Sample(*map(median, zip(*samples[case], strict=True))) for case in samples}
     headers = "per second", "client CPU µs", "servers' CPU µs", f"{REDIS} per second", "ratio"
     table, cases = Table("case", *output.numeric_columns(*headers), box=None), {}
@@ -86,8 +92,20 @@ async def start_stores(
     return scratch, cluster, redis
 
 
+async def _start_compiled(
+    stack: AsyncExitStack, build: Path, processes: int, scratch: Path
+) -> tuple[Cluster, ClientProcesses]:
+    python = "/usr/bin/env", f"PYTHONPATH={build}", *PYTHON
+    cluster = await stack.enter_async_context(Cluster(scratch, python=python))
+    spec = {"seeds": cluster.seeds, "redis": None}
+    workers = ClientProcesses(web_worker.__name__, spec, processes, cluster.data.parent, python)
+    await stack.enter_async_context(workers)
+    await workers.all(do="fill")
+    return cluster, workers
+
+
 async def _measure(
-    plan: WebPlan, directory: Path | None, absent: dict[str, str]
+    plan: WebPlan, directory: Path | None, absent: dict[str, str], compiled: Path | None
 ) -> tuple[dict[str, list[Sample]], dict[str, str]]:
     """Return the samples by case, and for each of our cases the name of Redis's."""
     if find_spec("django") is None:
@@ -97,8 +115,15 @@ async def _measure(
         spec = {"seeds": cluster.seeds, "redis": redis and redis.addresses[0]}
         workers = ClientProcesses(web_worker.__name__, spec, plan.processes, scratch)
         await stack.enter_async_context(workers)
+        peers: dict[str, str] = (await workers.all(do="fill"))[0]["peers"]
+        builds = {"": (cluster, workers)}
+        if compiled is not None:
+            builds[COMPILED] = await _start_compiled(stack, compiled, plan.processes, scratch)
+            peers = {case + COMPILED: peers[case] for case in COMPILED_CASES} | peers
 
-        async def measure(case: str) -> Sample:
+        async def measure(name: str) -> Sample:
+            case = name.removesuffix(COMPILED)
+            cluster, workers = builds[name.removeprefix(case)]
             if case == web_worker.CACHED:  # the puts of the last round have invalidated it
                 await workers.all(do="warm")
             pids = redis.pids if redis and case.endswith(REDIS) else cluster.pids
@@ -109,6 +134,5 @@ async def _measure(
             )
             return Sample(per_s, cpu_s * 1e6 / count, (read_cpu_s(pids) - before_s) * 1e6 / count)
 
-        peers: dict[str, str] = (await workers.all(do="fill"))[0]["peers"]
         cases = [case for pair in peers.items() for case in pair] if redis else list(peers)
         return await run_rounds(plan.rounds, cases, measure, log=create_step_logger()), peers

@@ -62,6 +62,14 @@ Django = Annotated[
         "--django", help="With --web-workers, measure a Django site on gunicorn, and kill a node."
     ),
 ]
+Compiled = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="DIR",
+        resolve_path=True,
+        help="With --web-workers, also measure this build of `make compiled`, such as .compiled/3.",
+    ),
+]
 
 
 class Sample(NamedTuple):
@@ -88,6 +96,7 @@ def sync_client(
     secure: Secure = False,
     django: Django = False,
     release: Release = None,
+    compiled: Compiled = None,
 ) -> None:
     """Compare the blocking client's gets with the asyncio client's, at 1 and 16 threads."""
     if embedded and (secure or django):
@@ -98,12 +107,19 @@ def sync_client(
         raise typer.BadParameter("--secure needs --web-workers")
     if django and not web_workers:
         raise typer.BadParameter("--django needs --web-workers")
+    if compiled and (embedded or secure or django or not web_workers):
+        raise typer.BadParameter("--compiled needs --web-workers without another mode")
+    if compiled and not any(compiled.glob("dynamo/wire/frames.*.so")):
+        raise typer.BadParameter(f"{compiled} holds no compiled build; run `make compiled`")
     if embedded and web_workers:
         compare_shared(WebPlan(web_workers, rounds, seconds, secure), release, directory, as_json)
         return
     if web_workers:
-        compare = compare_django_sites if django else compare_web_workers
-        compare(WebPlan(web_workers, rounds, seconds, secure), directory, as_json)
+        plan = WebPlan(web_workers, rounds, seconds, secure)
+        if django:
+            compare_django_sites(plan, directory, as_json)
+        else:
+            compare_web_workers(plan, directory, as_json, compiled)
         return
     if embedded:
         compare_embedded(rounds, seconds, directory, as_json)
