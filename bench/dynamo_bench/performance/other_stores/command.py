@@ -105,8 +105,8 @@ def peers(
         typer.Option(
             "--failover",
             help="Instead, count failed and lost writes while each store's most important server "
-            "is killed, frozen or (as root) partitioned. The default is one round, with faults "
-            "of 7 seconds.",
+            "is killed, frozen or (as root) partitioned. Pauses are medians of the rounds. A "
+            "fault lasts 7 seconds by default.",
         ),
     ] = False,
 ) -> None:
@@ -144,7 +144,7 @@ def peers(
         )
         refuse_options(context, context.params.keys() - used, "does not apply to --failover")
         fault_s = seconds if is_given(context, "seconds") else FAULT_S
-        faults = FailoverPlan(fault_s, value_bytes, rounds if is_given(context, "rounds") else 1)
+        faults = FailoverPlan(fault_s, value_bytes, rounds)
         chosen = only if is_given(context, "only") else None
         raise typer.Exit(_compare_failover(chosen, faults, page, directory, as_json))
     names, loads = (
@@ -204,10 +204,16 @@ def _compare_failover(
     names = [*STORES] if only is None else parse_choices(only, [*STORES], "--only")
     facts, log = machine_facts(), create_step_logger()
     results, absent = run_interruptibly(comparison.compare_failover(names, plan, directory, log))
-    tables = report.build_tables(results) if results else []
+    combined = report.combine_rounds(results)
+    tables = report.build_tables(combined) if results else []
     if page and results:
         write_section(page, "Failover", report.describe_method(plan, facts), tables, absent)
-    document = {"machine": facts, "failover": report.build_json(results), "absent": absent}
+    document = {
+        "machine": facts,
+        "failover": report.build_json(results),
+        "combined": report.build_json(combined),
+        "absent": absent,
+    }
     notes = [Text(f"not compared: {name}: {reason}") for name, reason in absent.items()]
     output.show_result(as_json, document, *(each.for_terminal() for each in tables), *notes)
     return 0 if results else 1

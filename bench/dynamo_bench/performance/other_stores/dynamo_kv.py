@@ -34,10 +34,10 @@ async def open_store(
         table = database.table(TABLE, codec=RAW)
 
     async def get_many(keys: Sequence[bytes]) -> None:
-        _raise_first_error(await table.batch_get(keys))
+        raise_first_error(await table.batch_get(keys))
 
     async def put_many(keys: Sequence[bytes], value: bytes) -> None:
-        _raise_first_error(await table.batch_put([(key, value) for key in keys]))
+        raise_first_error(await table.batch_put([(key, value) for key in keys]))
 
     async def restart_cold() -> Sequence[int]:
         await cluster.stop()
@@ -68,7 +68,7 @@ async def open_store(
     )
 
 
-def _raise_first_error(results: Sequence[object]) -> None:
+def raise_first_error(results: Sequence[object]) -> None:
     for result in results:
         if isinstance(result, DynamoError):
             raise result

@@ -9,6 +9,7 @@ them.
 
 import asyncio
 import os
+import random
 import shutil
 import signal
 import sys
@@ -25,11 +26,14 @@ from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.network.conditions import NetworkConditions
 from dynamo_bench.harness.network.namespaces import NamespaceError, Namespaces, own_network
 from dynamo_bench.performance.other_stores.adapter import SERVERS, StoreUnavailable, wait_ready
+from dynamo_bench.performance.other_stores.failover.everyday import KEYS, EverydayCall
 from dynamo_bench.performance.other_stores.failover.stores import PORT_GROUPS, STORES, FailoverStore
+from dynamo_client import DynamoError
 
 FAULTS = ("kill", "freeze", "partition")
 HOSTS = node_names(SERVERS)
 WRITERS, PAUSE_S = 4, 0.04
+EVERYDAY_PER_S = 8
 LEAD_S, TAIL_S = 2.0, 3.0
 """How long the writers run before and after the fault."""
 SLOW_S = 1.0
@@ -41,6 +45,12 @@ class FailoverPlan(NamedTuple):
     rounds: int = 1
 
 
+class CallOutcomes(NamedTuple):
+    failed: int
+    longest_pause_ms: int
+    """The longest time from a call to the next success."""
+
+
 class WriteOutcomes(NamedTuple):
     acknowledged: int
     slow: int
@@ -50,6 +60,7 @@ class WriteOutcomes(NamedTuple):
     """Acknowledged, but missing afterwards."""
     longest_pause_ms: int
     """The longest time for which a writer waited for its next acknowledgement."""
+    everyday: dict[str, CallOutcomes]
 
 
 class FailoverResult(NamedTuple):
@@ -120,6 +131,9 @@ async def write_through(
 
     async with asyncio.TaskGroup() as group:
         writers = [group.create_task(write(number)) for number in range(WRITERS)]
+        callers = {
+            name: group.create_task(_repeat(call, until_s)) for name, call in store.everyday.items()
+        }
         await asyncio.sleep(LEAD_S)
         with fault:
             await asyncio.sleep(plan.fault_s)
@@ -134,7 +148,24 @@ async def write_through(
     await wait_ready(read_back, store.name)
     slow = sum(each > SLOW_S for each in taken_s.values())
     longest_ms = round(1000 * max(each.result() for each in writers))
-    return WriteOutcomes(len(taken_s), slow, len(failed), len(lost), longest_ms)
+    everyday = {name: task.result() for name, task in callers.items()}
+    return WriteOutcomes(len(taken_s), slow, len(failed), len(lost), longest_ms, everyday)
+
+
+async def _repeat(call: EverydayCall, until_s: float) -> CallOutcomes:
+    clock, failed, longest_s = asyncio.get_running_loop().time, 0, 0.0
+    failing_since_s = None
+    while clock() < until_s:
+        await asyncio.sleep(random.uniform(0.5, 1.5) / EVERYDAY_PER_S)
+        began_s: float = failing_since_s or clock()
+        try:
+            await asyncio.wait_for(call(random.choice(KEYS)), DEADLINE_S)
+            failing_since_s = None
+        except (DynamoError, TimeoutError):
+            failed += 1
+            failing_since_s = began_s
+        longest_s = max(longest_s, clock() - began_s)
+    return CallOutcomes(failed, round(1000 * longest_s))
 
 
 @contextmanager

@@ -24,6 +24,7 @@ from dynamo_bench.performance.other_stores.adapter import (
     import_client,
     wait_ready,
 )
+from dynamo_bench.performance.other_stores.failover.everyday import RULES, EverydayCall, open_calls
 from dynamo_bench.performance.other_stores.redis import REPLICAS, NotReplicated, write_and_wait
 from dynamo_bench.performance.other_stores.servers.etcd import fetch_version
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup
@@ -48,16 +49,19 @@ class FailoverStore(NamedTuple):
     settings: str
     put: Callable[[bytes, bytes], Awaitable[object]]
     get: Callable[[bytes], Awaitable[bytes | None]]
+    everyday: Mapping[str, EverydayCall] = {}
 
 
 async def open_dynamo_kv(
     rule: str, stack: AsyncExitStack, directory: Path, hosts: Hosts
 ) -> FailoverStore:
     tables = {"items": {"id": 1, "conflict_rule": rule}}
+    tables |= {each: {"id": id, "conflict_rule": each} for id, each in enumerate(RULES, 2)}
     nodes = await stack.enter_async_context(
         NodeGroup(directory, hosts, {}, tables=tables, timing={})
     )
-    db = await stack.enter_async_context(connect(*nodes.seeds, timeout_ms=round(DEADLINE_S * 1000)))
+    open_client = partial(connect, *nodes.seeds, timeout_ms=round(DEADLINE_S * 1000))
+    db = await stack.enter_async_context(open_client())
     table = db.strong("items", RAW) if rule == "strong" else db.table("items", RAW)
 
     async def probe() -> None:
@@ -76,6 +80,7 @@ async def open_dynamo_kv(
         settings=f"the defaults of a {rule} table: two of three nodes have a write on disk",
         put=table.put,
         get=get,
+        everyday={} if rule == "strong" else await open_calls(stack, open_client),
     )
 
 
