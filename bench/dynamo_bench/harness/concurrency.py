@@ -37,3 +37,10 @@ async def _group() -> AsyncIterator[asyncio.TaskGroup]:
             yield group
     except BaseExceptionGroup as errors:
         raise errors.exceptions[0] from None
+
+
+def raise_first_error(results: Iterable[object]) -> None:
+    """Raise the first error among a batch's results."""
+    for result in results:
+        if isinstance(result, Exception):
+            raise result

@@ -84,3 +84,8 @@ def _sign(key: AccessKey, operation: bytes, body: bytes) -> bytes:
     SigV4Auth(Credentials(key.id, key.secret), "dynamodb", "us-east-1").add_auth(request)
     lines = [f"{name}: {request.headers[name]}" for name in ("X-Amz-Date", "Authorization")]
     return "\r\n".join(lines).encode()
+
+
+def build_key_schema(*names: str) -> list[dict[str, str]]:
+    roles = zip(names, ("HASH", "RANGE"), strict=False)
+    return [{"AttributeName": name, "KeyType": role} for name, role in roles]

@@ -9,7 +9,6 @@ import random
 import time
 from contextlib import AsyncExitStack
 from itertools import count
-from types import TracebackType
 from typing import Any, NamedTuple
 
 from dynamo.messages.kv import GET, PUT, Failed, Get, Put, failure_of
@@ -50,12 +49,7 @@ class RandomCoordinator:
             self._links.append(await links.dial(host, int(port)))
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
 
     async def put(self, key: bytes, value: bytes) -> None:

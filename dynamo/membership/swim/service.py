@@ -56,7 +56,7 @@ class SwimService(Component):
         """`seed` determines random choices and probe ids. `clocks` receives the peers'
         wall-clock samples, and `round_trips` those of the distance."""
         self._round_trips = round_trips or RoundTrips()
-        self._me, self._clocks = me, clocks or ClusterTime()
+        self._clocks = clocks or ClusterTime()
         self._link_versions = {} if link_versions is None else link_versions
         states, rng = MemberStates(members), SeededRng(seed)
         states.merge(me, MemberState(first_incarnation(boot_count), ALIVE))

@@ -8,7 +8,6 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from itertools import count
-from types import TracebackType
 from typing import Any, NamedTuple
 
 from dynamo.messages.kv import (
@@ -80,12 +79,7 @@ class Auditor:
         await self._set.__aenter__()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._set.close("the audit is over")
 
     def restrict(self, nodes: Sequence[str]) -> None:

@@ -19,6 +19,7 @@ from dynamo_bench.chaos.transactions.history import (
 )
 from dynamo_bench.chaos.transactions.workload import RETRY_S, Failed
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.dynamodb import build_key_schema
 
 Json = dict[str, Any]
 
@@ -54,7 +55,7 @@ class DynamoDbGateway:
             request = {
                 "TableName": table,
                 "BillingMode": "PAY_PER_REQUEST",
-                "KeySchema": _describe_keys("id"),
+                "KeySchema": build_key_schema("id"),
                 "AttributeDefinitions": _define_attributes("id"),
             }
             extras = {
@@ -243,15 +244,10 @@ def _decode_record(table: str, record: Json) -> Change:
     return Change(int(change["SequenceNumber"]), item, old, new, "userIdentity" in record)
 
 
-def _describe_keys(*names: str) -> list[Json]:
-    pairs = zip(names, ("HASH", "RANGE"), strict=False)
-    return [{"AttributeName": name, "KeyType": role} for name, role in pairs]
-
-
 def _define_attributes(*names: str) -> list[Json]:
     return [{"AttributeName": name, "AttributeType": _TYPES[name]} for name in names]
 
 
 def _describe_index(*names: str) -> Json:
-    keys = _describe_keys(*names)
+    keys = build_key_schema(*names)
     return {"IndexName": INDEX, "KeySchema": keys, "Projection": {"ProjectionType": "ALL"}}

@@ -11,7 +11,6 @@ import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from types import TracebackType
 
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.network.addresses import NodeAddress
@@ -59,12 +58,7 @@ class Namespaces:
         self._conditions.changed = self._apply_conditions
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._remove()
 
     def lose_packets(self, name: str, percent: int) -> None:

@@ -13,7 +13,6 @@ another to the node, with the same two certificates.
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from types import TracebackType
 from typing import cast
 
 from dynamo.errors import ProtocolViolation
@@ -48,12 +47,7 @@ class Proxy:
         self.conditions.changed = self._changed
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         for server in self._servers:
             await server.stop()
         for connection in list(self.connections):

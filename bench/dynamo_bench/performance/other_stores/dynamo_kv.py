@@ -7,6 +7,7 @@ from importlib.metadata import version
 from typing import Any
 
 from dynamo_bench.harness.cluster import Cluster
+from dynamo_bench.harness.concurrency import raise_first_error
 from dynamo_bench.harness.page_cache import evict_files
 from dynamo_bench.performance.other_stores.adapter import (
     TIMEOUT_S,
@@ -15,7 +16,7 @@ from dynamo_bench.performance.other_stores.adapter import (
     StoreAdapter,
     wait_ready,
 )
-from dynamo_client import RAW, DynamoError, connect
+from dynamo_client import RAW, connect
 
 TABLE = "items"
 
@@ -66,9 +67,3 @@ async def open_store(
         reads="a majority (linearizable)",
         chosen="a strong table, whose guarantee for one item is etcd's",
     )
-
-
-def raise_first_error(results: Sequence[object]) -> None:
-    for result in results:
-        if isinstance(result, DynamoError):
-            raise result

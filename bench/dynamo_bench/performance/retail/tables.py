@@ -11,9 +11,9 @@ receive only the missing quantities.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.performance.retail.accounts import Line, Order, OrderTotals
-from dynamo_client import Database, DynamoError, Entry
+from dynamo_client import Database, Entry
 
 NAMES = ("order", "stock", "cart")
 LINES = 50_000
@@ -85,9 +85,7 @@ class RetailTables:
             (order.customer, (order.country, order.lines), None, f"{order.time} {order.invoice}")
             for order in orders
         )
-        for context in written:
-            if isinstance(context, DynamoError):
-                raise context
+        raise_first_error(written)
 
     async def _sell(self, moves: tuple[str, list[tuple[int, int]]]) -> None:
         """Count an article's (line number, quantity) pairs exactly once."""

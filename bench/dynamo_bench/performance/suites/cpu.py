@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from rich.table import Table
 
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster
+from dynamo_bench.harness.concurrency import raise_first_error
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.measure import LatencyStats, closed_loop
 from dynamo_bench.harness.output import numeric_columns
@@ -66,9 +67,9 @@ async def measure(rounds: int, seconds: float, value_bytes: int, directory: Path
         elif operation == "put":
             await table.put(chosen[0], build_value())
         elif operation == "batch get":
-            _require_success(await table.batch_get(chosen))
+            raise_first_error(await table.batch_get(chosen))
         else:
-            _require_success(await table.batch_put([(key, build_value()) for key in chosen]))
+            raise_first_error(await table.batch_put([(key, build_value()) for key in chosen]))
 
     async def run(operation: str, kind: str) -> LatencyStats:
         table, (items, calls) = tables[kind], OPERATIONS[operation]
@@ -118,9 +119,3 @@ def build_table(rows: Sequence[Mapping[str, Any]]) -> Table:
         costs = f"{row['nodes_us']:.1f}", f"{row['client_us']:.1f}", f"{row['ratio']:.2f}"
         table.add_row(row["operation"], row["kind"], *costs)
     return table
-
-
-def _require_success(results: Sequence[object]) -> None:
-    for result in results:
-        if isinstance(result, Exception):
-            raise result

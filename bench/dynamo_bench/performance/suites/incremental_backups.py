@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster
-from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.output import Check
 from dynamo_bench.harness.progress import create_step_logger
@@ -87,8 +87,6 @@ async def _write(db: Database, kind: str, numbers: Sequence[int], value_bytes: i
             results = await db.transactions.table(TABLE).batch_put(writes)
         else:
             results = await (db.strong if kind == "strong" else db.table)(TABLE).batch_put(writes)
-        for result in results:
-            if isinstance(result, Exception):
-                raise result
+        raise_first_error(results)
 
     await for_each(range(0, len(numbers), BATCH_ITEMS), put_batch, in_flight=4)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
-from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.load import Load, Workload
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.network.addresses import assign_addresses
@@ -28,7 +28,7 @@ from dynamo_bench.performance.suites.strong_catch_up import (
     BATCHES_IN_FLIGHT,
     REPAIRED,
 )
-from dynamo_client import Database, DynamoError, Index, backups, connect
+from dynamo_client import Database, Index, backups, connect
 
 PEAK_SHARE, PEAK_IN_FLIGHT = 0.1, 64
 PEAK_S, REFERENCE_S = 3.0, 5.0
@@ -121,7 +121,7 @@ class _Work:
     """Gives the nodes a job."""
 
     def __init__(self, nodes: NodeGroup, db: Database, plan: CatchUpPlan) -> None:
-        self._nodes, self._db, self._plan, self._numbers = nodes, db, plan, count()
+        self._db, self._plan, self._numbers = db, plan, count()
         self._lagging = nodes.by_name[LAGGING_NODE]
 
     async def create_table(self, job: Job) -> None:
@@ -164,8 +164,6 @@ class _Work:
         async def write_batch(first: int) -> None:
             ids = [str(next(self._numbers)) for _ in range(min(BATCH_KEYS, keys - first))]
             writes = [(id, {"id": id, "value": value}) for id in ids]
-            for result in await batch_put(writes, timeout_ms=BATCH_TIMEOUT_MS):
-                if isinstance(result, DynamoError):
-                    raise result
+            raise_first_error(await batch_put(writes, timeout_ms=BATCH_TIMEOUT_MS))
 
         await for_each(range(0, keys, BATCH_KEYS), write_batch, in_flight=BATCHES_IN_FLIGHT)

@@ -25,7 +25,7 @@ from dynamo.toolkit.process.child import ChildProcess
 from dynamo_bench.harness import output
 from dynamo_bench.harness.archiver import find_latest, run_archiver
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster
-from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.load import Load
 from dynamo_bench.harness.measure import LatencyStats
@@ -149,9 +149,7 @@ class _Run:
         async def put_batch(start: int) -> None:
             numbers = range(start, min(start + BATCH_ITEMS, keys))
             writes = [(f"k{number}", os.urandom(self._value_bytes)) for number in numbers]
-            for result in await db.table(BULK).batch_put(writes):
-                if isinstance(result, Exception):
-                    raise result
+            raise_first_error(await db.table(BULK).batch_put(writes))
 
         return await _time(for_each(range(0, keys, BATCH_ITEMS), put_batch, in_flight=4))
 

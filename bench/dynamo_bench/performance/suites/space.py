@@ -12,7 +12,7 @@ import uvloop
 
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import NODES, Cluster
-from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.options import Directory, Json, ValueBytes
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.performance.suites.tombstone_space import measure_stripped, measure_tombstones
@@ -111,9 +111,7 @@ async def _write(cluster: Cluster, numbers: list[int], value_bytes: int, as_text
             results = await table.batch_put(
                 [(f"user{n:08}", make_value(value_bytes)) for n in batch]
             )
-            for result in results:
-                if isinstance(result, Exception):
-                    raise result
+            raise_first_error(results)
 
         await for_each(range(0, len(numbers), BATCH_ITEMS), put_batch, in_flight=4)
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
-from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.network.addresses import assign_addresses
@@ -26,7 +26,7 @@ from dynamo_bench.harness.stores import read_payloads
 from dynamo_bench.performance.suites import catch_up
 from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan, Log
 from dynamo_bench.performance.suites.large.cluster import has_compared_all
-from dynamo_client import RAW, Database, DynamoError, connect
+from dynamo_client import RAW, Database, connect
 
 STRONG, LWW = "strong", "lww"
 TABLES = {STRONG: {"id": 1, "conflict_rule": STRONG}, LWW: {"id": 2, "conflict_rule": LWW}}
@@ -188,9 +188,7 @@ class _Scenario:
         async def write_batch(first: int) -> None:
             numbers = range(first, min(first + BATCH_KEYS, keys))
             writes = [(b"%b %d" % (prefix, number), self._value) for number in numbers]
-            for result in await table.batch_put(writes, timeout_ms=BATCH_TIMEOUT_MS):
-                if isinstance(result, DynamoError):
-                    raise result
+            raise_first_error(await table.batch_put(writes, timeout_ms=BATCH_TIMEOUT_MS))
 
         await for_each(range(0, keys, BATCH_KEYS), write_batch, in_flight=BATCHES_IN_FLIGHT)
 

@@ -4,7 +4,6 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
-from types import TracebackType
 from typing import Any, NamedTuple
 
 from dynamo_bench.harness.clients import ClientProcesses, Reply
@@ -71,13 +70,8 @@ class LoadDriver:
         await self._clients.__aenter__()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        await self._clients.__aexit__(kind, error, trace)
+    async def __aexit__(self, *_: object) -> None:
+        await self._clients.__aexit__()
 
     async def fill(self, in_flight: int = FILL_IN_FLIGHT) -> None:
         filled = (await self._clients.all(do="fill", in_flight=in_flight))[0]

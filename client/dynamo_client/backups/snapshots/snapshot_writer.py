@@ -12,9 +12,7 @@ With regions, `regions.plan` chooses the tables and nodes, and the manifest list
 import asyncio
 from collections.abc import (
     AsyncIterator,
-    Awaitable,
     Collection,
-    Iterable,
     Iterator,
     Mapping,
     Sequence,
@@ -22,7 +20,7 @@ from collections.abc import (
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import reduce
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from weakref import WeakSet
 
 from dynamo.encryption.keyring import Keyring
@@ -50,6 +48,7 @@ from dynamo.model.keys import (
     item_of_register,
 )
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.operations.scheduler import ASYNCIO
 from dynamo.repair.handoff.hints import hint_key
 from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors, merge_floors
 from dynamo.toolkit.inputs.errors import warn
@@ -84,7 +83,6 @@ EPOCH_PAUSES_S = (0.1, 0.5, 2.0)
 
 _FIRST, _BEFORE_ALL_ITEMS = ItemKey(b""), ItemKey(b"\x00")
 _FLOORS = item_of_register(FLOORS_ROW)
-_Result = TypeVar("_Result")
 _reading: WeakSet[Database] = WeakSet()
 """The clients with a snapshot in progress. Nodes would let a second one replace its views."""
 
@@ -127,7 +125,8 @@ class SnapshotSources(ViewReader):
         self, nodes: Sequence[NodeId], timeout_ms: float | None = None
     ) -> dict[NodeId, SnapshotBegun]:
         """Pin the nodes' current data, and return the responses of those that did."""
-        begun = await _gather_all(self.begin(node, timeout_ms) for node in nodes)
+        # An error is raised only once all calls have ended, so that none pins a node later.
+        begun = await ASYNCIO.gather(self.begin(node, timeout_ms) for node in nodes)
         return {node: response for node, response in zip(nodes, begun, strict=True) if response}
 
     async def begin_together(self, nodes: Sequence[NodeId]) -> dict[NodeId, SnapshotBegun]:
@@ -150,7 +149,7 @@ class SnapshotSources(ViewReader):
     async def resume_writes(self, pinned: Mapping[NodeId, SnapshotBegun]) -> None:
         """End the holds with a first page, and find out which partitions the nodes lack."""
         self._keepalive = asyncio.create_task(self._keep_alive())
-        await _gather_all(self.page(node, _FIRST, _BEFORE_ALL_ITEMS) for node in pinned)
+        await ASYNCIO.gather(self.page(node, _FIRST, _BEFORE_ALL_ITEMS) for node in pinned)
         rebuilding = [node for node, begun in pinned.items() if begun.lacking]
         statuses = await fetch_statuses(self._db) if rebuilding else {}
         for node in rebuilding:
@@ -201,7 +200,7 @@ class SnapshotSources(ViewReader):
             else:
                 selected.add(node)
 
-        await _gather_all(map(select, sorted(self._begun)))
+        await ASYNCIO.gather(map(select, sorted(self._begun)))
         return sorted(selected)
 
     async def end_all(self) -> None:
@@ -465,16 +464,6 @@ async def _pin_regions(
     tables, scope = planner.plan(nodes.coverage, arrivals)
     sources = await nodes.select({node: tables[node] for node in pinned if node in tables})
     return _Pins(pinned, sources, scope)
-
-
-async def _gather_all(calls: Iterable[Awaitable[_Result]]) -> list[_Result]:
-    """Raise the first error only once all calls have ended, so that none pins a node later."""
-    results = []
-    for result in await asyncio.gather(*calls, return_exceptions=True):
-        if isinstance(result, BaseException):
-            raise result
-        results.append(result)
-    return results
 
 
 def _save_floors(manifest: Manifest, copies: Sequence[bytes]) -> None:

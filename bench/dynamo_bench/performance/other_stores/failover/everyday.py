@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
 
-from dynamo_bench.performance.other_stores.dynamo_kv import raise_first_error
+from dynamo_bench.harness.concurrency import raise_first_error
 from dynamo_client import Database
 
 RULES = ("siblings", "lww", "crdt", "strong")

@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.harness.dynamodb import Connection
+from dynamo_bench.harness.dynamodb import Connection, build_key_schema
 
 CONNECTIONS = 16
 TARGETS = {
@@ -113,21 +113,16 @@ def build_create_table(name: str) -> bytes:
     """Return the body of the CreateTable request for one of TABLES."""
     attributes = {"pk", "sk", *(each for keys in TABLES[name].values() for each in keys)}
     indexes = [
-        {"IndexName": index, "KeySchema": _build_schema(*keys), "Projection": _PROJECTION}
+        {"IndexName": index, "KeySchema": build_key_schema(*keys), "Projection": _PROJECTION}
         for index, keys in TABLES[name].items()
     ]
     return _encode(
         TableName=name,
         BillingMode="PAY_PER_REQUEST",
-        KeySchema=_build_schema("pk", "sk"),
+        KeySchema=build_key_schema("pk", "sk"),
         AttributeDefinitions=[{"AttributeName": each, "AttributeType": "S"} for each in attributes],
         **({"GlobalSecondaryIndexes": indexes} if indexes else {}),
     )
-
-
-def _build_schema(*names: str) -> list[dict[str, str]]:
-    roles = zip(names, ("HASH", "RANGE"), strict=False)
-    return [{"AttributeName": name, "KeyType": role} for name, role in roles]
 
 
 def _build_key(number: int) -> dict[str, Any]:

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port, read_anonymous_bytes
-from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.network.addresses import NodeAddress
 from dynamo_bench.harness.nodes import STRICT, TABLES, Daemon, NodeGroup
-from dynamo_client import RAW, Database, DynamoError, StrongTable, Table, connect
+from dynamo_client import RAW, Database, StrongTable, Table, connect
 
 HOST = "127.0.0.1"
 NAMES = ("n1", "n2", "n3", "n4")
@@ -75,9 +75,7 @@ class LargeCluster:
 
             async def write(start: int) -> None:
                 numbers = range(start, min(start + batch_keys, end))
-                for result in await table.batch_put([(key(each), value) for each in numbers]):
-                    if isinstance(result, DynamoError):
-                        raise result
+                raise_first_error(await table.batch_put([(key(each), value) for each in numbers]))
 
             began_s = time.monotonic()
             await for_each(range(first, end, batch_keys), write, in_flight=BATCHES_IN_FLIGHT)

@@ -11,12 +11,12 @@ from random import Random
 from dynamo.ring import partition_of, token_of
 from dynamo_bench.chaos.lifecycle.waiting import Violation
 from dynamo_bench.chaos.plan import Log
-from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.stores import read_payloads
 from dynamo_bench.performance.retail.dataset import Invoice
 from dynamo_bench.performance.retail.expiry.visits import SESSIONS, Visit, VisitClient
 from dynamo_bench.performance.suites.large.cluster import BATCH_KEYS, TIMEOUT_MS, Dataset
-from dynamo_client import RAW, Database, DynamoError
+from dynamo_client import RAW, Database
 
 TABLE = "documents"
 BATCH_BYTES, BATCHES_IN_FLIGHT = 1 << 20, 4
@@ -74,9 +74,7 @@ class Documents:
         async def write(start: int) -> None:
             keys = map(self._dataset.key, numbers[start : start + size])
             items = [(key, self._build_value(key)) for key in keys]
-            for result in await table.batch_put(items, timeout_ms=TIMEOUT_MS):
-                if isinstance(result, DynamoError):
-                    raise result
+            raise_first_error(await table.batch_put(items, timeout_ms=TIMEOUT_MS))
 
         await for_each(range(0, len(numbers), size), write, in_flight=BATCHES_IN_FLIGHT)
 
