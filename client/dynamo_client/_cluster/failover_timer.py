@@ -87,7 +87,7 @@ class FailoverTimer:
         return False
 
     def _is_overtaken_by(self, alternative: Peer, now_ms: float) -> bool:
-        if alternative.is_suspect(now_ms) or alternative.rejects_writes(now_ms):
+        if alternative.is_silent(now_ms) or alternative.rejects_writes(now_ms):
             return False
         return self.peer.progress_ms < self._probed_ms <= alternative.progress_ms
 

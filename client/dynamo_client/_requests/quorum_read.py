@@ -296,7 +296,7 @@ class ReplicaRead:
         self._hedge_ms = now_ms + 4 * hedging.delay_ms
         if best and (suspect or (better and hedging.budget.spend())):
             hedging.hedges += 1
-        elif not (best and self._sent_ms and self._should_fail_over(best[0], now_ms)):
+        elif not (best and self._should_fail_over(best[0], now_ms)):
             return
         self._hedged = True
         for peer in best[: self._read.quorum.hedge_width]:
@@ -304,6 +304,8 @@ class ReplicaRead:
 
     def _should_fail_over(self, alternative: Peer, now_ms: float) -> bool:
         """Time the oldest request. Hedges routinely use up their budget, even on healthy nodes."""
+        if not self._sent_ms or alternative.is_silent(now_ms):
+            return False
         peer, timer = next(iter(self._sent_ms)), self._failover
         if timer is None or timer.peer is not peer:
             timer = self._failover = FailoverTimer(

@@ -215,7 +215,7 @@ class QueryCoordinator(Component):
         peers = self._state.peers
         if query.read.reached or not query.candidates or self._state.me in query.read.pending:
             return []
-        if peers.is_suspect(query.candidates[0], now_ms) or not peers.may_hedge():
+        if peers.is_overdue(query.candidates[0], now_ms) or not peers.may_hedge():
             return []
         self._state.metrics.hedges += 1
         for node in query.read.pending:

@@ -18,6 +18,7 @@ from fake_cluster import (
 )
 
 from dynamo.messages.events import Received
+from dynamo.messages.fitness import FITNESS_PROBE
 from dynamo.messages.kv import REPLICA_REFUSED
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTES, VALUES
 from dynamo.messages.strong import STRONG_GET
@@ -139,6 +140,7 @@ async def test_without_a_majority_a_coordinator_reads(
 ) -> None:
     for node in ("n2", "n3"):
         cluster[node].rule(REGISTER_GETS, fault)
+        cluster[node].rule(FITNESS_PROBE, silent)  # a dead connection answers nothing
     assert await read(db) == KEYS
     assert len(cluster.requests(STRONG_GET)) >= len(KEYS)
 
