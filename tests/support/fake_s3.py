@@ -16,7 +16,8 @@ import pytest
 CUT, FLIP = "cut the body", "flip a bit of the body"
 DROP = "close the connection"
 PAGE_KEYS = 7
-STATUSES = {"InternalError": 500, "SlowDown": 503}
+STATUSES = {"InternalError": 500, "SlowDown": 503, "Timeout": 408, "Unauthorized": 401}
+STATUSES |= dict.fromkeys(("ExpiredToken", "InvalidToken", "TokenRefreshRequired"), 400)
 
 
 class Version(NamedTuple):
@@ -34,6 +35,8 @@ class FakeS3:
         self.archived: set[str] = set()
         self.fault: Callable[[str, str], str | None] = lambda method, key: None
         """Returns CUT, DROP, FLIP or the code of an error for a request."""
+        self.rejected_keys: dict[str, str] = {}
+        """The code of the error for each access key id that is refused."""
         self._numbers, self._lock = count(), threading.Lock()
 
     def current(self) -> dict[str, bytes]:
@@ -49,7 +52,7 @@ class FakeS3:
         key = unquote(url.path).removeprefix("/bucket").lstrip("/")
         query = {name: values[0] for name, values in parse_qs(url.query, True).items()}
         body = request.rfile.read(int(request.headers.get("Content-Length", 0)))
-        fault = self.fault(request.command, key)
+        fault = self.rejected_keys.get(read_access_key(request)) or self.fault(request.command, key)
         if fault == DROP:
             request.close_connection = True
             return
@@ -123,6 +126,11 @@ class FakeS3:
             entries += _build_xml(NextContinuationToken=last, NextKeyMarker=last)
         entries += _build_xml(IsTruncated=str(page != keys).lower())
         return _build_xml(ListResult="".join(entries))
+
+
+def read_access_key(request: BaseHTTPRequestHandler) -> str:
+    """Return the id of the access key that signed a request."""
+    return request.headers.get("Authorization", "").partition("Credential=")[2].partition("/")[0]
 
 
 def point_boto3_at(port: int, monkeypatch: pytest.MonkeyPatch) -> None:

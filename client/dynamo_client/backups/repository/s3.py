@@ -10,14 +10,15 @@ If the bucket can be listed, but reading one file keeps failing with status 500 
 download, the fault is in that file. After a second round of attempts, the file counts as
 unreadable, and work on the other backups continues.
 
-The statuses 429, 500, 502, 503 and 504, timeouts, and refused or broken connections are temporary
-failures. Any other error, such as `AccessDenied`, fails the request at once.
+The statuses 408, 429, 500, 502, 503 and 504, timeouts, and refused or broken connections are
+temporary failures. If S3 rejects the credentials or denies access, they are resolved again, and the
+request is repeated once if that gives other keys. Any other error fails the request at once.
 """
 
 import os
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache, partial
 from hashlib import md5
 from io import BytesIO
@@ -45,8 +46,16 @@ RETRY_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 15.0)
 """Between the attempts of a request, whose failure costs a whole backup, restore or export.
 botocore alone gives up within 3 s."""
 
-_OUTAGE_STATUSES = (429, 500, 502, 503, 504)
+_OUTAGE_STATUSES = (408, 429, 500, 502, 503, 504)
 _OUTAGE_CODES = ("RequestTimeout", "SlowDown")
+_DENIAL_STATUSES = (401, 403)
+_REJECTED_KEY_CODES = (
+    "ExpiredToken",
+    "InvalidAccessKeyId",
+    "InvalidToken",
+    "SignatureDoesNotMatch",
+    "TokenRefreshRequired",
+)
 _AFTER_DIGITS = ":"
 _ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")
 _CHECK_ACCESS = "check the bucket, AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
@@ -200,6 +209,7 @@ def create_client() -> Any:
     credentials = SharedCredentials(partial(call_in_parent, _read_keys))
     session.register_component("credential_provider", credentials)
     client = session.create_client("s3", config=config)
+    client.meta.events.register_first("needs-retry.s3", partial(_retry_with_new_keys, credentials))
     if not os.environ.get("AWS_MAX_ATTEMPTS"):
         choose = partial(_choose_pause_s, client.meta.endpoint_url)
         client.meta.events.register_first("needs-retry.s3", choose)
@@ -218,14 +228,52 @@ def _create_loader() -> Any:
 
 
 def _read_keys() -> Any:
-    """Raise only DynamoError, because a pool calls this for its workers."""
-    try:
+    with _translate_credential_errors():
         return _key_source.read_keys()
+
+
+def _replace_rejected_keys(keys: Any) -> bool:
+    with _translate_credential_errors():
+        return _key_source.replace_keys(keys, allows_prompt=True)
+
+
+def _replace_denied_keys(keys: Any) -> bool:
+    """Try for new keys, because S3 answers `AccessDenied` to a revoked session.
+
+    A policy or Object Lock is more likely, so no MFA prompt or STS error may hide the denial.
+    """
+    with suppress(LocationError), _translate_credential_errors():
+        return _key_source.replace_keys(keys, allows_prompt=False)
+    return False
+
+
+@contextmanager
+def _translate_credential_errors() -> Iterator[None]:
+    """Raise only DynamoError, because a pool resolves credentials for its workers."""
+    try:
+        yield
     except (BotoCoreError, ClientError, EOFError, OSError, RuntimeError, ValueError) as error:
         raise (LocationOutage if _is_transient(error) else LocationError)(
             f"cannot get AWS credentials: {str(error) or 'no MFA code was entered'}; check "
             "AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
         ) from None
+
+
+def _retry_with_new_keys(
+    credentials: SharedCredentials, *, response: Any, request_dict: dict[str, Any], **_: Any
+) -> float | None:
+    """Return a pause of 0 if S3 has refused the request's keys and there are new ones, or None."""
+    context = request_dict["context"]
+    if response is None or context.get("has_new_keys"):
+        return None
+    if response[1].get("Error", {}).get("Code") in _REJECTED_KEY_CODES:
+        replace = _replace_rejected_keys
+    elif response[0].status_code in _DENIAL_STATUSES:
+        replace = _replace_denied_keys
+    else:
+        return None
+    context["has_new_keys"] = call_in_parent(partial(replace, credentials.last_keys))
+    return 0.0 if context["has_new_keys"] else None
 
 
 def _choose_pause_s(
