@@ -49,6 +49,9 @@ RENEWAL = timedelta(days=30)
 """A certificate that expires within this time is due for renewal."""
 ROOT_USER = "root"
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
+CLUSTER_HOST = "nodes.dynamo.internal"
+"""A host name in every node's certificate, because a gRPC channel checks all its nodes against one
+name. It needs no DNS record. The CA tells clusters apart, and native links check the node's URI."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 
@@ -112,9 +115,9 @@ class CertificateDirectory:
         *,
         force: bool = False,
     ) -> Tls:
-        """Issue a node's certificate for loopback, `hosts` and those of the one it replaces."""
+        """Issue a node's certificate for `hosts`, CLUSTER_HOST, loopback and its earlier hosts."""
         files = self.node_files(name)
-        all_hosts = [*hosts, *LOOPBACK_HOSTS]
+        all_hosts = [*hosts, CLUSTER_HOST, *LOOPBACK_HOSTS]
         with suppress(InvalidCertificate):
             all_hosts += _summarize_file(Path(str(files.cert)))[0].hosts
         return _write(files, issue_node(self._load_ca(), name, all_hosts, days), force)
@@ -130,25 +133,25 @@ class CertificateDirectory:
         """Create what is missing of the CA, the nodes' certificates and the client `root`.
 
         These certificates are renewed near their expiry, with `force`, or if they lack their node's
-        address. Returns the new ones.
+        address or CLUSTER_HOST. Returns the new ones.
         """
         created = [] if self.ca.exists() else [self.create_ca()]
         for node in nodes:
-            if force or _is_due(self.node_files(node.name)) or self._lacks_address(node):
+            if force or self._is_due(self.node_files(node.name)) or self._lacks_address(node):
                 files = self.create_node(node.name, [node.address], force=True)
                 created.append(Path(str(files.cert)))
-        if force or _is_due(self.client_files()):
+        if force or self._is_due(self.client_files()):
             created.append(Path(str(self.create_client(ROOT_USER, force=True).cert)))
         return created
 
     def renew(self, *, force: bool = False, skip: Container[Path] = ()) -> list[Path]:
-        """Renew the directory's certificates that are near their expiry, or with `force` all.
+        """Renew the certificates that expire soon or lack CLUSTER_HOST, or with `force` all.
 
         Each keeps its holder and hosts, and gets a new key. Returns the renewed files.
         """
         renewed = []
         for file, holder in self.find_holders().items():
-            if file not in skip and (force or _is_due(self._files(file.stem))):
+            if file not in skip and (force or self._is_due(self._files(file.stem))):
                 create = self.create_node if holder.role == "node" else self.create_client
                 create(holder.name, force=True)
                 renewed.append(file)
@@ -171,6 +174,22 @@ class CertificateDirectory:
     def summarize(self) -> list[CertificateSummary]:
         """Describe every CA, then the first certificate of each other file."""
         return [*_summarize_file(self.ca), *(_summarize_file(f)[0] for f in self._leaf_files())]
+
+    def _is_due(self, files: Tls) -> bool:
+        file = Path(str(files.cert))
+        if not file.exists():
+            return True
+        holder = _summarize_file(file)[0]
+        if holder.expires < datetime.fromtimestamp(real_time.time(), UTC) + RENEWAL:
+            return True
+        # Such a certificate still works, so it must not stop a cluster whose CA key is elsewhere.
+        return holder.role == "node" and CLUSTER_HOST not in holder.hosts and self._has_issued(file)
+
+    def _has_issued(self, file: Path) -> bool:
+        try:
+            return _is_signed_by(_read_certificates(file)[0], self._load_ca().certificate)
+        except (InvalidCertificate, OSError):
+            return False
 
     def _lacks_address(self, node: NodeConfig) -> bool:
         file = Path(str(self.node_files(node.name).cert))
@@ -213,16 +232,6 @@ def _check_name(name: str) -> str:
             "and start with a letter or digit"
         )
     return name
-
-
-def _is_due(files: Tls) -> bool:
-    cert = Path(str(files.cert))
-    if not cert.exists():
-        return True
-    return (
-        _read_certificates(cert)[0].not_valid_after_utc
-        < datetime.fromtimestamp(real_time.time(), UTC) + RENEWAL
-    )
 
 
 def _is_signed_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:

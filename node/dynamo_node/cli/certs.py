@@ -42,7 +42,8 @@ def init(
 ) -> None:
     """Create what is missing: the CA, each node's certificate and the client root.
 
-    The directory's certificates that expire within 30 days are renewed.
+    The directory's certificates that expire within 30 days are renewed, as are node certificates
+    without the host name nodes.dynamo.internal.
     """
     nodes = (builtin() if config is None else load(config)).nodes
     with _open(directory) as certificates:

@@ -20,6 +20,7 @@ from dynamo.config import SecurityConfig, TlsConfig, builtin
 from dynamo.messages.kv import GET
 from dynamo.wire import Callbacks, Hello, LinkSet, pack_message
 from dynamo.wire.certificates import CertificateDirectory
+from dynamo.wire.certificates.directory import CLUSTER_HOST
 from dynamo.wire.handshake import RELAY_READY
 from dynamo.wire.tls import Credentials
 from dynamo_bench.harness.http import parse_values
@@ -172,6 +173,7 @@ async def test_only_its_own_certificate_passes_as_a_node(tmp_path: Path, mode: s
 
         for tls, held in [
             (cluster.certificates.create_client("n1"), "the certificate of client 'n1'"),
+            (cluster.certificates.create_client(CLUSTER_HOST), "the certificate of client"),
             (cluster.certificates.node_files("n2"), "the certificate of node 'n2'"),
             (Tls(cluster.certificates.ca), "no certificate"),
         ]:

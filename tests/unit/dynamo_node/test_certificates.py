@@ -16,13 +16,14 @@ from structlog.testing import capture_logs
 from dynamo.config import ConfigError, SecurityConfig, TlsConfig, builtin
 from dynamo.errors import InvalidCertificate, InvalidRequest
 from dynamo.wire.certificates import CertificateDirectory, issuing
+from dynamo.wire.certificates.directory import CLUSTER_HOST
 from dynamo.wire.tls import Tls, identity_from
 from dynamo_client import connect
 from dynamo_node import LocalCluster
 from dynamo_node.cli import main
 from dynamo_node.config.loader import parse, render
 from dynamo_node.local.cluster_directory import ClusterDirectory
-from dynamo_node.local.secure import secure_config
+from dynamo_node.local.secure import create_secrets, secure_config
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.run import warn_if_unprotected
@@ -140,6 +141,44 @@ def test_init_follows_new_and_moved_nodes(directory: CertificateDirectory) -> No
     assert (moved.name, added.name) == ("node.n2.crt", "node.n3.crt")
     assert "new.example" in directory.find_holders()[moved].hosts
     assert directory.initialize(nodes) == []
+
+
+@pytest.fixture
+def outdated(tmp_path: Path) -> CertificateDirectory:
+    """A directory whose node certificates lack the cluster's host name."""
+    directory = CertificateDirectory(tmp_path / "certs")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dynamo.wire.certificates.directory.CLUSTER_HOST", "db.example")
+        directory.initialize(builtin(1).nodes)
+        directory.create_node("*")
+    return directory
+
+
+def list_files_with(host: str, directory: CertificateDirectory) -> list[str]:
+    return [each.file for each in directory.summarize() if host in each.hosts]
+
+
+@pytest.mark.parametrize("command", ["init", "renew", "create-node n1 * --force"])
+def test_each_renewal_gives_only_nodes_the_clusters_host_name(
+    outdated: CertificateDirectory, certs: Certs, command: str
+) -> None:
+    assert certs(*command.split())[0] == 0
+    for host in (CLUSTER_HOST, "db.example"):
+        assert list_files_with(host, outdated) == ["node.crt", "node.n1.crt"]
+    assert "up to date" in certs("init")[1]
+
+
+@pytest.mark.parametrize("ca_key", ["present", "absent", "rotated"])
+def test_up_adds_the_clusters_host_name_only_with_the_same_ca(
+    outdated: CertificateDirectory, tmp_path: Path, ca_key: str
+) -> None:
+    if ca_key == "absent":
+        (outdated.path / "ca.key").unlink()
+    elif ca_key == "rotated":  # Clients may not trust the new CA yet.
+        outdated.create_ca(rotate=True)
+    create_secrets(builtin(1), tmp_path)
+    assert list_files_with(CLUSTER_HOST, outdated) == ["node.n1.crt"] * (ca_key == "present")
+    assert load(outdated) is not None
 
 
 def test_a_ca_is_retired_only_once_nothing_needs_it(
