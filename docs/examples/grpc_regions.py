@@ -20,13 +20,20 @@ OPTIONS = [
     ("grpc.keepalive_timeout_ms", 2000),
     ("grpc.http2.ping_timeout_ms", 2000),
     ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.max_receive_message_length", 24 << 20),
+    ("grpc.default_authority", "nodes.dynamo.internal"),  # in every node's certificate
 ]
 
 
 class RegionChannels:
-    def __init__(self, *regions: str) -> None:
+    def __init__(self, *regions: str, credentials: grpc.ChannelCredentials | None = None) -> None:
         """Each region is a comma-separated list of IPv4 addresses; the preferred one is first."""
-        self.channels = [grpc.aio.insecure_channel(f"ipv4:{each}", OPTIONS) for each in regions]
+        self.channels = [
+            grpc.aio.secure_channel(f"ipv4:{each}", credentials, OPTIONS)
+            if credentials
+            else grpc.aio.insecure_channel(f"ipv4:{each}", OPTIONS)
+            for each in regions
+        ]
 
     def pick(self) -> grpc.aio.Channel:
         """Return the first region that has a healthy node. Call this for every request."""

@@ -161,7 +161,7 @@ class KVServicer(object):
 
     def BatchGet(self, request, context):
         """Reads up to 1,000 items of one table, each with its own result. Items that would take the
-        response above 16 MiB of values fail with VALUE_TOO_LARGE; read those individually.
+        response above 15 MiB of values can fail with VALUE_TOO_LARGE; read those individually.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

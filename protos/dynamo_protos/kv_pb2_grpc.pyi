@@ -69,7 +69,7 @@ class KVStub:
     """
     BatchGet: _grpc.UnaryUnaryMultiCallable[_kv_pb2.BatchGetRequest, _kv_pb2.BatchGetResponse]
     """Reads up to 1,000 items of one table, each with its own result. Items that would take the
-    response above 16 MiB of values fail with VALUE_TOO_LARGE; read those individually.
+    response above 15 MiB of values can fail with VALUE_TOO_LARGE; read those individually.
     """
     BatchPut: _grpc.UnaryUnaryMultiCallable[_kv_pb2.BatchPutRequest, _kv_pb2.BatchPutResponse]
     """Writes up to 1,000 items and 16 MiB to one table. Each write succeeds or fails independently. A
@@ -121,7 +121,7 @@ class KVAsyncStub(KVStub):
     """
     BatchGet: _aio.UnaryUnaryMultiCallable[_kv_pb2.BatchGetRequest, _kv_pb2.BatchGetResponse]  # type: ignore[assignment]
     """Reads up to 1,000 items of one table, each with its own result. Items that would take the
-    response above 16 MiB of values fail with VALUE_TOO_LARGE; read those individually.
+    response above 15 MiB of values can fail with VALUE_TOO_LARGE; read those individually.
     """
     BatchPut: _aio.UnaryUnaryMultiCallable[_kv_pb2.BatchPutRequest, _kv_pb2.BatchPutResponse]  # type: ignore[assignment]
     """Writes up to 1,000 items and 16 MiB to one table. Each write succeeds or fails independently. A
@@ -218,7 +218,7 @@ class KVServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_kv_pb2.BatchGetResponse, _abc.Awaitable[_kv_pb2.BatchGetResponse]]:
         """Reads up to 1,000 items of one table, each with its own result. Items that would take the
-        response above 16 MiB of values fail with VALUE_TOO_LARGE; read those individually.
+        response above 15 MiB of values can fail with VALUE_TOO_LARGE; read those individually.
         """
 
     @_abc_1.abstractmethod

@@ -2,25 +2,9 @@
 //
 //   npm install && echo apples | node cart.mjs 127.0.0.1:7500,127.0.0.1:7501,127.0.0.1:7502 erin
 import { randomUUID } from "node:crypto";
-import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
-import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
-import grpc from "@grpc/grpc-js";
-import loader from "@grpc/proto-loader";
-
-const protos = fileURLToPath(new URL("../../../protos", import.meta.url));
-const serviceConfig = readFileSync(new URL("../service_config.json", import.meta.url), "utf8");
-
-function connect(nodes) {
-  const options = { includeDirs: [protos], keepCase: true, defaults: true, longs: Number };
-  const { KV } = grpc.loadPackageDefinition(loader.loadSync("dynamo_protos/kv.proto", options)).dynamo.v1;
-  return new KV(`ipv4:${nodes}`, grpc.credentials.createInsecure(), {
-    "grpc.service_config": serviceConfig,
-    "grpc.keepalive_time_ms": 1000,
-    "grpc.keepalive_timeout_ms": 2000,
-  });
-}
+import { connect } from "./connect.mjs";
 
 async function addToCart(kv, user, product) {
   const call = (method, request) => promisify(kv[method]).call(kv, request, { deadline: Date.now() + 15_000 });

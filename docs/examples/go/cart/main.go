@@ -17,30 +17,8 @@ import (
 
 	pb "dynamo-kv/dynamov1"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/resolver"
-	"google.golang.org/grpc/resolver/manual"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
-
-func connect(nodes, serviceConfig string) (*grpc.ClientConn, error) {
-	var state resolver.State
-	for node := range strings.SplitSeq(nodes, ",") {
-		state.Addresses = append(state.Addresses, resolver.Address{Addr: node})
-	}
-	list := manual.NewBuilderWithScheme("nodes")
-	list.InitialState(state)
-	return grpc.NewClient("nodes:///dynamo",
-		grpc.WithResolvers(list),
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithDefaultServiceConfig(serviceConfig),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second}),
-		grpc.WithUnaryInterceptor(retrySlowCalls))
-}
 
 func addToCart(ctx context.Context, kv pb.KVClient, user, product string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
@@ -65,26 +43,8 @@ func addToCart(ctx context.Context, kv pb.KVClient, user, product string) ([]str
 	return cart, err
 }
 
-// retrySlowCalls repeats a call that has no response after 1, 2 and 4 s. Table changes are not idempotent.
-func retrySlowCalls(ctx context.Context, method string, request, reply any,
-	conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-	for limit := time.Second; limit <= 4*time.Second && !strings.Contains(method, "Table"); limit *= 2 {
-		attempt, cancel := context.WithTimeout(ctx, limit)
-		err := invoke(attempt, method, request, reply, conn, options...)
-		cancel()
-		if status.Code(err) != codes.DeadlineExceeded {
-			return err
-		}
-	}
-	return invoke(ctx, method, request, reply, conn, options...)
-}
-
 func run(nodes, user string) error {
-	serviceConfig, err := os.ReadFile("../service_config.json")
-	if err != nil {
-		return err
-	}
-	connection, err := connect(nodes, string(serviceConfig))
+	connection, err := connect(nodes)
 	if err != nil {
 		return err
 	}
