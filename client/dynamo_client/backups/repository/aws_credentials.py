@@ -53,7 +53,6 @@ class KeySource:
         self._lock = Lock()
         self._credentials: Any = None
         self._keys: Any = None
-        self._may_prompt = False
         self._variables: dict[str, str] = {}
         self._resolved_s = 0.0
 
@@ -76,21 +75,24 @@ class KeySource:
         Requests that were rejected together share one resolution. Blocks. Raises boto3's errors.
         """
         with self._lock:
-            if self._keys == rejected and (allows_prompt or not self._may_prompt):
+            if self._keys == rejected and (allows_prompt or not self._may_prompt()):
                 self._resolve()
             return bool(self._keys != rejected)
 
     def _resolve(self) -> None:
         """Read the AWS settings from the start. A failure leaves the previous keys in use."""
-        variables, session = _read_variables(), botocore.session.get_session()
-        if (credentials := boto3.Session(botocore_session=session).get_credentials()) is None:
+        variables = _read_variables()
+        if (credentials := boto3.Session().get_credentials()) is None:
             raise NoCredentialsError
         self._keys = credentials.get_frozen_credentials()
         self._credentials, self._variables = credentials, variables
         self._resolved_s = time.monotonic()
-        self._may_prompt = credentials.method == "assume-role" and any(
-            "mfa_serial" in profile for profile in session.full_config["profiles"].values()
-        )
+
+    def _may_prompt(self) -> bool:
+        """Consider every profile, because any in a chain of roles may ask for an MFA code."""
+        profiles = botocore.session.get_session().full_config["profiles"].values()
+        is_role = getattr(self._credentials, "method", "") == "assume-role"
+        return is_role and any("mfa_serial" in profile for profile in profiles)
 
     def _is_stale(self) -> bool:
         credentials = self._credentials
