@@ -99,13 +99,15 @@ test-upgrade: $(INSTALLED)
 	$(BIN)/pytest -q -s tests/upgrade
 
 # Test the code that calls libraries against their lowest declared versions. Needs Python 3.11.
+# The overrides keep the test tools from upgrading those libraries.
 test-lowest:
 	python3.11 -m venv --clear $(LOWEST)
 	$(LOWEST)/bin/pip install --quiet --disable-pip-version-check uv
 	$(LOWEST)/bin/uv pip install --python $(LOWEST) --resolution lowest-direct -r pyproject.toml \
 	    --extra node --extra shop --extra bench --extra parquet --extra examples --extra stripe -e .
-	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) hypothesis localstripe pytest-xdist
-	$(LOWEST)/bin/pytest -q -m 'not long' -n 2 -W ignore::DeprecationWarning $(LOWEST_TESTED)
+	$(LOWEST)/bin/uv pip freeze --quiet --python $(LOWEST) --exclude-editable --exclude setuptools >$(LOWEST)/versions.txt
+	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) --overrides $(LOWEST)/versions.txt -r pyproject.toml --extra dev
+	$(LOWEST)/bin/pytest -q -m 'not long' -n 2 -W ignore::DeprecationWarning -W ignore::PendingDeprecationWarning $(LOWEST_TESTED)
 
 $(NEWEST)/.prepared: EXTRA := dev
 $(NEWEST)/.prepared: pyproject.toml requirements.lock
