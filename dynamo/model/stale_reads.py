@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from dynamo.model.table_config import TableConfig
+from dynamo.util.quantities import format_decimal, format_percentage
 
 AGES_MS: Final = (10, 100, 1000, 10_000)
 """The times after a write for which staleness is reported."""
@@ -22,6 +23,8 @@ OWN_WRITES_WARNING: Final = (
 _Z: Final = 1.96
 _MODEL_NOISE: Final = 1.25
 """Modelled shares within this factor count as equal."""
+_QUALIFIERS: Final = {"upper bound": "at most ", "real gets": "at least "}
+"""The sources that only bound the share."""
 
 
 class StaleShare(Struct, frozen=True):
@@ -88,9 +91,13 @@ class StaleEstimate(Struct, frozen=True):
     when: str = ""
     """The fault or the region that it is for, if any."""
 
+    def describe_share(self) -> str:
+        """Return the percentage, which says so if it is only a bound."""
+        return _QUALIFIERS.get(self.source, "") + format_share(self.share)
+
     def describe(self, age: str = "") -> str:
         """`age` is a phrase such as `after 100 ms`."""
-        words = format_share(self.share), "stale", age, self.when, f"({self.source})"
+        words = self.describe_share(), "stale", age, self.when, f"({self.source})"
         return " ".join(word for word in words if word)
 
 
@@ -167,8 +174,8 @@ def count_sample(
 
 
 def format_share(share: float) -> str:
-    """Return a percentage with two significant digits."""
-    return f"{float(f'{100 * share:.2g}'):g}%"
+    """Return a percentage with two significant digits. Only a certainty reads 0 % or 100 %."""
+    return f"{format_decimal(100 * share, 2)}%" if share < 0.1 else format_percentage(share)
 
 
 def format_age(age_ms: float) -> str:

@@ -8,6 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from dynamo.toolkit.staleness.wars import round_figure
+from dynamo.util.quantities import format_decimal, format_percentage
 from dynamo_bench.harness.output import numeric_columns
 from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.entries import format_entry
@@ -16,6 +17,10 @@ from dynamo_bench.tuning.requirements import Requirements, ToleranceCheck, find_
 from dynamo_bench.tuning.traffic import TrafficSummary
 
 NOTHING_QUALIFIES = "No configuration meets all requirements."
+RANKING_ORDER = (
+    "The recommendation comes first, then measured before modelled settings, each by p99. "
+    "Without --survive, W=1 comes last. Rows without a number miss a requirement."
+)
 MUCH_SLOWER = 1.1
 """Latencies within this factor of the fastest are treated as noise."""
 FRESH = 0.001
@@ -85,12 +90,13 @@ def is_too_close(one: QuorumChoice, other: QuorumChoice, read_share: float) -> b
 
 
 def build_ranking_table(ranking: Sequence[Advice]) -> Table:
-    figures = numeric_columns("", "N", "R", "W", "read p99", "write p99 ms")
-    table = Table(*figures, "from", "trade-offs")
+    figures = numeric_columns("", "N", "R", "W", "sloppy", "read\np99 ms", "write\np99 ms")
+    table = Table(*figures, "from", "trade-offs", caption=RANKING_ORDER)
     for rank, (choice, lacks, gives_up) in enumerate(ranking, 1):
         table.add_row(
             "" if lacks else str(rank),
             *map(str, choice[:3]),
+            "false" if choice.is_strict else "true",
             format_figure(choice.read_p99_ms, ",.2f"),
             format_figure(choice.write_p99_ms, ",.2f"),
             choice.describe_source(),
@@ -108,14 +114,16 @@ def describe_tradeoffs(
         yield staleness
     elif staleness is None and r + w <= n and choice.stale_after(0) > FRESH:
         fresh_ms = next((age for age, share in choice.stale if share <= FRESH), None)
-        until = "" if fresh_ms is None else f", 0.1 % after {fresh_ms:.3g} ms"
-        yield f"{choice.stale_after(0):.1%} of reads right after a write miss it{until}"
+        until = "" if fresh_ms is None else f", 0.1 % after {format_decimal(fresh_ms)} ms"
+        share = format_percentage(choice.stale_after(0), 1)
+        yield f"{share} of reads right after a write miss it{until}"
     fastest_ms = min(other.read_p99_ms for other in others)
     if choice.read_p99_ms > MUCH_SLOWER * fastest_ms:
-        yield f"reads take {choice.read_p99_ms - fastest_ms:.3g} ms longer than the fastest"
+        extra_ms = choice.read_p99_ms - fastest_ms
+        yield f"reads take {format_decimal(extra_ms)} ms longer than the fastest"
     fastest_ms = min(other.write_p99_ms for other in others)
     if choice.write_p99_ms > MUCH_SLOWER * fastest_ms:
-        yield f"writes take {choice.write_p99_ms - fastest_ms:.3g} ms longer"
+        yield f"writes take {format_decimal(choice.write_p99_ms - fastest_ms)} ms longer"
     if w == 1:
         yield "one disk failure can lose an acknowledged write"
     if max(r, w) > 1:
@@ -126,7 +134,7 @@ def describe_tradeoffs(
     elif r + w > n:
         yield "a read can miss a write that went to fallback nodes"
     if (fewest := min(other.n for other in others)) < n:
-        yield f"{n / fewest:.2g} times the disk of N={fewest}"
+        yield f"{format_decimal(n / fewest, 2)} times the disk of N={fewest}"
 
 
 def format_table_config(

@@ -80,7 +80,7 @@ def choices_from_results(results: Iterable[BenchResult]) -> list[QuorumChoice]:
             *result.setup[1:4],
             result.reading.p99_ms,
             result.writing.p99_ms,
-            _estimate_staleness(result),
+            estimate_staleness(result),
             failed[result.setup[1:4]],
             None if result.setup.sloppy else False,
             result.reading.p50_ms,
@@ -130,7 +130,7 @@ def _estimate_result_error_ms(result: BenchResult, kinds: Sequence[str]) -> floa
     )
 
 
-def _estimate_staleness(result: BenchResult) -> list[tuple[float, float]]:
+def estimate_staleness(result: BenchResult) -> list[tuple[float, float]]:
     """A sweep is a trial at each age."""
     if result.curve is None or not result.curve.steps:
         return []

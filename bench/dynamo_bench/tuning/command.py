@@ -237,7 +237,9 @@ async def _ask_cluster(
         demand = question.demand if has_trace else await learn_demand(db, question.table)
         is_fixed = rate is not None or "rate" in demand.options
         rate = rate or demand.choose_trial_rate()
-        plan = TrialPlan(demand.profile, rate, trial_s, is_fixed) if has_trial else None
+        plan = (
+            TrialPlan(demand.profile, rate, trial_s, is_fixed, demand.rate) if has_trial else None
+        )
         measured = await fetch_staleness(db, question.table)
         return await recommend(db, question._replace(demand=demand, trial=plan, measured=measured))
 

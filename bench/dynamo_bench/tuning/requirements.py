@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from math import ceil, inf, isnan
 from typing import NamedTuple
 
+from dynamo.util.quantities import format_decimal, format_percentage
 from dynamo_bench.harness.names import ZONES
 from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.traffic import TrafficSummary
@@ -37,7 +38,7 @@ class StalenessLimit(NamedTuple):
         return traffic.stale(choice) if self.after_ms is None else choice.stale_after(self.after_ms)
 
     def describe_age(self) -> str:
-        return "" if self.after_ms is None else f"after {self.after_ms:g} ms"
+        return "" if self.after_ms is None else f"after {format_decimal(self.after_ms, 6)} ms"
 
 
 class FaultTolerance(NamedTuple):
@@ -73,11 +74,15 @@ class Requirements(NamedTuple):
 
     def describe(self) -> list[str]:
         limits = {"read p99": self.read_p99_ms, "write p99": self.write_p99_ms, "RPO": self.rpo_ms}
-        parts = [f"{name} at most {ms:g} ms" for name, ms in limits.items() if ms is not None]
+        parts = [
+            f"{name} at most {format_decimal(ms, 6)} ms"
+            for name, ms in limits.items()
+            if ms is not None
+        ]
         if self.stale:
             share, after_ms = self.stale
-            when = "" if after_ms is None else f" {after_ms:g} ms after a write"
-            parts.append(f"at most {100 * share:g}% of reads stale{when}")
+            when = "" if after_ms is None else f" {format_decimal(after_ms, 6)} ms after a write"
+            parts.append(f"at most {format_decimal(100 * share, 6)}% of reads stale{when}")
         return parts + ([f"survive {self.tolerance.describe()}"] if self.tolerance else [])
 
 
@@ -125,7 +130,7 @@ def find_unmet(
     if requirements == Requirements() and choice.w == 1:
         yield "writes may be lost with 1 node"
     if (failed := choice.failed.get("none", 0.0)) > FAILED_MAX:
-        yield f"{failed:.1%} fail"  # failures are absent from the latencies
+        yield f"{format_percentage(failed, 1)} fail"  # failures are absent from the latencies
     for what, actual_ms, limit_ms in (
         ("read", choice.read_p99_ms, requirements.read_p99_ms),
         ("write", choice.write_p99_ms, requirements.write_p99_ms),
@@ -133,11 +138,11 @@ def find_unmet(
         if isnan(actual_ms):
             yield f"no {what} succeeds"
         elif limit_ms is not None and actual_ms > limit_ms:
-            yield f"{what} p99 {actual_ms:.3g} ms"
+            yield f"{what} p99 {format_decimal(actual_ms)} ms"
     if requirements.stale:
         share = requirements.stale.find_share(choice, traffic)
         if share > requirements.stale.share:
-            yield f"{share:.2%} stale {requirements.stale.describe_age()}".strip()
+            yield f"{format_percentage(share, 2)} stale {requirements.stale.describe_age()}".strip()
     if requirements.tolerance:
         yield from (check or check_assumed_zones)(choice, requirements.tolerance)
 
@@ -154,6 +159,6 @@ def check_assumed_zones(choice: QuorumChoice, tolerance: FaultTolerance) -> Iter
         yield f"writes may be lost with {outage}"
     failed = choice.failed.get(FAULT_OF[unit]) if count == 1 else None
     if failed is not None and failed > FAILED_MAX:
-        yield f"{failed:.1%} fail without {outage}"
+        yield f"{format_percentage(failed, 1)} fail without {outage}"
     elif (failed is None or choice.is_strict) and choice.n - lost < max(choice.r, choice.w):
         yield f"stops without {outage}"

@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from dynamo.model.stale_reads import AGES_MS
 from dynamo.toolkit.staleness.histograms import TooFewSamples, build_cluster_model
 from dynamo.toolkit.staleness.store import simulate_cluster
 from dynamo.toolkit.staleness.wars import predict_quorums
@@ -39,7 +40,11 @@ def forecast(request: dict[str, Any]) -> dict[str, Any]:
     horizon_ms = max(1.0, *(each.t_visibility_999_ms for each in predictions))
     ages_ms = np.linspace(0, horizon_ms, CURVE_POINTS + 1)
     quorums = [
-        {**each.as_json(), "stale_shares": trials.stale_shares(each.r, each.w, ages_ms).tolist()}
+        {
+            **each.as_json(),
+            "stale_shares": trials.stale_shares(each.r, each.w, ages_ms).tolist(),
+            "stale_by_age": trials.stale_shares(each.r, each.w, np.array(AGES_MS)).tolist(),
+        }
         for each in predictions
     ]
     return {"state": "ready", "trials": TRIALS, "ages_ms": ages_ms.tolist(), "quorums": quorums}

@@ -249,7 +249,7 @@ async def test_staleness_is_shown_by_the_cli_and_the_console(
     path, is_listed = "/console/quorums", lambda page: "prices" in page.text("staleness")
     page = await console.get(path, is_listed, ssl=login(cluster, "root"))
     assert "if R=1" in page.text("staleness")
-    assert "Best estimate" in page.text("staleness")
+    assert "Summary." in page.text("staleness")
     for setting, warns in ("r=1", True), ("w=3", False):
         result = await run_cli(cluster, "table", "alter", "prices", setting, "--wait")
         assert (result.exit_code, "session guarantees" in result.output) == (0, warns)

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from dynamo.util.quantities import format_percentage
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster
 from dynamo_bench.harness.machine import machine_facts
@@ -53,7 +54,7 @@ async def _measure_cell(cluster: Cluster, plan: LoadPlan) -> str:
     result = await measure_plan(cluster.seeds, plan)
     if not result.total.operations:
         raise CannotMeasure(f"no operation of {plan.workload} succeeded on {plan.table}")
-    failed = f" ({result.failed_share:.1%} failed)" if result.failed_share else ""
+    failed = f" ({format_percentage(result.failed_share, 1)} failed)" if result.failed_share else ""
     return f"{result.total.ops_per_s:,.0f}{failed}"
 
 

@@ -8,8 +8,9 @@ from rich.table import Table
 from rich.text import Text
 
 from dynamo.config import TableConfig, format_regions
-from dynamo.model.stale_reads import format_age, format_share
+from dynamo.model.stale_reads import format_age
 from dynamo.toolkit.staleness.wars import round_figure
+from dynamo.util.quantities import format_percentage
 from dynamo_bench.tuning.live.candidates import Candidate
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.requirements import FaultTolerance
@@ -62,13 +63,13 @@ class Side(NamedTuple):
                 cells[f"{name} p99 ms"] += f" ± {error_ms:,.2f}" if isfinite(error_ms) else " ± ?"
         cells["latencies from"] = choice.describe_source()
         estimate, age = self.candidate.staleness, self.candidate.age or "in the trace"
-        figure = f"{format_share(estimate.share)} {estimate.when}".strip()
+        figure = f"{estimate.describe_share()} {estimate.when}".strip()
         cells[f"stale {age}"] = f"{figure} ({estimate.source})"
         if choice.probed:
             stale, probes = choice.probed
             label = f"stale probes, {format_age(choice.probe_age_ms)}"
             cells[label] = f"{stale:,} of {probes:,}" if probes else "not probed"
-            cells["failed"] = f"{choice.failed['none']:.1%}"
+            cells["failed"] = format_percentage(choice.failed["none"], 1)
             cells["trial's requests/s"] = self.load
         survived = [
             each.describe()

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from dynamo.operations.load.summary import Staleness, TableLoad
+from dynamo.util.quantities import format_decimal, format_percentage
 from dynamo_bench.harness.result import READING, WRITING
 from dynamo_bench.harness.workloads.actions import Profile
 from dynamo_bench.harness.workloads.mixes import TRACE, YCSB_BYTES, build_mix_profile
@@ -55,10 +56,11 @@ class Demand(NamedTuple):
         return max(1, round(min(rate, BYTES_PER_S_MAX / self.value_bytes)))
 
     def describe(self) -> str:
-        rate = "" if self.rate is None else f"{self.rate:,.0f} requests per second, "
+        rate = "" if self.rate is None else f"{format_decimal(self.rate, 2)} requests per second, "
         return (
-            f"{self.source}: {rate}{self.traffic.read_share:.0%} reads, values of "
-            f"{self.value_bytes:,} bytes on average, {self.hottest_share:.1%} to the hottest key."
+            f"{self.source}: {rate}{format_percentage(self.traffic.read_share)} reads, values of "
+            f"{self.value_bytes:,} bytes on average, "
+            f"{format_percentage(self.hottest_share, 1)} to the hottest key."
         )
 
     def as_json(self) -> dict[str, Any]:

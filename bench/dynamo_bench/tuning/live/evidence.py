@@ -68,6 +68,7 @@ def explain_probes(candidate: Candidate, limit: StalenessLimit | None) -> Iterat
         return
     stale, probes = choice.probed
     quorums = f"N={config.n} " * (config.n != USUAL_N) + f"R={config.r} W={config.w}"
+    quorums += " sloppy=false" * (not config.sloppy)
     count = f"{stale:,} of {probes:,} reads {format_age(choice.probe_age_ms)} after a write"
     if estimate.is_exceeded and estimate.source != "trial":
         yield (

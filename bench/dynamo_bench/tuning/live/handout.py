@@ -4,8 +4,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from math import isfinite
 
-from dynamo.model.stale_reads import format_share, is_never_stale
-from dynamo_bench.tuning.advice import is_too_close
+from dynamo.config import TableConfig
+from dynamo.model.stale_reads import is_never_stale
+from dynamo_bench.tuning.advice import RANKING_ORDER, is_too_close
 from dynamo_bench.tuning.live.candidates import Candidate, Ranking
 from dynamo_bench.tuning.live.comparison import Side, format_settings, list_rows
 from dynamo_bench.tuning.live.evidence import has_overlap
@@ -18,7 +19,7 @@ from dynamo_bench.tuning.reports.page import (
     render_paragraph,
     render_table,
 )
-from dynamo_bench.tuning.reports.sweep import Mark, plot_marks
+from dynamo_bench.tuning.reports.sweep import STALE_MIN, Mark, plot_marks
 
 CANDIDATES_SHOWN = 12
 PLOTTED_MAX = 4
@@ -83,10 +84,13 @@ def render_evidence(sides: Sequence[Side], ranking: Ranking, notes: Sequence[str
         for rank, title, each in shown
     ]
     headers = ["", "settings", "read p99 ms", "write p99 ms", "from", "staleness", "unmet"]
-    yield render_table(headers, rows, "For this client, best first", text_columns=(0, 1, 4, 5, 6))
+    is_regional = ranking.present.overall is not None
+    order = "The best for all users comes first." if is_regional else RANKING_ORDER
+    caption = f"The figures are for this client. {order}"
+    yield render_table(headers, rows, caption, text_columns=(0, 1, 4, 5, 6))
     is_tried = any(each.choice.probed for each in ranking.candidates)
     plotted = [
-        (f"{rank or title} R{each.config.r} W{each.config.w}".strip(), each)
+        (_name_point(rank or title, each.config), each)
         for at, (rank, title, each) in enumerate(shown)
         if (each.choice.probed if is_tried else title or at < PLOTTED_MAX)
     ]
@@ -94,21 +98,31 @@ def render_evidence(sides: Sequence[Side], ranking: Ranking, notes: Sequence[str
         yield from _render_chart(name, share, plotted, "measured" if is_tried else "modelled")
 
 
+def _name_point(row_name: str, config: TableConfig) -> str:
+    """Only the settings identify a row that has neither a rank nor a title."""
+    return f"{row_name} R{config.r} W{config.w}" if row_name else format_settings(config)
+
+
 def _render_chart(
     name: str, read_share: float, plotted: Sequence[tuple[str, Candidate]], source: str
 ) -> Iterator[str]:
-    """Candidates at the same point share a label."""
+    """Plot the figures of the candidates' table. Candidates at the same point share a label."""
     marks: dict[tuple[float, float], Mark] = {}
-    for label, (config, choice, *_) in plotted:
-        if isfinite(p99_ms := choice.weigh_p99_ms(read_share)):
-            point = choice.stale_after(0), p99_ms
-            text = f"{marks[point].label}, {label}" if point in marks else label
+    for label, each in plotted:
+        if isfinite(p99_ms := each.choice.weigh_p99_ms(read_share)):
+            config, staleness = each.config, each.staleness
+            point = max(staleness.share, STALE_MIN), p99_ms
+            text = f"{label} ({staleness.describe_share()})" if staleness.share else label
+            text = f"{marks[point].label}, {text}" if point in marks else text
             marks[point] = Mark(text, config.r, has_overlap(config), is_key=not marks)
     if marks:
-        chart = partial(plot_marks, [*marks], [*marks.values()], "99th percentile, ms")
+        x_label = f"stale reads {plotted[0][1].age or 'in the trace'}"
+        chart = partial(
+            plot_marks, [*marks], [*marks.values()], "99th percentile, ms", x_label=x_label
+        )
         caption = (
-            f"The leading candidates, with {source} latency, and modelled staleness right after a "
-            "write. Lower and further left is better."
+            f"The leading candidates of the table above, with {source} latency. "
+            "Lower and further left is better."
         )
         yield render_figure(name, f"{name} latency against staleness", caption, chart)
 
@@ -134,8 +148,11 @@ def _list_differences(proposed: Side, other: Side) -> Iterator[tuple[bool, str]]
     elif is_never_stale(one.config) != is_never_stale(two.config):
         is_gain = is_never_stale(one.config)
         yield is_gain, f"{'no' if is_gain else 'a'} read can miss a write after a failure"
-    if one.staleness.share != two.staleness.share:
-        theirs = f"{format_share(two.staleness.share)} ({two.staleness.source})"
+    lower, higher = sorted((one.staleness, two.staleness), key=lambda each: each.share)
+    is_proven = higher.source != "upper bound" and lower.source != "real gets"
+    # A bound may hide any smaller or larger share, so it shows a possible cost, but no gain.
+    if lower.share != higher.share and (is_proven or higher is one.staleness):
+        theirs = f"{two.staleness.describe_share()} ({two.staleness.source})"
         is_gain = one.staleness.share < two.staleness.share
         yield is_gain, f"{one.describe_staleness()} rather than {theirs}"
     for is_gain, side, rest in (True, proposed, other), (False, other, proposed):

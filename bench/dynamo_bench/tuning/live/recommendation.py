@@ -176,6 +176,7 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         *_explain_ties(best, rivals, question),
         *_explain_medians(best),
         question.demand.describe(),
+        size.compare_rate(question.demand.rate) if size else "",
         *_explain_method(live, size),
         *staleness[1:],
     ]
@@ -372,7 +373,8 @@ def _explain_staleness(
     """Yield first what decided: the proposal's verdict, unless others failed or were not tried."""
     risks = {evidence.UNCONFIRMED, evidence.STALER}
     if not (tried and limit) and any(risks & {*each.lacks} for each in ranking.rows):
-        yield "For staler but faster quorums, state a limit (--stale) and confirm it with --trial."
+        step = "confirm the limit" if limit else "state a limit (--stale) and confirm it"
+        yield f"For staler but faster quorums, {step} with --trial."
     rejected = {each.config for each in ranking.candidates if each.lacks}
 
     def rate_interest(each: Candidate) -> tuple[bool, bool, bool]:

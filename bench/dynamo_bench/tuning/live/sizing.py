@@ -13,6 +13,7 @@ from math import ceil
 from typing import NamedTuple
 
 from dynamo.model.stale_reads import format_share
+from dynamo.util.quantities import format_decimal
 from dynamo_bench.harness.workloads.actions import Profile
 from dynamo_bench.tuning.live.demand import RATE_MAX
 from dynamo_bench.tuning.requirements import StalenessLimit
@@ -25,6 +26,8 @@ PROBE_SHARE_MIN, PROBE_SHARE_MAX = 0.1, 0.7
 """The probes' part of the requests."""
 KEPT_UP_SHARE = 0.85
 """A trial that achieves less than this part of its rate has fallen behind."""
+RATE_FACTOR = 2
+"""A trial's rate resembles the table's within this factor."""
 CONFIRMING_SAMPLES = 5.7
 """Divided by a share: the probes that put the 95 % interval below it, even if one is stale."""
 
@@ -37,6 +40,8 @@ class TrialPlan(NamedTuple):
     """None lets the staleness limit decide."""
     is_rate_fixed: bool = True
     """Otherwise probes may raise the rate to RATE_MAX."""
+    table_rate: float | None = None
+    """The real table's requests per second, if known."""
 
 
 class TrialSize(NamedTuple):
@@ -67,9 +72,20 @@ class TrialSize(NamedTuple):
         achieved = "" if self.achieved_rate is None else f"{self.achieved_rate:.0f} achieved, "
         return f"{achieved}{self.rate:.0f} requested"
 
-    def describe(self) -> str:
+    def describe(self, table_rate: float | None = None) -> str:
         size = f"The trial takes {self.seconds:g} s, and aims at {self.rate:.0f} requests a second."
-        return f"{size} {self.shortfall}".strip()
+        return " ".join(filter(None, [size, self.shortfall, self.compare_rate(table_rate)]))
+
+    def compare_rate(self, table_rate: float | None) -> str:
+        """Return a warning if the trial's load is unlike the table's."""
+        if table_rate is None or self.rate / RATE_FACTOR <= table_rate <= self.rate * RATE_FACTOR:
+            return ""
+        amount = "higher" if self.rate > table_rate else "lower"
+        return (
+            f"The trial's load is far {amount} than the table's ({self.rate:,.0f} requests a "
+            f"second against {format_decimal(table_rate, 2)}), so its latencies may differ. "
+            "--rate sets the load; a lower rate needs more --seconds for as many samples."
+        )
 
 
 def size_trial(plan: TrialPlan, limit: StalenessLimit | None, tables: int) -> TrialSize:

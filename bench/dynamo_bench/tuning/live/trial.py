@@ -124,7 +124,7 @@ async def run_trial(
     age_ms = (limit.after_ms or 0.0) if limit else 0.0
     unsure = [at for at, each in enumerate(candidates) if limit and not is_never_stale(each.config)]
     size = size_trial(plan, limit if unsure else None, len(unsure or candidates))
-    typer.echo(size.describe(), err=True)
+    typer.echo(size.describe(plan.table_rate), err=True)
     keys = max(1, min(len(plan.profile.sizes), round(size.fill_s * plan.rate / len(candidates))))
     profile, partitions = plan.profile.shrink(keys), db.ring().partitions
     async with AsyncExitStack() as stack:
@@ -185,6 +185,7 @@ def place_hot_keys(profile: Profile, real: TableId, scratch: TableId, partitions
 
 async def warm_up(db: Database, rate: float) -> None:
     """Write to a scratch table until the nodes have enough delays for the model, or give up."""
+    typer.echo(f"The model needs more writes: sending up to {rate:,.0f} a second first.", err=True)
     ring = db.ring()
     n = min(3, ring.holders, *ring.count_holders().values())
     regions = tuple((region.name, n) for region in ring.regions)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from rich.table import Table
 from rich.text import Text
 
+from dynamo.util.quantities import format_percentage
 from dynamo_bench.harness.output import numeric_columns
 
 if TYPE_CHECKING:  # keep numpy out of --help
@@ -40,7 +41,7 @@ def predictions_table(predictions: "Sequence[Prediction]", k: int) -> Table:
     has_failures = any(prediction.p_failed for prediction in predictions)
     table = Table(
         *numeric_columns("R", "W", "read p50", "p99.9 ms", "write p50", "p99.9 ms"),
-        *numeric_columns("fresh at once", "99.9 % after ms", f"of last {k}"),
+        *numeric_columns("fresh at once", "99.9 % after ms", f"of last {k}, at least"),
         *(numeric_columns("fail") if has_failures else ()),
     )
     for prediction in predictions:
@@ -48,10 +49,10 @@ def predictions_table(predictions: "Sequence[Prediction]", k: int) -> Table:
             str(prediction.r),
             str(prediction.w),
             *(format_figure(latency_ms, ",.2f") for latency_ms in prediction[2:6]),
-            format_figure(prediction.p_consistent_at_0, ".2%"),
+            format_percentage(prediction.p_consistent_at_0, 2),
             format_figure(prediction.t_visibility_999_ms, ",.2f"),
-            f"{prediction.p_within_k:.2%}",
-            *([f"{prediction.p_failed:.0%}"] if has_failures else []),
+            format_percentage(prediction.p_within_k, 2),
+            *([format_percentage(prediction.p_failed)] if has_failures else []),
         )
     return table
 
@@ -61,12 +62,14 @@ def curves_table(curves: "Sequence[tuple[str, StalenessCurve]]", rmse_max: float
     table = Table(*numeric_columns("R", "W", "t ms", "stale reads", "predicted", "error"))
     for region, curve in curves:
         for step in curve.steps:
-            shares = [f"{step.observed:.2%}"]
+            shares = [format_percentage(step.observed, 2)]
             if step.model is not None:
-                shares += [f"{step.model:.2%}", f"{step.model - step.observed:+.2%}"]
+                shares += [format_percentage(step.model, 2), f"{step.model - step.observed:+.2%}"]
             table.add_row(str(curve.r), str(curve.w), f"{step.t_ms:.0f}", *shares)
         reads = Text(f"{curve.reads:,} reads" + (f" in {region}" if region else ""))
-        rmse = Text(f"{curve.rmse:.2%}", "green" if curve.rmse < rmse_max else "bold red")
+        rmse = Text(
+            format_percentage(curve.rmse, 2), "green" if curve.rmse < rmse_max else "bold red"
+        )
         table.add_row("", "", "", reads, "RMSE", rmse)
         table.add_section()
     return table

@@ -15,6 +15,7 @@ from dynamo.toolkit.staleness.regions import (
     TableDesign,
     build_majority_design,
 )
+from dynamo.util.quantities import format_decimal
 from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice
 from dynamo_bench.tuning.requirements import (
     UNBOUNDED,
@@ -117,7 +118,7 @@ def _find_unmet(
             unmet = find_unmet(choice, requirements, traffic, lambda *_: ())
             yield from (f"{each.region}: {problem}" for problem in unmet)
         if rpo_ms is not None and each.rpo_ms > rpo_ms:
-            yield f"losing {each.region} loses more than {rpo_ms:g} ms of writes"
+            yield f"losing {each.region} loses more than {format_decimal(rpo_ms, 6)} ms of writes"
     if tolerance is None:
         return
     can_be_stale = design.kind == "local" and (len(design.regions) > 1 or design.r + design.w <= n)

@@ -10,6 +10,7 @@ from rich.text import Text
 from dynamo.config import format_regions
 from dynamo.toolkit.staleness.regions import RegionOutlook, TableDesign
 from dynamo.toolkit.staleness.wars import round_figure
+from dynamo.util.quantities import format_percentage
 from dynamo_bench.harness.output import numeric_columns
 from dynamo_bench.tuning.advice import FRESH
 from dynamo_bench.tuning.choices import AGES_MS
@@ -44,9 +45,9 @@ def outlooks_table(designs: Sequence[tuple[TableDesign, Sequence[RegionOutlook]]
                 str(design.w),
                 Text(each.region + via),
                 *(format_figure(latency_ms, ",.1f") for latency_ms in each[2:6]),
-                format_figure(_find_fresh_share(each), ".1%"),
+                format_percentage(_find_fresh_share(each), 1),
                 format_figure(_find_visibility_ms(each), ",.0f"),
-                f"{each.p_failed:.0%}",
+                format_percentage(each.p_failed),
                 "all" if isinf(each.rpo_ms) else format_figure(each.rpo_ms, ",.0f"),
             )
         table.add_section()
@@ -60,7 +61,7 @@ def ranking_table(ranking: Sequence[RegionalAdvice]) -> Table:
         "regions",
         *numeric_columns("R", "W", "p99 ms", "RPO ms"),
         "unmet",
-        caption="The figures of placements and regions are modelled.",
+        caption="The figures of placements and regions are modelled. The first region is home.",
     )
     for rank, (design, outlooks, p99_ms, lacks) in enumerate(ranking[:SHOWN], 1):
         rpo_ms = max(each.rpo_ms for each in outlooks)

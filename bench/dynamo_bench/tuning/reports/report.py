@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
+from dynamo.util.quantities import format_decimal
 from dynamo_bench.harness.result import BenchResult
 from dynamo_bench.performance.paper.document import Experiment
 from dynamo_bench.tuning.advice import rank_choices
@@ -36,7 +37,8 @@ CAPTIONS = {
     ),
     "trade": (
         "Latency and staleness",
-        "The line is the Pareto front. Staleness is the higher of the measured and modelled value.",
+        "The line is the Pareto front. Staleness is as measured, or as modelled where the sample "
+        "is too small to refute the model.",
     ),
     "staleness": (
         "How long reads may miss a write",
@@ -147,8 +149,8 @@ def recommend(choices: Sequence[QuorumChoice]) -> Iterator[tuple[str, str]]:
         best, *_ = rank_choices(candidates, requirements, TrafficSummary())
         choice = best.choice
         text = (
-            f"{condition}. At the 99th percentile reads take {choice.read_p99_ms:.3g} ms, writes "
-            f"{choice.write_p99_ms:.3g} ms."
+            f"{condition}. At the 99th percentile reads take {format_decimal(choice.read_p99_ms)} "
+            f"ms, writes {format_decimal(choice.write_p99_ms)} ms."
         )
         if best.lacks:
             text += f" No configuration qualifies; this is the closest: {'; '.join(best.lacks)}."

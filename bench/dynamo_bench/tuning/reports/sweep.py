@@ -9,9 +9,11 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, MaxNLocator, NullLocator
 
+from dynamo.util.quantities import format_decimal
 from dynamo_bench.harness.ladder import LoadStep
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.result import BenchResult
+from dynamo_bench.tuning.choices import estimate_staleness
 from dynamo_bench.tuning.reports.drawing import TEXT_PT, Chart, Palette, add_grid, create_figure
 from dynamo_bench.tuning.reports.labels import Point, draw_labels
 
@@ -95,7 +97,7 @@ def plot_load(results: Sequence[BenchResult], palette: Palette) -> Figure:
         axes.set_xlim(0, 1.1 * max(1, *map(_peak_rate, results)))
         axes.xaxis.set_major_locator(MaxNLocator(nbins=max(2, 9 // len(by_r))))
         axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.0f}"))
-        axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
+        axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: format_decimal(value, 6)))
         axes.yaxis.set_minor_formatter(FuncFormatter(_format_minor_tick))
         axes.label_outer()
         add_grid(axes, palette)
@@ -113,7 +115,11 @@ def plot_tradeoff(results: Sequence[BenchResult], palette: Palette) -> Figure:
 
 
 def plot_marks(
-    points: Sequence[Point], marks: Sequence[Mark], y_label: str, palette: Palette
+    points: Sequence[Point],
+    marks: Sequence[Mark],
+    y_label: str,
+    palette: Palette,
+    x_label: str = "reads right after a write that miss it",
 ) -> Figure:
     """Plot p99 against staleness, with the Pareto front."""
     fig, ((axes,),) = create_figure()
@@ -125,7 +131,7 @@ def plot_marks(
     axes.xaxis.set_major_formatter(FuncFormatter(_format_share))
     axes.xaxis.set_minor_locator(NullLocator())
     _scatter(axes, points, marks, palette, best, stairs=best)
-    axes.set_xlabel("reads right after a write that miss it")
+    axes.set_xlabel(x_label)
     axes.set_ylabel(y_label)
     return fig
 
@@ -161,7 +167,7 @@ def plot_staleness(results: Sequence[BenchResult], palette: Palette) -> Figure:
         axes.set_xscale("symlog", linthresh=1)
         axes.set_xlim(left=0)
         axes.set_ylim(0, max(1.08 * highest, STALE_SCALE_MIN))
-        axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
+        axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: format_decimal(value, 6)))
         axes.yaxis.set_major_formatter(FuncFormatter(_format_share))
         add_grid(axes, palette)
         axes.legend()
@@ -233,7 +239,7 @@ def _scatter(
     axes.margins(x=0.16)
     if max(latencies, default=1) > LINEAR_RANGE_MAX * min(latencies, default=1):
         axes.set_yscale("log")
-        axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
+        axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: format_decimal(value, 6)))
         axes.yaxis.set_minor_formatter(FuncFormatter(_format_minor_tick))
     else:
         axes.set_ylim(0, 1.12 * max(latencies, default=1))
@@ -258,7 +264,7 @@ def _add_legend(fig: Any, palette: Palette, entries: Sequence[tuple[str, Any, st
 
 def _format_minor_tick(value: float, _: object) -> str:
     """Label only the 2 and 5 between powers of ten."""
-    return f"{value:g}" if f"{value:e}"[0] in "25" else ""
+    return format_decimal(value, 6) if f"{value:e}"[0] in "25" else ""
 
 
 def _band(row: int, rows: int) -> tuple[float, float]:
@@ -273,7 +279,7 @@ def _format_success_rate(result: BenchResult) -> str:
 
 
 def _format_share(value: float, _: object = None) -> str:
-    return "none" if value == STALE_MIN else f"{100 * value:g} %"
+    return f"{'≤ ' if value == STALE_MIN else ''}{format_decimal(100 * value, 6)} %"
 
 
 def _peak_rate(result: BenchResult) -> float:
@@ -281,9 +287,8 @@ def _peak_rate(result: BenchResult) -> float:
 
 
 def _stale_at_once(result: BenchResult) -> float:
-    """A small sample may miss stale reads, so use the model where it predicts more."""
-    steps = result.curve.steps if result.curve else ()
-    return max(steps[0].observed, steps[0].model or 0.0) if steps else 0.0
+    """Return the figure that the recommendations use."""
+    return next((share for _, share in estimate_staleness(result)), 0.0)
 
 
 def _reading(result: BenchResult) -> LatencyStats:

@@ -9,6 +9,7 @@ import typer
 import uvloop
 
 from dynamo.config import Durability
+from dynamo.util.quantities import format_percentage
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.measure import Progress, report_elapsed
@@ -136,7 +137,8 @@ def measure_all(
             failed += 1
             continue
         result.save(to / f"{point.name}.json")
-        log(f"{point.name}: {result.total.ops_per_s:,.0f}/s, {result.failed_share:.1%} failed")
+        failed = format_percentage(result.failed_share, 1)
+        log(f"{point.name}: {result.total.ops_per_s:,.0f}/s, {failed} failed")
         remaining, failed = remaining - 1, 0
     return remaining
 

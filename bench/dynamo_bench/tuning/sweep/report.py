@@ -6,6 +6,7 @@ from itertools import groupby
 from rich.box import SIMPLE_HEAD
 from rich.table import Table
 
+from dynamo.util.quantities import format_percentage
 from dynamo_bench.harness.ladder import is_rising
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.output import numeric_columns
@@ -47,21 +48,25 @@ def format_speed(result: BenchResult) -> list[str]:
     """Return the SPEED columns. `+` marks throughput still rising at the highest concurrency."""
     peak = "" if result.capacity_per_s is None else f"{result.capacity_per_s:,.0f}"
     latencies = *_latencies(result.reading), *_latencies(result.writing)
-    return [*latencies, peak + "+" * is_rising(result.ladder), f"{result.failed_share:.2%}"]
+    return [
+        *latencies,
+        peak + "+" * is_rising(result.ladder),
+        format_percentage(result.failed_share, 2),
+    ]
 
 
 def format_freshness(result: BenchResult) -> list[str]:
     """Return the FRESHNESS columns; `last after` is the greatest age with a stale read."""
-    curve, siblings = result.curve, f"{result.sibling_share:.2%}"
+    curve, siblings = result.curve, format_percentage(result.sibling_share, 2)
     if curve is None:
         return [siblings, *[""] * (len(FRESHNESS) - 1)]
     late = [step.t_ms for step in curve.steps if step.observed]
     behind = [*curve.behind[1:], *[0.0] * VERSIONS][:VERSIONS]
     return [
         siblings,
-        f"{curve.steps[0].observed:.1%}",
+        format_percentage(curve.steps[0].observed, 1),
         f"{late[-1]:,.0f}" if late else "never",
-        *(f"{share:.2%}" for share in behind),
+        *(format_percentage(share, 2) for share in behind),
     ]
 
 

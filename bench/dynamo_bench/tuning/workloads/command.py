@@ -12,6 +12,7 @@ from rich.text import Text
 from dynamo.model.system_tables import refuse_direct_write
 from dynamo.model.workers import count_nodes
 from dynamo.transactions.dynamodb.definition import is_definition
+from dynamo.util.quantities import format_percentage
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.load import ReadMode
@@ -179,7 +180,7 @@ def show(out: Console, result: BenchResult) -> None:
     named = {name: kind.stats for name, kind in result.kinds.items()}
     output.show_stats(out, {**named, "all": result.total} if len(named) > 1 else named)
     if result.sibling_share:
-        out.print(f"{result.sibling_share:.2%} of the items read had siblings")
+        out.print(f"{format_percentage(result.sibling_share, 2)} of the items read had siblings")
     if not result.is_steady:
         out.print(
             Text("not steady:", "bold red"),

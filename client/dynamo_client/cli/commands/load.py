@@ -13,7 +13,7 @@ from dynamo.model.load import WINDOW_S_MAX, WINDOW_S_MIN, SlowRequest
 from dynamo.model.stale_reads import AGES_MS, StaleShare, format_age, format_share
 from dynamo.model.workers import node_of
 from dynamo.operations.load.summary import LoadReport, TableLoad, rank_items
-from dynamo.util.quantities import format_bytes, format_elapsed
+from dynamo.util.quantities import format_bytes, format_decimal, format_elapsed, format_percentage
 from dynamo_client.cli.application import app
 from dynamo_client.cli.key_names import KeyNames, fetch_key_names, format_cell
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
@@ -168,7 +168,7 @@ def _describe_table(name: str, table: TableLoad) -> Row:
     if table.items is not None and table.bytes is not None:
         size = f"{mark}{table.items:,}", mark + format_bytes(table.bytes)
     rates = table.reads_per_s, table.writes_per_s, table.queries_per_s
-    return name, *size, *map(_format_number, rates)
+    return name, *size, *map(format_decimal, rates)
 
 
 def _format_staleness(tables: dict[str, TableLoad], db: Database) -> list[str]:
@@ -218,7 +218,7 @@ def _format_keys(tables: dict[str, TableLoad], names: KeyNames) -> list[str]:
         return [(at, names.format(at, item.key, item.sort_key), item) for at, item in ranked]
 
     hottest = [
-        (at, key, f"~{_format_number(item.per_s)}", f"~{item.share:.0%}")
+        (at, key, f"~{format_decimal(item.per_s)}", f"~{format_percentage(item.share)}")
         for at, key, item in rank("hottest", "per_s")
     ]
     largest = [(at, key, format_bytes(item.bytes)) for at, key, item in rank("largest", "bytes")]
@@ -237,8 +237,8 @@ def _format_callers(report: LoadReport) -> list[str]:
         (format_cell(f"{at.host} {at.program}") if at.host else "(others)", at.user, at.per_s)
         for at in report.clients
     ]
-    users = [(each.user, _format_number(each.per_s)) for each in report.users]
-    rows = [(client, user or "-", _format_number(per_s)) for client, user, per_s in clients]
+    users = [(each.user, format_decimal(each.per_s)) for each in report.users]
+    rows = [(client, user or "-", format_decimal(per_s)) for client, user, per_s in clients]
     return [
         *_format_section(("client", "user", "requests/s to all tables"), rows),
         *_format_section(("user", "requests/s to all tables"), users),
@@ -264,9 +264,5 @@ def _describe_slow(slow: SlowRequest, names: KeyNames) -> Row:
     )
 
 
-def _format_number(value: float) -> str:
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
-
-
 def _format_ms(value: float) -> str:
-    return f"{_format_number(value)} ms"
+    return f"{format_decimal(value)} ms"

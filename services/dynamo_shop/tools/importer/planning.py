@@ -121,7 +121,7 @@ class Planner:
         self._new_descriptions = SpooledDict[str]()
         """Both refer to a description by its group and its stored text."""
         self._outdated = SpooledDict[list[str]]()
-        """By the SKU of a group's first row, the parts that changed in the shop since the export."""
+        """By the SKU of a group's first row, the parts that have changed since the export."""
         self._twins = TwinFinder(contents.columns.platform)
         self._variants = SpooledDict[tuple[int, bool]]()
         """By what customers see of a variant, its step and whether the file changes that."""

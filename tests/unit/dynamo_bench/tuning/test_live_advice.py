@@ -18,7 +18,7 @@ from typer.testing import CliRunner
 
 from dynamo.config import TableConfig, builtin
 from dynamo.model.effective_tables import place_table
-from dynamo.model.stale_reads import StaleCounts, is_never_stale
+from dynamo.model.stale_reads import StaleCounts, StaleEstimate, is_never_stale
 from dynamo.model.system_tables import SHARED
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import node_of
@@ -36,7 +36,7 @@ from dynamo_bench.harness.tables import TableTemplate
 from dynamo_bench.harness.workloads.mixes import build_mix_profile
 from dynamo_bench.tuning.advice import is_too_close
 from dynamo_bench.tuning.choices import QuorumChoice
-from dynamo_bench.tuning.live import candidates, cluster, comparison, recommendation
+from dynamo_bench.tuning.live import candidates, cluster, comparison, handout, recommendation
 from dynamo_bench.tuning.live.candidates import rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.recommendation import Question, Recommendation, recommend, show
@@ -45,6 +45,7 @@ from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.live.trial import _Subject
 from dynamo_bench.tuning.pbs.measured import pool_sparse, read_pages
 from dynamo_bench.tuning.regions import advice
+from dynamo_bench.tuning.reports.drawing import LIGHT
 from dynamo_bench.tuning.requirements import UNBOUNDED, FaultTolerance, Requirements, StalenessLimit
 from dynamo_bench.tuning.traffic import TrafficSummary
 from dynamo_client import connect
@@ -362,7 +363,7 @@ async def test_settings_that_qualify_are_not_replaced_by_staler_ones(table: Tabl
 @pytest.mark.parametrize(
     ("probed", "requirements", "r", "note"),
     [
-        (None, FRESH, 2, "confirm it with --trial"),
+        (None, FRESH, 2, "confirm the limit with --trial"),
         ((0, 5700), survive(1, "node"), 2, "state a limit"),
         ((0, 0), FRESH, 2, "not confirm"),
         ((0, 200), FRESH, 2, "not confirm"),
@@ -405,11 +406,40 @@ async def test_the_terminal_and_the_report_have_one_ranking(
     show(advice, "cart", tmp_path / "cart.html", as_json=False)
     text, page = capsys.readouterr().out, (tmp_path / "cart.html").read_text()
     assert text.startswith(advice.headline)
-    ranked = re.findall(r"(?m)^\W*?(\d?)\W+3\W+(\d)\W+(\d)\W+\d+\.", text)
+    ranked = re.findall(r"(?m)^\W*?(\d?)\W+3\W+(\d)\W+(\d)\W+(\w+)\W+\d+\.", text)
     listed = re.findall(
-        r">#?(\d?)[ a-z]*</td><td[^>]*>n=3 r=(\d) w=(\d)", page.split("Candidates")[1]
+        r">#?(\d?)[ a-z]*</td><td[^>]*>n=3 r=(\d) w=(\d) sloppy=(\w+)", page.split("Candidates")[1]
     )
     assert (ranked, len(ranked)) == (listed, 9)
+
+
+async def test_rows_with_the_same_quorums_differ(capsys: pytest.CaptureFixture[str]) -> None:
+    never_stale = Requirements(stale=StalenessLimit(0, 0))
+    advice = await advise(build_live("abc", CART), probed=None, requirements=never_stale)
+    show(advice, "cart", None, as_json=False)
+    assert re.findall(r"3\W+2\W+2\W+([a-z]+)", capsys.readouterr().out) == ["false", "true"]
+
+
+async def test_the_chart_plots_the_staleness_of_the_table(monkeypatch: pytest.MonkeyPatch) -> None:
+    bound = StaleEstimate(0.00024, "upper bound")
+    ranking = (await advise(build_live("abc", CART))).ranking
+    ranking = ranking.revise(lambda each: each._replace(staleness=bound))
+    monkeypatch.setattr(handout, "render_figure", lambda *parts: parts[-1](LIGHT))
+    parts: list[Any] = [*handout.render_evidence([], ranking, [])]
+    *_, table, reads, writes = parts
+    assert "at most 0.024% stale after 100 ms" in table
+    for axes in (*reads.axes, *writes.axes):
+        assert {x for line in axes.lines for x in line.get_xdata()} == {bound.share}
+        assert axes.get_xlabel().endswith("after 100 ms")
+        assert "at most 0.024%" in axes.texts[0].get_text()
+
+
+@pytest.mark.parametrize(
+    ("table_rate", "words"),
+    [(0, ["higher"]), (2, ["higher"]), (90, []), (None, []), (900, ["lower"])],
+)
+def test_a_trial_announces_an_unlike_load(table_rate: float | None, words: list[str]) -> None:
+    assert re.findall(r"far (\w+)", size_trial(PLAN, None, 1).describe(table_rate)) == words
 
 
 def test_the_model_hedges_slow_reads_as_the_client_does() -> None:

@@ -6,14 +6,17 @@ from collections.abc import Sequence
 import pytest
 from cluster_process import ENVIRONMENT, until
 
+from dynamo.config import TableConfig
 from dynamo.metrics import TRANSIT_BOUNDS_MS, Histogram
-from dynamo.model.types import NodeId
+from dynamo.model.stale_reads import StaleCounts
+from dynamo.model.types import NodeId, TableId
+from dynamo.operations.load.summary import summarize_staleness
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 from dynamo.toolkit.health.findings import ClusterReport
 from dynamo.toolkit.health.reports import Diagnostics, NodeReport, NodeStatus
-from dynamo_node.api.console.data.predictions import WORKER, Forecast, Predictor
+from dynamo_node.api.console.data.predictions import WORKER, Forecast, Predictor, estimate_staleness
 from dynamo_node.api.console.views.charts import chart_staleness
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration]
@@ -55,6 +58,11 @@ async def test_predictions_follow_the_measured_delays() -> None:
     assert 45 < quorums[1, 1].t_visibility_999_ms < 50
     assert quorums[2, 2].p_consistent_at_0 == 1
     assert chart_staleness(forecast, 3).names == ("R=1 W=1", "R=1 W=2", "R=2 W=1")
+    measured = summarize_staleness(StaleCounts(1, 1, 1), None)
+    assert measured
+    table = TableConfig("cart", TableId(1), 3, 1, 1)
+    shares = [each.share for each in estimate_staleness(table, measured, forecast)]
+    assert shares == [pytest.approx(2 / 3, abs=0.01), 0, 0, 0]
 
 
 async def test_too_few_samples() -> None:

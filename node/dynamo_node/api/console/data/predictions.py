@@ -6,7 +6,6 @@ JSON object from stdin and writes one to stdout.
 
 import asyncio
 import os
-from bisect import bisect
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
@@ -16,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from dynamo.config import TableConfig
-from dynamo.model.stale_reads import StaleEstimate, is_never_stale, weigh_evidence
+from dynamo.model.stale_reads import AGES_MS, StaleEstimate, is_never_stale, weigh_evidence
 from dynamo.model.types import PartitionId
 from dynamo.operations.load.summary import Staleness
 from dynamo.ring.joint import Rings
@@ -43,6 +42,8 @@ class QuorumPrediction(Struct, frozen=True):
     t_visibility_999_ms: float
     stale_shares: tuple[float, ...]
     """The share of stale reads at each of `Forecast.ages_ms`."""
+    stale_by_age: tuple[float, ...] = ()
+    """The same at each of AGES_MS, which may lie beyond the end of that curve."""
 
 
 class Forecast(Struct, frozen=True):
@@ -59,23 +60,20 @@ def estimate_staleness(
     table: TableConfig, measured: Staleness, forecast: Forecast | None
 ) -> list[StaleEstimate]:
     """Weigh the evidence as `tune` does, for each age. `forecast` is for the table's N."""
-    quorums, ages_ms = (forecast.quorums, forecast.ages_ms) if forecast else ((), ())
-    curve = next((at.stale_shares for at in quorums if (at.r, at.w) == (table.r, table.w)), ())
+    quorums = forecast.quorums if forecast else ()
+    shares = next((at.stale_by_age for at in quorums if (at.r, at.w) == (table.r, table.w)), ())
+    modelled = dict(zip(AGES_MS, shares, strict=False))
     bounds = {each.age_ms: each.high for each in measured.after_write if measured.write_samples}
-    estimates = []
-    for gets in measured.by_age:
-        # Beyond its last point, a curve is below 0.1 %, and that point stands for it.
-        modelled = curve[bisect(ages_ms, gets.age_ms) - 1] if curve else inf
-        estimates.append(
-            weigh_evidence(
-                modelled,
-                is_guaranteed=is_never_stale(table),
-                is_present=True,
-                gets=gets,
-                bound=bounds.get(gets.age_ms, 1.0),
-            )
+    return [
+        weigh_evidence(
+            modelled.get(gets.age_ms, inf),
+            is_guaranteed=is_never_stale(table),
+            is_present=True,
+            gets=gets,
+            bound=bounds.get(gets.age_ms, 1.0),
         )
-    return estimates
+        for gets in measured.by_age
+    ]
 
 
 def select_region(cluster: ClusterReport, region: str) -> ClusterReport:

@@ -3,6 +3,8 @@
 import math
 from datetime import UTC, datetime
 
+from dynamo.util.quantities import format_decimal
+
 MISSING = "–"
 
 
@@ -19,10 +21,12 @@ def format_ms(value: float | None) -> str:
 
 
 def format_percent(share: float | None, digits: int = 0) -> str:
-    """Round down, so that only a certainty is shown as 100 %."""
+    """Round down, so that only a certainty is shown as 100 %. Only zero is shown as 0 %."""
     if share is None:
         return MISSING
     percent = math.floor(round(share * 100 * 10**digits, 6)) / 10**digits
+    if share > 0 and not percent:
+        return f"{format_decimal(100 * share, 1)} %"
     return f"{percent:.{digits}f}".removesuffix("." + "0" * digits) + " %"
 
 
