@@ -9,6 +9,7 @@ COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/unit/dynamo_
     $(addprefix tests/,properties/test_kernel_fuzz.py guarantees/durability/test_killed_processes.py guarantees/known_outcomes/test_outcome_resolution.py)
 CLIENT_TESTED := tests/unit/dynamo_client tests/unit/dynamo/test_compiled_core.py tests/integration/client/test_suspended_client.py
 LOWEST_TESTED := tests/compatibility tests/integration/manual/test_docs_examples.py \
+    tests/integration/backups/test_backup_credentials.py tests/integration/grpc/test_grpc_channel_settings.py \
     $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)
 # Tests of modules that are not compiled.
 UNCOMPILED := $(addprefix tests/unit/dynamo/,membership process testing ring/test_placement.py) \
