@@ -98,14 +98,15 @@ class FailoverTimer:
         return is_current and now_ms - self.sent_ms < SPEEDUP_MIN * alternative.progress_took_ms
 
     def _probe(self, alternative: Peer, now_ms: float) -> None:
-        """Probe both nodes, unless the node has yet to pass the previous probe."""
-        if self.peer.progress_ms >= self._probed_ms:
+        """Begin a new comparison once the node has passed the previous one."""
+        has_passed = self.peer.progress_ms >= self._probed_ms
+        if has_passed:
             self._interval_ms = min(2 * self._interval_ms, self._timeout_ms / 2)
-        elif self._probed_ms < inf:
-            return
-        self._probed_ms = now_ms
-        self._router.slow_nodes.check(self.peer)
-        self._router.slow_nodes.check(alternative)
+        if has_passed or self._probed_ms == inf:
+            self._probed_ms = now_ms
+            self._router.slow_nodes.check(self.peer)
+        if alternative.progress_ms < self._probed_ms:  # it may differ from the last call's
+            self._router.slow_nodes.check(alternative)
 
     def _charge(self, alternative: Peer, now_ms: float) -> bool:
         peer, calls = self.peer, self._router.calls

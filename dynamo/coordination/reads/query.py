@@ -143,7 +143,7 @@ class QueryCoordinator(Component):
             decisions += state.freshness.watch(sorted(state.peers.up), state.versions)
             state.freshness.prefer_current(query.candidates, table.id, now_ms)
         self._schedule_hedge(id, query.candidates[: query.read.quorum.needed], now_ms)
-        if not state.peers.remote:
+        if not (state.peers.remote or _reaches_end_of_partition(query)):  # A scan is always slow.
             state.peers.earn_hedge()
             self._early_hedges.add(now_ms + compute_slow_ms(state.peers.hedge_delay_ms(), 0.0), id)
         return decisions + self._ask_more(id, query, now_ms)

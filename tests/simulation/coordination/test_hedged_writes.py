@@ -1,8 +1,11 @@
 """A slow put goes to a second owner, within a budget, and still takes effect once."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
+from typing import Any
 
 import pytest
 from simulated_loop import CLIENT, Simulation
@@ -81,31 +84,39 @@ def test_the_hedge_is_early_enough_when_puts_take_several_milliseconds() -> None
     Simulation(0, CONFIG).run(scenario)
 
 
-async def overwrite_before_the_hedge_returns(simulation: Simulation, db: Database) -> set[int]:
-    """The second owner applies the hedge while cut off, and the first one acknowledges.
-
-    Return the values on all replicas, because a quorum read would hide a sibling on some of them.
-    """
-    table, network = db.table("cart"), simulation.cluster.network
+@asynccontextmanager
+async def hedge_on_isolated_owner(
+    simulation: Simulation, db: Database, table: str, write: Callable[[], Awaitable[Any]]
+) -> AsyncIterator[Any]:
+    """The second owner applies the hedge while cut off, and the first one acknowledges."""
+    network = simulation.cluster.network
     await simulation.passing(50)
-    first, second, _ = list_owners(db, "cart")
+    first, second, _ = list_owners(db, table)
     routes = [(second, node) for node in simulation.cluster.machines if node != second]
     routes += [(node, second) for _, node in routes]
     network.silence(CLIENT, first)
-    put = asyncio.create_task(table.put("k", 0))
+    put = asyncio.ensure_future(write())
     await simulation.passing(24)  # the second owner has passed its probe
     for route in routes:
         network.silence(*route)
     await simulation.passing(11)
     assert count_hedges(db) == 1
     network.unsilence(CLIENT, first)
-    context = await put
-    for number in range(1, 30):
-        context = await table.put("k", number, context)
+    routes.append((CLIENT, second))  # or a read would see the hedge
+    network.silence(CLIENT, second)
+    yield await put
     await simulation.passing(1000)  # the links time out, and lose what they have buffered
     for route in routes:
         network.unsilence(*route)
     await simulation.healed()
+
+
+async def overwrite_before_the_hedge_returns(simulation: Simulation, db: Database) -> set[int]:
+    """Return the values on all replicas, because a quorum read would hide a sibling on some."""
+    put = partial(db.table("cart").put, "k")
+    async with hedge_on_isolated_owner(simulation, db, "cart", partial(put, 0)) as context:
+        for number in range(1, 30):
+            context = await put(number, context)
     key, machines = simulation.cluster.item(TABLES[0].id, b"k"), simulation.cluster.machines
     stored = [machines[at].process.kernel.state.store.get(key) for at in list_owners(db, "cart")]
     return {MSGPACK.decode(at.payload) for data in stored for at in decode_record(data).values}
@@ -118,6 +129,24 @@ def test_a_late_hedge_does_not_revive_an_overwritten_value() -> None:
 def test_it_would_without_the_mark(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(CoordinatedCall, "_mark_first_attempt", lambda *_: None)
     assert Simulation(0, SHORT_MEMORY).run(overwrite_before_the_hedge_returns) == {0, 29}
+
+
+@pytest.mark.parametrize("is_marked", [True, False])
+def test_a_late_hedge_revives_a_removed_element_only_without_the_mark(
+    is_marked: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        elements = db.table("document").set("k")
+        async with hedge_on_isolated_owner(simulation, db, "document", lambda: elements.add(0)):
+            await elements.remove(0)
+            for _ in range(30):
+                await elements.add(1)
+        await simulation.passing(3000)  # anti-entropy
+        assert set(await elements.get()) == ({1} if is_marked else {0, 1})
+
+    if not is_marked:
+        monkeypatch.setattr(CoordinatedCall, "_mark_first_attempt", lambda *_: None)
+    Simulation(0, SHORT_MEMORY).run(scenario)
 
 
 def test_hedges_leave_no_ids_in_an_lww_item() -> None:

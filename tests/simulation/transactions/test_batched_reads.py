@@ -146,7 +146,11 @@ def test_a_replica_that_missed_a_write_is_believed_only_for_a_while() -> None:
     run(scenario)
 
 
-def test_a_value_that_only_one_replica_accepted_is_not_returned() -> None:
+def test_a_value_that_only_one_replica_accepted_is_not_returned(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("dynamo_client._cluster.calls.FAILOVER_MS_MIN", 250.0)
+
     async def scenario(simulation: Simulation, db: Database, table: TransactionalTable) -> None:
         await table.put("a", "decided")
         await simulation.passing(50)
