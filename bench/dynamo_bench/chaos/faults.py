@@ -15,14 +15,13 @@ from dynamo_bench.chaos.load.journal import KeyRef
 from dynamo_bench.chaos.members import DuringChange, MembershipChange, MembershipChanger
 from dynamo_bench.chaos.schedule import CLOCK, CRASH, DISK_KINDS, JOIN_COUNTS, NEIGHBOUR, TWO, Fault
 from dynamo_bench.harness.clients import ClientProcesses
-from dynamo_bench.harness.network.conditions import CLIENTS, NetworkConditions
+from dynamo_bench.harness.network.conditions import CLIENTS, SLOW_DELAY_S, NetworkConditions
 from dynamo_bench.harness.nodes import N, NodeGroup, R
 from dynamo_bench.harness.sickness import clock, disk
 from dynamo_bench.harness.sickness.process import stutter
 
 FLAP_S = 0.7
 """Half a period of a flapping link."""
-SLOW_DELAY_S = 0.08
 SLOW_BYTES_PER_S = 200_000.0
 EMPTY_DOWN_S = 1.0
 """Downtime of a wiped node."""

@@ -19,7 +19,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     from dynamo_bench.cli.commands import app
     from dynamo_bench.harness.cluster import CannotMeasure
     from dynamo_bench.harness.result import BadResultFile
-    from dynamo_bench.performance.retail.dataset import BadRetailFile
+    from dynamo_bench.harness.retail.dataset import BadRetailFile
     from dynamo_bench.performance.retail.replay import ReplayTimeout, TableNotEmpty
     from dynamo_client import DynamoError
 

@@ -34,6 +34,7 @@ from dynamo_bench.harness.options import (
 from dynamo_bench.harness.progress import create_step_logger, progress_bar
 from dynamo_bench.harness.random_coordinator import RandomCoordinator
 from dynamo_bench.harness.releases import RELEASE, THIS, build_release_table, measure_versions
+from dynamo_bench.harness.retail import dataset
 from dynamo_bench.harness.rounds import compute_median_ratios
 from dynamo_bench.harness.scratch import InPlace, run_interruptibly
 from dynamo_bench.performance.baseline import compare as compare_suite
@@ -43,7 +44,7 @@ from dynamo_bench.performance.baseline.report import show_rows
 from dynamo_bench.performance.baseline.targets import WORKLOADS, BenchCase
 from dynamo_bench.performance.other_stores.command import peers
 from dynamo_bench.performance.paper.command import paper
-from dynamo_bench.performance.retail import dataset, download
+from dynamo_bench.performance.retail import download
 from dynamo_bench.performance.retail.command import retail
 from dynamo_bench.performance.retail.expiry.drill import run_expiry_drill
 from dynamo_bench.performance.retail.ownership import choose_tables, holds_only_replays

@@ -10,8 +10,8 @@ import pytest
 from dynamo_bench.chaos.gray.catalog import find_missing_support
 from dynamo_bench.chaos.gray.etcd.cluster import find_missing_etcd
 from dynamo_bench.chaos.gray.requests import INTERFACES
+from dynamo_bench.harness.retail.dataset import write_rows
 from dynamo_bench.harness.sickness.disk import UNSUPPORTED, can_fault_disks
-from dynamo_bench.performance.retail.dataset import write_rows
 from dynamo_bench.performance.suites.paced_jobs import Job
 
 pytestmark = [

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from dynamo_bench.harness.retail.accounts import OrderTotals, parse_orders
+from dynamo_bench.harness.retail.dataset import SAMPLE, read_rows
 from dynamo_bench.performance.retail import tables as tables_module
-from dynamo_bench.performance.retail.accounts import OrderTotals, parse_orders
-from dynamo_bench.performance.retail.dataset import SAMPLE, read_rows
 from dynamo_bench.performance.retail.tables import RetailTables
 from dynamo_client import connect
 from dynamo_node import LocalCluster

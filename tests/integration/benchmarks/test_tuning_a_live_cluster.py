@@ -18,8 +18,8 @@ from cluster_process import pause, run
 
 from dynamo.config import TableConfig, builtin
 from dynamo.model.types import TableId
-from dynamo_bench.performance.retail.accounts import OrderTotals, parse_orders
-from dynamo_bench.performance.retail.dataset import read_rows
+from dynamo_bench.harness.retail.accounts import OrderTotals, parse_orders
+from dynamo_bench.harness.retail.dataset import read_rows
 from dynamo_client import Database, DynamoError, Unavailable, connect
 from dynamo_node import LocalCluster
 

@@ -21,7 +21,7 @@ from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.cli.commands import app
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.network.wan import require_wan
-from dynamo_bench.performance.retail.dataset import SAMPLE
+from dynamo_bench.harness.retail.dataset import SAMPLE
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long, pytest.mark.external]
 

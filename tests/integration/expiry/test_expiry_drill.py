@@ -14,8 +14,8 @@ from dynamo_bench.cli.commands import app
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import NodeGroup
+from dynamo_bench.harness.retail.dataset import SAMPLE, group_invoices, read_rows
 from dynamo_bench.harness.stores import map_table_ids
-from dynamo_bench.performance.retail.dataset import SAMPLE, group_invoices, read_rows
 from dynamo_bench.performance.retail.expiry.visits import (
     CARTS,
     SESSIONS,

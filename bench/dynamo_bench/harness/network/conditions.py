@@ -6,6 +6,8 @@ from contextlib import contextmanager
 from dynamo_bench.harness.network.flow import LinkState
 
 CLIENTS = "clients"
+SLOW_DELAY_S = 0.08
+"""The one-way delay of a slow node's links."""
 
 
 class NetworkConditions:

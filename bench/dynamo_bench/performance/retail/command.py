@@ -14,9 +14,9 @@ from dynamo_bench.harness import output
 from dynamo_bench.harness.options import LOCAL_SEED, SEEDS_VARIABLE, Json
 from dynamo_bench.harness.output import create_console
 from dynamo_bench.harness.progress import progress_bar
+from dynamo_bench.harness.retail.accounts import ANONYMOUS, Order, OrderTotals, parse_orders
+from dynamo_bench.harness.retail.dataset import read_rows
 from dynamo_bench.harness.scratch import InPlace, run_interruptibly
-from dynamo_bench.performance.retail.accounts import ANONYMOUS, Order, OrderTotals, parse_orders
-from dynamo_bench.performance.retail.dataset import read_rows
 from dynamo_bench.performance.retail.ownership import choose_tables, holds_only_load
 from dynamo_bench.performance.retail.tables import NAMES, RetailTables
 from dynamo_client import connect

@@ -6,7 +6,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.error import URLError
 
-from dynamo_bench.performance.retail.dataset import (
+from dynamo_bench.harness.retail.dataset import (
     BadRetailFile,
     read_rows,
     rows_digest,

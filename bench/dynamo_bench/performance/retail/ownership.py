@@ -10,9 +10,9 @@ from typing import Any
 
 import typer
 
+from dynamo_bench.harness.retail.accounts import Order, OrderTotals
 from dynamo_bench.harness.scratch import CannotCreate, drop_abandoned, find_kept, scratch_table
 from dynamo_bench.harness.tables import fetch_template
-from dynamo_bench.performance.retail.accounts import Order, OrderTotals
 from dynamo_bench.performance.retail.tables import RetailTables, decode_order
 from dynamo_client import AccessDenied, CannotDecode, Database, Table
 

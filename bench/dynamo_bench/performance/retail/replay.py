@@ -18,7 +18,7 @@ from rich.text import Text
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.measure import LatencyStats, Progress, compute_stats
 from dynamo_bench.harness.ports import Database, Table
-from dynamo_bench.performance.retail.dataset import Invoice
+from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_client import OutcomeUnknown, Unavailable
 
 Line = tuple[int | str, ...]

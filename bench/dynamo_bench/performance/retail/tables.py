@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
-from dynamo_bench.performance.retail.accounts import Line, Order, OrderTotals
+from dynamo_bench.harness.retail.accounts import Line, Order, OrderTotals
 from dynamo_client import Database, Entry
 
 NAMES = ("order", "stock", "cart")

@@ -15,8 +15,8 @@ from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.options import Json
 from dynamo_bench.harness.output import create_console
 from dynamo_bench.harness.progress import progress_bar
-from dynamo_bench.performance.retail.accounts import parse_orders
-from dynamo_bench.performance.retail.dataset import read_rows
+from dynamo_bench.harness.retail.accounts import parse_orders
+from dynamo_bench.harness.retail.dataset import read_rows
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.year.plan import YearPlan
 from dynamo_bench.shop.year.replay import YearReplayer, YearResult, find_real_product

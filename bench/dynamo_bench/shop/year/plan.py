@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from typing import NamedTuple
 
-from dynamo_bench.performance.retail.accounts import ANONYMOUS, Line, Order
+from dynamo_bench.harness.retail.accounts import ANONYMOUS, Line, Order
 
 PIECES_MAX = 10_000
 """Maximum quantity of a product in a cart."""

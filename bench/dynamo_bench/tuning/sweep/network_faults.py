@@ -17,9 +17,8 @@ from typing import TypeAlias, get_args
 
 from dynamo.config import Shaping
 from dynamo.toolkit.inputs.yaml_files import read_yaml
-from dynamo_bench.chaos.faults import SLOW_DELAY_S
 from dynamo_bench.harness.names import ZONES, zone_of
-from dynamo_bench.harness.network.conditions import CLIENTS
+from dynamo_bench.harness.network.conditions import CLIENTS, SLOW_DELAY_S
 from dynamo_bench.harness.network.shaped import ShapedCluster
 from dynamo_bench.harness.result import Fault
 from dynamo_bench.tuning.pbs.connection import HELLO

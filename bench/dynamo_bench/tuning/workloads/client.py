@@ -25,9 +25,9 @@ from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.clients import Reply, serve
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.measure import closed_loop
+from dynamo_bench.harness.retail.dataset import BadRetailFile
 from dynamo_bench.harness.workloads.actions import Action, generate_actions
 from dynamo_bench.harness.workloads.mixes import REPLAY
-from dynamo_bench.performance.retail.dataset import BadRetailFile
 from dynamo_bench.tuning.workloads.items import Items, SiblingItems, open_items
 from dynamo_bench.tuning.workloads.load_client import LatencyRecorder, LoadClient
 from dynamo_bench.tuning.workloads.trace import BadTrace, build_profile, initial_items, pace_trace

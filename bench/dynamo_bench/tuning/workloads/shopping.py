@@ -15,8 +15,8 @@ from typing import TypeAlias
 
 import msgpack
 
+from dynamo_bench.harness.retail.accounts import ANONYMOUS, Order
 from dynamo_bench.harness.workloads.actions import Action
-from dynamo_bench.performance.retail.accounts import ANONYMOUS, Order
 
 SERVICES = ("cart", "session", "catalog")
 MINUTE_S = 60.0

@@ -1,6 +1,6 @@
 """Streams operation traces, and derives workloads from them in bounded memory.
 
-`formats` parses the rows. Invoice files (`dynamo_bench.performance.retail.dataset`) count too.
+`formats` parses the rows. Invoice files (`dynamo_bench.harness.retail.dataset`) count too.
 
 The `trace` workload, which samples requests from the trace's statistics, records the popularity of
 each of the 100,000 most popular keys, and treats all other keys as one pool.
@@ -17,11 +17,11 @@ from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.source import open_source
 from dynamo.toolkit.inputs.tables import read_table
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.retail import dataset
+from dynamo_bench.harness.retail.accounts import parse_orders
 from dynamo_bench.harness.workloads import Distribution, Workload
 from dynamo_bench.harness.workloads.actions import Action, Profile
 from dynamo_bench.harness.workloads.mixes import TRACE, build_mix_profile
-from dynamo_bench.performance.retail import dataset
-from dynamo_bench.performance.retail.accounts import parse_orders
 from dynamo_bench.tuning.workloads import formats
 from dynamo_bench.tuning.workloads.formats import HEADERS, META_HEADER, TraceRow
 from dynamo_bench.tuning.workloads.shopping import SERVICES, TimedAction, trace_orders

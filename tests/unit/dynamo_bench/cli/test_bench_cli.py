@@ -7,7 +7,7 @@ import pytest
 from bench_samples import run_bench
 
 from dynamo.toolkit.process.extras import format_install_line
-from dynamo_bench.performance.retail.dataset import SAMPLE
+from dynamo_bench.harness.retail.dataset import SAMPLE
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from cluster_process import pause
 
 from dynamo_bench.harness.cluster import Cluster
 from dynamo_bench.harness.result import BenchResult
-from dynamo_bench.performance.retail.dataset import SAMPLE
+from dynamo_bench.harness.retail.dataset import SAMPLE
 from dynamo_client import RAW, connect
 from dynamo_node import LocalCluster
 

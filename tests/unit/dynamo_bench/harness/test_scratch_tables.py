@@ -15,11 +15,11 @@ from table_kinds import TABLE, Document, DynamoDB, LastWriteWins, Sibling, Stron
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo_bench.harness import scratch as scratch_module
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.retail.accounts import OrderTotals, parse_orders
+from dynamo_bench.harness.retail.dataset import SAMPLE, group_invoices, read_rows
 from dynamo_bench.harness.scratch import PREFIX, build_scratch_name, identify_machine, scratch_table
 from dynamo_bench.harness.tables import fetch_template
 from dynamo_bench.harness.workloads.actions import Action
-from dynamo_bench.performance.retail.accounts import OrderTotals, parse_orders
-from dynamo_bench.performance.retail.dataset import SAMPLE, group_invoices, read_rows
 from dynamo_bench.performance.retail.ownership import (
     choose_tables,
     holds_only_load,

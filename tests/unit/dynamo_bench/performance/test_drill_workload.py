@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo_bench.performance.retail.dataset import SAMPLE, group_invoices, read_rows
+from dynamo_bench.harness.retail.dataset import SAMPLE, group_invoices, read_rows
 from dynamo_bench.performance.retail.expiry.visits import CARTS, Visit
 from dynamo_bench.performance.suites.large.cluster import Dataset
 from dynamo_bench.performance.suites.large.drill.workload import TABLE, Documents, Visitors

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from shop_server import whole_shop
 
-from dynamo_bench.performance.retail.accounts import ANONYMOUS, Line, Order, parse_orders
-from dynamo_bench.performance.retail.dataset import read_rows
+from dynamo_bench.harness.retail.accounts import ANONYMOUS, Line, Order, parse_orders
+from dynamo_bench.harness.retail.dataset import read_rows
 from dynamo_bench.shop.year.plan import PIECES_MAX, PRODUCTS_MAX, Purchase, Return, YearPlan
 from dynamo_bench.shop.year.replay import SAMPLE_PRODUCTS, YearReplayer, find_real_product
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, common_pb2, vault_pb2, vault_pb2_grpc

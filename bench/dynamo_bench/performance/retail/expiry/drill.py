@@ -22,9 +22,9 @@ from dynamo_bench.harness.concurrency import for_each, run_both
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import NodeGroup
+from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_bench.harness.security import client_environment
 from dynamo_bench.harness.stores import map_table_ids
-from dynamo_bench.performance.retail.dataset import Invoice
 from dynamo_bench.performance.retail.expiry.visits import (
     CARTS,
     SESSIONS,

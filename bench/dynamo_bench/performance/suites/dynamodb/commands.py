@@ -17,8 +17,8 @@ from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster, read_status_bytes
 from dynamo_bench.harness.options import Directory, Json, Release, Rounds, Seconds, refuse_options
 from dynamo_bench.harness.releases import build_release_table, open_release
+from dynamo_bench.harness.retail.dataset import SAMPLE, Invoice, group_invoices, read_rows
 from dynamo_bench.performance.other_stores.adapter import HOST, free_ports
-from dynamo_bench.performance.retail.dataset import SAMPLE, Invoice, group_invoices, read_rows
 from dynamo_bench.performance.suites.dynamodb.comparison import (
     DYNALITE,
     GATEWAY,

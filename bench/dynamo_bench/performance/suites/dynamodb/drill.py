@@ -12,7 +12,7 @@ from dynamo_bench.chaos.operator import CommandFailed
 from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.harness.cluster import CannotMeasure, read_status_bytes
-from dynamo_bench.performance.retail.dataset import Invoice
+from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_bench.performance.suites.dynamodb.retail import TABLE, Report, load, verify
 
 PARTITIONS = 256

@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing, contextmanager
 from decimal import Decimal
 from typing import Any, NamedTuple
 
-from dynamo_bench.performance.retail.dataset import Invoice
+from dynamo_bench.harness.retail.dataset import Invoice
 
 THREADS = 4
 SAMPLED_INVOICES = 200

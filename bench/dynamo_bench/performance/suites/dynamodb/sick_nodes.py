@@ -34,10 +34,10 @@ from dynamo_bench.harness.dynamodb import ConnectionPool
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import GRPC, METRICS, NodeGroup
+from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_bench.harness.security import client_environment
 from dynamo_bench.harness.sickness.disk import UNSUPPORTED, FaultyDisk, can_fault_disks
 from dynamo_bench.harness.stores import read_payloads
-from dynamo_bench.performance.retail.dataset import Invoice
 from dynamo_client import connect
 
 FAULTS = RESTART, FREEZE, HUNG_DISK = "restart", "freeze", "hung disk"

@@ -17,7 +17,7 @@ from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.options import Directory, refuse_options
 from dynamo_bench.harness.output import Check
-from dynamo_bench.performance.retail.dataset import SAMPLE, group_invoices, read_rows
+from dynamo_bench.harness.retail.dataset import SAMPLE, group_invoices, read_rows
 from dynamo_bench.performance.suites.large import growth
 from dynamo_bench.performance.suites.large.churn import TIMING, Churn, measure_churn
 from dynamo_bench.performance.suites.large.cluster import Dataset, LargeCluster, start_cluster

@@ -3,7 +3,7 @@
 import pytest
 from fake_table import FakeDatabase, FakeTable
 
-from dynamo_bench.performance.retail.dataset import SAMPLE, Invoice, group_invoices, read_rows
+from dynamo_bench.harness.retail.dataset import SAMPLE, Invoice, group_invoices, read_rows
 from dynamo_bench.performance.retail.replay import (
     CartComparison,
     Replayer,

@@ -10,11 +10,11 @@ import numpy as np
 import pytest
 
 from dynamo_bench.harness.result import READING, WRITING
+from dynamo_bench.harness.retail.accounts import parse_orders
+from dynamo_bench.harness.retail.dataset import SAMPLE, read_rows
 from dynamo_bench.harness.workloads import Workload
 from dynamo_bench.harness.workloads.actions import Action, Profile, generate_actions
 from dynamo_bench.harness.workloads.mixes import MIXES, REPLAY, TRACE
-from dynamo_bench.performance.retail.accounts import parse_orders
-from dynamo_bench.performance.retail.dataset import SAMPLE, read_rows
 from dynamo_bench.tuning.workloads.shopping import SERVICES, trace_orders
 from dynamo_bench.tuning.workloads.trace import (
     BadTrace,

@@ -16,8 +16,8 @@ from dynamo_bench.harness.concurrency import run_both
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import NodeGroup
 from dynamo_bench.harness.output import Check
+from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_bench.harness.security import client_environment
-from dynamo_bench.performance.retail.dataset import Invoice
 from dynamo_bench.performance.retail.expiry.visits import Visit
 from dynamo_bench.performance.suites.large.cluster import Dataset
 from dynamo_bench.performance.suites.large.drill.meter import Meter, count_disk_bytes

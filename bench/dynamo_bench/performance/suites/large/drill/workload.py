@@ -12,8 +12,8 @@ from dynamo.ring import partition_of, token_of
 from dynamo_bench.chaos.lifecycle.waiting import Violation
 from dynamo_bench.chaos.plan import Log
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
+from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_bench.harness.stores import read_payloads
-from dynamo_bench.performance.retail.dataset import Invoice
 from dynamo_bench.performance.retail.expiry.visits import SESSIONS, Visit, VisitClient
 from dynamo_bench.performance.suites.large.cluster import BATCH_KEYS, TIMEOUT_MS, Dataset
 from dynamo_client import RAW, Database

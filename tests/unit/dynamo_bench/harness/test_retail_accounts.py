@@ -4,8 +4,8 @@ from decimal import Decimal
 
 import pytest
 
-from dynamo_bench.performance.retail.accounts import ANONYMOUS, OrderTotals, parse_orders
-from dynamo_bench.performance.retail.dataset import SAMPLE, BadRetailFile, Row, read_rows
+from dynamo_bench.harness.retail.accounts import ANONYMOUS, OrderTotals, parse_orders
+from dynamo_bench.harness.retail.dataset import SAMPLE, BadRetailFile, Row, read_rows
 
 
 def row(

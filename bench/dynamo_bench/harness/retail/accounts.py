@@ -10,7 +10,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import NamedTuple
 
-from dynamo_bench.performance.retail.dataset import BadRetailFile, Row
+from dynamo_bench.harness.retail.dataset import BadRetailFile, Row
 
 ANONYMOUS = "nobody"
 """The customer id of anonymous orders."""

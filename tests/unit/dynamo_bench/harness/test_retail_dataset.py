@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 from openpyxl import Workbook
 
-from dynamo_bench.performance.retail import download
-from dynamo_bench.performance.retail.dataset import (
+from dynamo_bench.harness.retail.dataset import (
     HEADER,
     SAMPLE,
     BadRetailFile,
@@ -19,6 +18,7 @@ from dynamo_bench.performance.retail.dataset import (
     rows_digest,
     write_rows,
 )
+from dynamo_bench.performance.retail import download
 
 ROW_A = ("1", "85123A", 'A "HEART", WHITE', "6", "2010-12-01 08:26:00", "2.55", "17850.0", "France")
 ROW_B = ("2", "71053", "", "-1", "2010-12-01 08:28:00", "0.0", "", "EIRE")

@@ -1,0 +1,1 @@
+"""Reads the Online Retail data set as invoices and orders."""
