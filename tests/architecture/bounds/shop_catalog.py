@@ -100,6 +100,7 @@ SHOP_CATALOG_OTHER_LIMITS: dict[str, str] = {
     "dynamo_shop.services.catalog.schedules:CHANGES_MAX": "argument validation",
     "dynamo_shop.services.catalog.import_records:RECORD_BYTES_MAX": "argument validation",
     "dynamo_shop.tools.importer.drafts:HASHES_MAX": "further cells of drafts are not recognized",
+    "dynamo_shop.tools.importer.versions:EDITS_MAX": "older edits count as new ones",
     "dynamo_shop.tools.importer.images:REDIRECTS_MAX": "input validation",
     "dynamo_shop.tools.importer.limits:ROWS_MAX": "input validation",
     "dynamo_shop.tools.importer.limits:CHARS_MAX": "input validation",

@@ -60,7 +60,8 @@ class Side(NamedTuple):
             cells[name.replace("_", " ")] = format_figure(getattr(choice, name), ",.2f")
         for name, error_ms in ("read", choice.read_error_ms), ("write", choice.write_error_ms):
             if error_ms:
-                cells[f"{name} p99 ms"] += f" ± {error_ms:,.2f}" if isfinite(error_ms) else " ± ?"
+                error = f"± {error_ms:,.2f}" if isfinite(error_ms) else "(few samples)"
+                cells[f"{name} p99 ms"] += f" {error}"
         cells["latencies from"] = choice.describe_source()
         estimate, age = self.candidate.staleness, self.candidate.age or "in the trace"
         figure = f"{estimate.describe_share()} {estimate.when}".strip()
