@@ -121,6 +121,8 @@ class Prefetcher:
 
     is_active = False
     """While this is false, every `load_` call returns True."""
+    is_supported = True
+    """False if reads can wait for a disk, but the system offers no way to prefetch them."""
 
     def load_keys(self, keys: tuple[ItemKey, ...]) -> bool:
         """Prepare a `get` of each key."""

@@ -7,7 +7,8 @@ import os
 import resource
 import struct
 import sys
-from functools import cache
+
+from dynamo.toolkit.process import libc
 
 READAHEAD_BYTES = 128 << 10
 """Linux truncates a larger request to the device's readahead size."""
@@ -66,9 +67,7 @@ def punch_hole(handle: int, offset: int, size: int) -> None:
     """Deallocate a byte range and keep the file's length. Raises OSError, also if unsupported."""
     if sys.platform == "linux":
         mode = _FALLOC_FL_PUNCH_HOLE | _FALLOC_FL_KEEP_SIZE
-        if _libc().fallocate(handle, mode, ctypes.c_int64(offset), ctypes.c_int64(size)):
-            code = ctypes.get_errno()
-            raise OSError(code, os.strerror(code))
+        libc.call("fallocate", handle, mode, ctypes.c_int64(offset), ctypes.c_int64(size))
     elif sys.platform == "darwin":
         fcntl.fcntl(handle, _F_PUNCHHOLE, struct.pack("IIqq", 0, 0, offset, size))
     else:
@@ -82,7 +81,7 @@ def enable_cached_reads(handle: int) -> bool:
     try:
         os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_RANDOM)
         read_cached(handle, 0, 1)
-    except (OSError, NotImplementedError, AttributeError):
+    except (OSError, NotImplementedError):
         return False
     return True
 
@@ -106,7 +105,7 @@ def read_cached(handle: int, offset: int, size: int) -> bytes | None:
     """
     buffer = bytearray(size)
     try:
-        count = os.preadv(handle, [buffer], offset, os.RWF_NOWAIT)
+        count = libc.read_nowait(handle, buffer, offset)
     except BlockingIOError:
         return None
     return bytes(buffer) if count == size or not count else None
@@ -130,8 +129,3 @@ def address_space_limit() -> int:
 def _soft_limit(which: int) -> int:
     soft, _ = resource.getrlimit(which)
     return sys.maxsize if soft == resource.RLIM_INFINITY else soft
-
-
-@cache
-def _libc() -> ctypes.CDLL:
-    return ctypes.CDLL(None, use_errno=True)

@@ -51,10 +51,10 @@ class TablePrefetcher(Prefetcher):
 
     def __init__(self, table: LmdbTable, speed: DiskSpeed | None = None) -> None:
         self._table = table
-        self._is_supported = table.has_cached_reads
+        self.is_supported = table.has_cached_reads
         self._walks: dict[Hashable, Walk[None]] = {}
         # After a restart the page cache may be cold.
-        self.is_active = self._loads_keys = self._is_supported and table.count_rows() > 0
+        self.is_active = self._loads_keys = self.is_supported and table.count_rows() > 0
         self._ranges_left: float = RANGES_TO_STOP if self.is_active else 0
         self._range_pages = 0
         """Pages read by walks of ranges, which say nothing about gets."""
@@ -64,7 +64,7 @@ class TablePrefetcher(Prefetcher):
         self._page_weight = 1.0
 
     def adapt(self, now_ms: float) -> None:
-        if not self._is_supported:
+        if not self.is_supported:
             return
         total = system.count_pages_read()
         if not self._quiet_end_ms:  # the first call from this thread

@@ -5,6 +5,7 @@ from statistics import median
 
 from dynamo.limits import Timing, count_required_clients
 from dynamo.model.system_tables import INDEX_PREFIX
+from dynamo.toolkit.health.fast_paths import check_fast_paths
 from dynamo.toolkit.health.findings import ClusterReport, Finding, Severity
 from dynamo.toolkit.health.loss_summary import NAMES_SHOWN, format_names
 from dynamo.toolkit.health.reports import DiskStatus, HostFacts
@@ -89,7 +90,8 @@ def _describe_step(name: str, step_ms: int) -> Finding:
 
 
 def check_limits(cluster: ClusterReport) -> Iterator[Finding]:
-    """Find nodes that are short of descriptors, connections or memtable space."""
+    """Find nodes that lack descriptors, connections, memtable space or a fast path."""
+    yield from check_fast_paths(cluster)
     yield from _compare_limits(cluster)
     for name, host in cluster.hosts():
         if host.clients_limit < count_required_clients(host.clients_configured):

@@ -316,7 +316,8 @@ class HostFacts(Struct, frozen=True):
     """The section `limits`; empty in releases before 0.5.0."""
     ring_settings: RingSettings | None = None
     cluster_id_digest: str = ""
-    """These two are absent in releases before 0.8.0."""
+    inactive_fast_paths: tuple[str, ...] = ()
+    """Keys of `fast_paths.FAST_PATHS`. These three are absent in releases before 0.8.0."""
 
 
 class TrafficSample(Struct, frozen=True, array_like=True):

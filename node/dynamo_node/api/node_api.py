@@ -113,6 +113,9 @@ class ServedNode(NodeApi, Protocol):
     @property
     def tracer(self) -> RpcTracer | None: ...
 
+    @property
+    def inactive_fast_paths(self) -> set[str]: ...
+
 
 @runtime_checkable
 class SharedNode(Protocol):

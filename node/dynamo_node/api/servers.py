@@ -61,6 +61,8 @@ async def run_servers(
                 wall_ms=node.wall_ms,
             )
             stack.push_async_callback(server.stop, GRPC_GRACE_S)
+            if choose_server() != "ngh2":
+                node.inactive_fast_paths.add("ngh2")
             stack.callback(asyncio.create_task(_report_health(server, status)).cancel)
         yield
 

@@ -92,6 +92,7 @@ class DiagnosticsSource:
             limits=vars(node.config.limits),
             ring_settings=RingSettings(own.host, own.zone, own.weight, workers),
             cluster_id_digest=digest_cluster_id(node.config.id),
+            inactive_fast_paths=tuple(sorted(node.inactive_fast_paths)),
             machine=self._machine,
             refused_peer=node.identity.describe_refusal(time.monotonic() * 1000),
             moved_peers=node.identity.describe_moves(time.monotonic() * 1000),

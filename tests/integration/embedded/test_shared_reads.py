@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import linux_calls
 import pytest
 from web_server import find_holder, kill_holder, wait_for
 
@@ -287,7 +288,8 @@ def test_a_stopped_node_does_not_answer_for_a_replaced_directory(
 def test_a_node_without_memfd_answers_requests(
     tmp_path: Path, hits: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (tmp_path / "sitecustomize.py").write_text("import os\ndel os.memfd_create\n")
+    (tmp_path / "sitecustomize.py").write_text("from linux_calls import *; forbid('memfd_create')")
+    shutil.copy(linux_calls.__file__, tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     with sync.connect(share(tmp_path / "data"), **PATIENT) as db:
         db.strong("ledger").put("k", 1)

@@ -4,11 +4,12 @@ import os
 import select
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, SIGTERM, pidfd_send_signal
+from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, SIGTERM
 
 import pytest
 from cluster_process import ClusterProcess, until
 from gateway_process import GatewayProcess
+from linux_calls import pidfd_open, pidfd_send_signal
 from worker_cluster import WorkerCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
@@ -26,7 +27,7 @@ def find_child(pid):
 @contextmanager
 def frozen(pid):
     """Yield a function that returns whether the process has exited."""
-    handle = os.pidfd_open(pid)
+    handle = pidfd_open(pid)
     try:
         pidfd_send_signal(handle, SIGSTOP)
         yield lambda: select.select([handle], [], [], 0)[0]

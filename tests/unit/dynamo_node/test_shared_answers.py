@@ -3,6 +3,7 @@
 import fcntl
 import os
 import socket
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -18,7 +19,7 @@ from dynamo.wire.embedded import ReadDeclined
 from dynamo_node.embedded.shared import answers
 from dynamo_node.embedded.shared.answers import AnswerReader, AnswerWriter
 
-pytestmark = pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="needs memfd")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs memfd")
 DECLINED = "declined"
 
 
@@ -35,7 +36,7 @@ class Memory(NamedTuple):
 
 @pytest.fixture(autouse=True)
 def see_own_locks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fcntl, "F_GETLK", fcntl.F_OFD_GETLK)
+    monkeypatch.setattr(fcntl, "F_GETLK", getattr(fcntl, "F_OFD_GETLK", 36))
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from math import inf
 
 import mmh3
 
+from dynamo.toolkit.process import libc
 from dynamo.util.token_bucket import Bucket
 
 __all__ = ["Bucket", "SharedBuckets"]
@@ -92,9 +93,9 @@ class SharedBuckets:
 
 
 def _create_memory() -> int:
-    if hasattr(os, "memfd_create"):
-        fd = os.memfd_create("rate limits")
-    else:
+    try:
+        fd = libc.create_memory_file("rate limits")
+    except OSError:
         with tempfile.TemporaryFile() as file:
             fd = os.dup(file.fileno())
     os.ftruncate(fd, SLOTS * _SLOT.size)

@@ -101,10 +101,13 @@ class SharedNode:
 
     async def _serve(self, node: Node) -> None:
         self._loop, self._stop = asyncio.get_running_loop(), stop_signal()
+        if isinstance(self._loop, asyncio.BaseEventLoop):  # uvloop's is not one
+            node.inactive_fast_paths.add("uvloop")
         with ExitStack() as stack:
             try:
                 self._offer_answers(node, stack.enter_context(AnswerPublisher(node)))
             except OSError as error:
+                node.inactive_fast_paths.add("memfd")
                 log.info("every read is a request, for lack of shared memory", reason=str(error))
             self._add_client(self._starter)
             self._watch_listeners()

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from cluster_process import DEADLINE_S, ENVIRONMENT, until
 from cluster_process import run as run_program
+from linux_calls import pidfd_open
 
 from dynamo.toolkit.process.child import LINE_BYTES_MAX, ChildProcess
 from dynamo.toolkit.process.programs import Program, SocketProgram
@@ -216,7 +217,7 @@ asyncio.run(main())
 """
     parent = ChildProcess([sys.executable, "-c", script])
     await until(parent.output_tail, "both programs are ready")
-    handles = [os.pidfd_open(int(pid)) for pid in parent.output_tail().split()]
+    handles = [pidfd_open(int(pid)) for pid in parent.output_tail().split()]
     assert len(handles) == 2
     os.kill(int(parent.output_tail().split()[1]), SIGSTOP)
     parent.signal(SIGKILL)

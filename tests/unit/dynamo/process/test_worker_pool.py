@@ -13,6 +13,7 @@ from signal import SIGKILL, SIGSTOP
 import msgpack
 import pytest
 from cluster_process import DEADLINE_S, ENVIRONMENT, until
+from linux_calls import pidfd_open
 
 from dynamo.toolkit.process import programs
 from dynamo.toolkit.process.child import ChildProcess, python_command
@@ -37,7 +38,7 @@ async def test_a_frozen_worker_does_not_linger(frozen):
     try:
         await until(first.output_tail, "both workers run")
         pids = [*map(int, first.output_tail().split())]
-        further = os.pidfd_open(pids[1])
+        further = pidfd_open(pids[1])
         os.kill(pids[frozen], SIGSTOP)
         if frozen:
             first.signal(SIGKILL)

@@ -19,13 +19,17 @@ from dynamo.storage.table.prefetch import TablePrefetcher
 KEYS = [ItemKey(b"%06d" % number + b"." * 100) for number in range(0, 6000, 2)]
 
 
-@pytest.fixture(params=["plain", "packed"])
-def table(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LmdbTable]:
+@pytest.fixture(params=["plain", "packed", "libc"])
+def table(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[LmdbTable]:
     """Three levels of keys with values of every size class, none of them cached."""
     random, table = Random(1), LmdbTable(str(tmp_path))
     if not table.has_cached_reads:
         table.close()
         pytest.skip("this system or file system has no non-blocking reads")
+    if request.param == "libc":
+        monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
     if request.param == "packed":
         table.start_packing()
     sizes = random.choices((20, 1100, 9000, 150_000), (50, 50, 5, 0.5), k=len(KEYS))
