@@ -2,7 +2,9 @@
 
 import io
 import json
+import shutil
 import zipfile
+from importlib.util import find_spec
 from typing import Any
 
 import openpyxl
@@ -108,7 +110,46 @@ def test_a_dense_parquet_row(small_rows: int, element: object) -> None:
         read(file.getvalue())
 
 
+@pytest.fixture(params=["linux", "macos"])
+def any_platform(request, tmp_path, monkeypatch) -> None:
+    """Without /proc, the probe gets no memory limit from the kernel."""
+    if request.param == "macos":
+        shutil.copy(find_spec("imitated_macos").origin, tmp_path / "sitecustomize.py")
+        monkeypatch.syspath_prepend(tmp_path)
+
+
 @pytest.mark.slow
+@pytest.mark.usefixtures("any_platform")
+def test_each_use_of_a_parquet_dictionary_counts(monkeypatch) -> None:
+    def write(offsets: list[int]) -> bytes:
+        texts, file = pyarrow.DictionaryArray.from_arrays([0] * 64, [text]), io.BytesIO()
+        structs = pyarrow.StructArray.from_arrays([texts], ["text"])
+        column = pyarrow.ListArray.from_arrays(offsets, structs)
+        pyarrow.parquet.write_table(pyarrow.table({"id": offsets[1:], "v": column}), file)
+        return file.getvalue()
+
+    text = "a" * (1 << 19)
+    monkeypatch.setattr(sizes, "RECORD_MEMORY_BYTES_MAX", 20 << 20)
+    assert [row["v"] for row in read(write([*range(65)]))] == [[{"text": text}]] * 64
+    with pytest.raises(InputError, match=r"row 2 .*too many"):
+        read(write([0, 1, 64]))
+
+
+@pytest.mark.slow
+def test_a_parquet_batch_that_takes_too_long_is_refused(tmp_path, monkeypatch) -> None:
+    (tmp_path / "sitecustomize.py").write_text(
+        "import itertools, time, pyarrow.parquet\n"
+        "time.process_time = itertools.count().__next__\n"
+        "pyarrow.parquet.ParquetFile.iter_batches = lambda *_, **__: time.sleep(60)\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    pyarrow.parquet.write_table(pyarrow.table({"id": [1]}), file := io.BytesIO())
+    with pytest.raises(InputError, match=r"row 1 .*damaged file"):
+        read(file.getvalue())
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("any_platform")
 def test_a_huge_parquet_row_among_small_ones_is_never_decoded(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(sizes, "RECORD_MEMORY_BYTES_MAX", 20 << 20)
     offsets = [*range(101), 4_000_100]
@@ -120,6 +161,7 @@ def test_a_huge_parquet_row_among_small_ones_is_never_decoded(tmp_path, monkeypa
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("any_platform")
 def test_a_large_parquet_group_of_small_rows_is_read(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(sizes, "RECORD_MEMORY_BYTES_MAX", 20 << 20)
     rows = [{"id": number, "v": [number] * 400} for number in range(1000)]
@@ -135,6 +177,7 @@ def encode_thrift_integer(number: int) -> bytes:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("any_platform")
 def test_a_parquet_footer_that_understates_a_page_is_not_believed(monkeypatch) -> None:
     monkeypatch.setattr(sizes, "RECORD_MEMORY_BYTES_MAX", 16 << 20)
     options, file = {"use_dictionary": False, "write_statistics": False}, io.BytesIO()

@@ -16,6 +16,7 @@ asyncio.new_event_loop().close()  # Python 3.14 chooses its platform's loop at t
 
 for name in "fcntl resource pwd grp termios uvloop".split():
     sys.modules[name] = None
+sys.modules["msvcrt"] = type(sys)("msvcrt")
 selectors.DefaultSelector = selectors.SelectSelector
 del asyncio.SelectorEventLoop.add_signal_handler
 for module, names in {
