@@ -13,6 +13,7 @@ from typing import NoReturn
 
 from dynamo.toolkit.process.gc_tuning import reduce_gc_work
 from dynamo.toolkit.process.platforms import require_posix
+from dynamo.toolkit.terminal.encoding import configure_output
 
 INTERRUPTED = 130
 """The shell's exit status for SIGINT."""
@@ -28,6 +29,7 @@ def run_command(module: str, *, default_gc: bool = False) -> NoReturn:
     if handles_sigint:  # Background jobs ignore SIGINT.
         signal.signal(signal.SIGINT, _exit_immediately)
     try:
+        configure_output()
         main = import_module(module).main
         if handles_sigint:
             signal.signal(signal.SIGINT, signal.default_int_handler)

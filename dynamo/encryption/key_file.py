@@ -10,6 +10,7 @@ import errno
 import json
 import os
 import stat
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -30,7 +31,8 @@ def load_keyring(path: str | Path) -> Keyring:
     with _translate_errors(path):
         file = _find_file(path)
         keys = _parse_keys(read_text(file))
-        if file.stat().st_mode & stat.S_IROTH:
+        # Windows has access lists instead, and reports this bit for every file.
+        if sys.platform != "win32" and file.stat().st_mode & stat.S_IROTH:
             warn(str(path), "every user can read this key file; set its mode to 0600 or 0440")
     return Keyring(keys, str(path))
 

@@ -291,6 +291,10 @@ def reason_of(error: BaseException) -> str:
     """Describe a connection error in a few words."""
     if isinstance(error, socket.gaierror):
         return f"the name is not known ({error.strerror})"
+    if isinstance(error, ConnectionRefusedError) and error.errno:  # Windows may give it EINVAL.
+        return "connection refused"
+    if isinstance(error, OSError) and getattr(error, "winerror", None):  # `strerror` lacks these.
+        return str(error.strerror).rstrip(".").lower()
     if isinstance(error, OSError) and error.errno:
         return os.strerror(error.errno).lower()
     if isinstance(error, TimeoutError):

@@ -4,22 +4,24 @@ import os
 import platform
 import shutil
 import subprocess
+import time
+from contextlib import suppress
 from datetime import UTC, datetime
 from importlib.metadata import version
 from pathlib import Path
 
 
 def machine_facts() -> dict[str, object]:
-    uptime_s = float(Path("/proc/uptime").read_text().split()[0])
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
     return {
         "date": datetime.now(UTC).isoformat(timespec="seconds"),
         "processor": _processor(),
-        "cores": len(os.sched_getaffinity(0)),
+        "cores": cores,
         "kernel": platform.release(),
         "python": platform.python_version(),
         "version": version("dynamo-kv"),
         "commit": _commit(),
-        "uptime_s": round(uptime_s),
+        "uptime_s": round(time.monotonic()),
         "load_average": load_average(),
     }
 
@@ -29,9 +31,10 @@ def load_average() -> list[float]:
 
 
 def _processor() -> str:
-    for line in Path("/proc/cpuinfo").read_text().splitlines():
-        if line.startswith("model name"):
-            return line.partition(":")[2].strip()
+    with suppress(OSError):
+        for line in Path("/proc/cpuinfo").read_text().splitlines():
+            if line.startswith("model name"):
+                return line.partition(":")[2].strip()
     return platform.machine()
 
 

@@ -12,6 +12,7 @@ from contextvars import copy_context
 from typing import Any, Final
 
 from dynamo.errors import DynamoError
+from dynamo.toolkit.process.platforms import wait_interruptibly
 from dynamo_client.errors import Closed
 
 WAS_CLOSED: Final = "the database was closed; connect again"
@@ -105,7 +106,7 @@ class BlockingRequest:
 
     def wait(self) -> None:
         """Block until `wake`."""
-        self._wakeup.acquire()
+        wait_interruptibly(self._wakeup.acquire)
 
     def wake(self) -> None:
         """End `wait`. A second call has no effect."""

@@ -1,5 +1,6 @@
 """The entry point of the `dynamo` command."""
 
+import errno
 import os
 import sys
 from collections.abc import Sequence
@@ -32,9 +33,19 @@ from dynamo_client.cli.commands import (  # noqa: F401 (importing a module regis
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run `dynamo` and exit."""
     try:
-        app(args=arguments)
-    except BrokenPipeError:
+        # On Windows, Typer would expand *, ~, $ and % in keys and values, even in quoted ones.
+        app(args=arguments, windows_expand_args=False)
+    except OSError as error:
+        if not _is_closed_pipe(error):
+            raise
         # The reader closed the pipe; keep the interpreter's final flush from failing too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         sys.exit(1)
     sys.exit(0)
+
+
+def _is_closed_pipe(error: OSError) -> bool:
+    if sys.platform == "win32" and error.errno == errno.EINVAL:
+        # That is how the C runtime reports it. Errors of paths and sockets have more details.
+        return error.filename is None and error.winerror is None and not sys.stdout.isatty()
+    return isinstance(error, BrokenPipeError)

@@ -47,7 +47,8 @@ def open_stdin(description: str) -> BinaryIO:
     if sys.stdin is None:
         raise InvalidRequest("standard input is closed; pipe or redirect the input to the command")
     if sys.stdin.isatty():
-        prompt = f"reading {description} from the terminal; Ctrl-D on a new line ends it"
+        key = "Ctrl-Z" if sys.platform == "win32" else "Ctrl-D"
+        prompt = f"reading {description} from the terminal; {key} on a new line ends it"
         print(prompt, file=sys.stderr, flush=True)
     return sys.stdin.buffer
 

@@ -8,6 +8,7 @@ bzip2 and LZMA members of a ZIP file are expanded without `zipfile`, which appli
 """
 
 import io
+import os
 import re
 import shutil
 import zlib
@@ -17,6 +18,7 @@ from copy import copy
 from functools import partial
 from itertools import chain
 from pathlib import PurePosixPath
+from stat import S_ISREG
 from tempfile import TemporaryFile
 from typing import IO, Any, Final, Literal, NamedTuple
 
@@ -283,10 +285,16 @@ def _peek(stream: IO[bytes]) -> tuple[bytes, IO[bytes]]:
     head = stream.read(_HEAD_BYTES)
     if len(head) < _HEAD_BYTES:
         return head, io.BytesIO(head)
-    if isinstance(stream, io.BufferedReader) and stream.seekable():
+    if isinstance(stream, io.BufferedReader) and _can_seek(stream):
         stream.seek(-len(head), io.SEEK_CUR)
         return head, stream
     return head, join_pieces(chain([head], _read_available(stream)))
+
+
+def _can_seek(stream: IO[bytes]) -> bool:
+    """On Windows a pipe claims to be seekable, but a seek only discards the buffered bytes."""
+    is_descriptor = isinstance(getattr(stream, "raw", None), io.FileIO)
+    return stream.seekable() and (not is_descriptor or S_ISREG(os.fstat(stream.fileno()).st_mode))
 
 
 def _make_seekable(stream: IO[bytes], stack: ExitStack) -> IO[bytes]:

@@ -9,6 +9,7 @@ manifest's.
 """
 
 import io
+import os
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -150,7 +151,7 @@ class Export:
         """The entry has the key at which the file was written, but the export may have moved."""
         match entry, entry.get("md5Checksum"):
             case {"dataFileS3Key": str(key), "itemCount": int(count)}, str() | None as checksum:
-                name = key.rpartition("/")[2]
+                name = key.replace(os.sep, "/").rpartition("/")[2]
                 if 0 <= count < 1 << 63 and len(name.encode(errors="replace")) < 256:
                     return DataFile(f"{self.prefix}data/{name}", self.folder, count, checksum)
         problem = f"expected dataFileS3Key and itemCount; {_INCOMPLETE}"

@@ -12,13 +12,15 @@ def format_install_line(extra: str) -> str:
     """
     import shlex  # imported late, because the client loads this module
     import shutil
+    import subprocess
 
+    join = subprocess.list2cmdline if sys.platform == "win32" else shlex.join
     install = ["install", f"dynamo-kv[{extra}]"]
     lock = os.path.normpath(os.path.join(__file__, "../../../../requirements.lock"))
     if os.path.isfile(lock):  # in a clone
         install += ["-c", lock]
     if shutil.which("pip") == os.path.join(os.path.dirname(sys.executable), "pip"):
-        return shlex.join(["pip", *install])
+        return join(["pip", *install])
     if find_spec("pip") is None and shutil.which("uv"):
-        return shlex.join(["uv", "pip", *install, "--python", sys.executable])
-    return shlex.join([sys.executable, "-m", "pip", *install])
+        return join(["uv", "pip", *install, "--python", sys.executable])
+    return join([sys.executable, "-m", "pip", *install])

@@ -23,7 +23,10 @@ def write_atomically(file: Path, text: str) -> None:
 def create_file(file: Path, content: bytes, mode: int = 0o666) -> None:
     """Atomically create a file. An existing file is kept."""
     with _stage(file, content, mode) as temporary, suppress(FileExistsError):
-        os.link(temporary, file)
+        if sys.platform == "win32":  # It never replaces a file, and FAT volumes have no links.
+            os.rename(temporary, file)
+        else:
+            os.link(temporary, file)
 
 
 def create_private_file(file: Path, content: bytes) -> None:
@@ -58,7 +61,7 @@ def create_directory(directory: Path) -> None:
 def sync_file(file: BinaryIO) -> None:
     """Make everything written to the file durable."""
     file.flush()
-    os.fsync(file.fileno())
+    _sync_descriptor(file.fileno())
 
 
 def sync_path(path: Path) -> None:
@@ -68,15 +71,19 @@ def sync_path(path: Path) -> None:
         return
     descriptor = os.open(path, os.O_RDWR if is_windows else os.O_RDONLY)
     try:
-        os.fsync(descriptor)
-        if sys.platform == "darwin":  # There, fsync stops at the drive's cache.
-            try:
-                fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-            except OSError as error:
-                if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):
-                    raise
+        _sync_descriptor(descriptor)
     finally:
         os.close(descriptor)
+
+
+def _sync_descriptor(descriptor: int) -> None:
+    os.fsync(descriptor)
+    if sys.platform == "darwin":  # There, fsync stops at the drive's cache.
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):
+                raise
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """Find the location that a user meant, for errors about one that lacks what was asked for."""
 
+import os
 from contextlib import suppress
 
 from dynamo_client.backups.repository.files import LocationError
@@ -9,7 +10,7 @@ from dynamo_client.backups.repository.locations import MANIFEST, open_location
 
 def suggest_location(name: str) -> str | None:
     """Return a remedy if the backups are one level above or below this location. Blocks."""
-    name = name.rstrip("/")
+    name = name.replace(os.sep, "/").rstrip("/")
     parent, separator, last = name.rpartition("/")
     if find_id(f"{last}/{MANIFEST}"):
         return f"it is one backup's folder, so use {parent or separator or '.'} and --backup {last}"

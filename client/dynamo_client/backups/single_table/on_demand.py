@@ -7,6 +7,7 @@ import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from hashlib import sha256
+from pathlib import PurePath
 from typing import Any
 
 from msgspec import UNSET
@@ -100,7 +101,7 @@ class OnDemandBackups:
         self.problems: dict[str, str] = {}
         archive = TableArchive(f"{location}/{FOLDER}", keyring)
         found, self.problems = archive.survey()
-        if not (found or self.problems) and location.rpartition("/")[2] == FOLDER:
+        if not (found or self.problems) and PurePath(location).name == FOLDER:
             archive = TableArchive(location, keyring)
             found, self.problems = archive.survey()
         self.archive = archive

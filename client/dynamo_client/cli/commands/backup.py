@@ -16,6 +16,7 @@ import typer
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import DynamoError, InvalidRequest, Unavailable
 from dynamo.toolkit.inputs.errors import warn
+from dynamo.toolkit.process.platforms import wait_interruptibly
 from dynamo.toolkit.process.signals import list_termination_signals
 from dynamo.util.durations import duration_ms
 from dynamo.util.quantities import format_count
@@ -189,7 +190,7 @@ def schedule(
 
     stopping = threading.Event()
     _set_on_termination(stopping)
-    while not stopping.wait(max(wait_s, 0)):
+    while not wait_interruptibly(stopping.wait, max(wait_s, 0)):
         started_s, status = time.monotonic(), DONE
         try:
             run(context, back_up_if_due)
@@ -462,7 +463,7 @@ def _archive_until_stopped(job: _Job, every: str, trial_every: str | None) -> No
             if ended.exit_code in (DONE, WRONG_USAGE):
                 raise
         _set_on_termination(stopping)
-        if stopping.wait(RECONNECT_S):
+        if wait_interruptibly(stopping.wait, RECONNECT_S):
             raise typer.Exit(DONE)
 
 
