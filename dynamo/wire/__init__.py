@@ -3,6 +3,7 @@
 The subpackages add TLS, a certificate authority, trace propagation and the gRPC server (`rpc`).
 """
 
+from dynamo.messages.hello import Hello
 from dynamo.wire.endpoints import LinkSet, reason_of
 from dynamo.wire.frames import (
     KIND_APPLICATION_MIN,
@@ -11,7 +12,7 @@ from dynamo.wire.frames import (
     Message,
     pack_message,
 )
-from dynamo.wire.handshake import Hello, HelloDecoder, Refusal, agree, encode_hello
+from dynamo.wire.handshake import HelloDecoder, Refusal, agree, encode_hello
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.link import Callbacks, Link
 

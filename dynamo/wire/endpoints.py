@@ -12,11 +12,11 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final
 
+from dynamo.messages.hello import Hello
 from dynamo.toolkit.process.grace import grace_period
 from dynamo.toolkit.process.listening import Acceptor, accept_connections
 from dynamo.util.addresses import format_address
 from dynamo.wire.embedded import SocketSource
-from dynamo.wire.handshake import Hello
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.link import Callbacks, Link
 from dynamo.wire.tls import Credentials

@@ -17,12 +17,13 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from dynamo.errors import ProtocolViolation, TlsFailed
+from dynamo.messages.hello import Hello
 from dynamo.metrics import Histogram
 from dynamo.protocol import V_LINK_TIME
 from dynamo.toolkit.process import real_time as time
 from dynamo.util.addresses import format_address
 from dynamo.wire.frames import KIND_APPLICATION_MIN, FrameDecoder, Message, pack_message
-from dynamo.wire.handshake import REASON_MAX, Hello, HelloDecoder, Refusal, agree, encode_hello
+from dynamo.wire.handshake import REASON_MAX, HelloDecoder, Refusal, agree, encode_hello
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.sender import CLOSING, GREETING, LOST, OPEN, Sender
 from dynamo.wire.sigpipe import suppress_sigpipe

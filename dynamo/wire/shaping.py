@@ -18,9 +18,9 @@ from random import Random
 from typing import Final, NamedTuple
 
 from dynamo.config import Shaping
+from dynamo.messages.hello import Hello
 from dynamo.toolkit.process import real_time as time
 from dynamo.wire.frames import FrameDecoder, FrameEncoder
-from dynamo.wire.handshake import Hello
 
 RETRANSMIT_MS: Final = 200.0
 """Linux's minimum retransmission timeout."""

@@ -15,6 +15,7 @@ from memory_transport import MemoryTransport
 
 from dynamo.config import SecurityConfig, TlsConfig, builtin
 from dynamo.errors import ProtocolViolation
+from dynamo.kernel.handshake import RolledBack
 from dynamo.kernel.node_core import build_initial_topology
 from dynamo.messages.registry import parse
 from dynamo.metrics import Metrics
@@ -35,7 +36,7 @@ from dynamo_node.observability.tracing import NodeTracer
 from dynamo_node.runtime.assembly import Origin, _open_core, build_initial_ring
 from dynamo_node.runtime.changed_settings import SettingsCheck
 from dynamo_node.runtime.engines import open_store
-from dynamo_node.runtime.node import Node, RolledBack
+from dynamo_node.runtime.node import Node
 
 _BUILTIN = builtin(3)
 CONFIG = replace(

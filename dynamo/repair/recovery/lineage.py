@@ -21,32 +21,13 @@ See design/backups.md#clones-and-shared-locations.
 """
 
 from collections.abc import Collection, Iterable
-from typing import Protocol
 
+from dynamo.messages.hello import Hello
 from dynamo.repair.recovery.rollback_detection import KnownBoots
 
 ANCESTORS_MAX = 8
 """Incarnations by which a cluster is known. Each takes 10 bytes of a handshake."""
 REMEDY = "check the addresses, and give a clone its own cluster.id"
-
-
-class Handshake(Protocol):
-    """What a node says of itself and of other members; see `dynamo.wire.handshake.Hello`."""
-
-    @property
-    def name(self) -> str: ...
-
-    @property
-    def incarnation(self) -> str: ...
-
-    @property
-    def boot(self) -> int: ...
-
-    @property
-    def boot_history(self) -> tuple[int, ...]: ...
-
-    @property
-    def witnessed(self) -> tuple[tuple[str, str, int], ...]: ...
 
 
 def merge_ancestors(*groups: Iterable[str]) -> tuple[str, ...]:
@@ -62,18 +43,18 @@ def are_unrelated(ours: Collection[str], theirs: Collection[str]) -> bool:
     return bool(ours and theirs) and set(ours).isdisjoint(theirs)
 
 
-def knows_other_disk(witness: Handshake, node: Handshake) -> bool:
+def knows_other_disk(witness: Hello, node: Hello) -> bool:
     """Return whether `witness` is, or last met, another incarnation under the node's name."""
     known = [(witness.name, witness.incarnation, witness.boot), *witness.witnessed]
     return any(name == node.name and disk != node.incarnation for name, disk, _ in known)
 
 
-def knows_later_disk(witness: Handshake, node: Handshake) -> bool:
+def knows_later_disk(witness: Hello, node: Hello) -> bool:
     """Return whether `witness` last met an incarnation of the node that began after this one."""
     return any(name == node.name and disk > node.incarnation for name, disk, _ in witness.witnessed)
 
 
-def knows_other_start(witness: Handshake, node: Handshake) -> bool:
+def knows_other_start(witness: Hello, node: Hello) -> bool:
     """Return whether `witness` met a start of the node's store that is not in the node's past."""
     return any(
         KnownBoots(disk, boot).is_rolled_back(disk, node.boot, node.boot_history)

@@ -64,17 +64,6 @@ class KnownBoots(NamedTuple):
         return KnownBoots(incarnation, number, (*self.former, self.incarnation)[-FORMER_MAX:])
 
 
-def observe_boot(
-    known: KnownBoots | None, incarnation: str, number: int, history: tuple[int, ...] = ()
-) -> KnownBoots | None:
-    """Return the updated state, or None if the boot reveals a rollback."""
-    if known is None:
-        return KnownBoots(incarnation, number)
-    if known.is_rolled_back(incarnation, number, history):
-        return None
-    return known.after(incarnation, number)
-
-
 def _boot_count(number: int) -> int:
     return number >> STARTED_BITS
 

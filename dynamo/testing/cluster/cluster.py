@@ -13,7 +13,6 @@ from dynamo.model.keys import item_key, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.repair.recovery.boot import IDENTITY, decode_identity
 from dynamo.repair.recovery.rebuild import MISSING
-from dynamo.repair.recovery.rollback_detection import KnownBoots
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
 from dynamo.ring.regions import plan_first_ring
@@ -252,16 +251,16 @@ class Cluster:
         """
         self.network.shared_rng = self.world.rng("routes")
         processes = {name: machine.start_unlinked() for name, machine in self.machines.items()}
-        boots: dict[str, KnownBoots] = {}
-        for name, process in processes.items():
-            assert process.boot is not None, "the node has not started"
-            boots[name] = KnownBoots(process.boot.incarnation, process.boot.number)
+        hellos = {
+            name: process.handshake.build_hello(None, process.clock.instant())
+            for name, process in processes.items()
+        }
         links: dict[NodeId, dict[NodeId, Connection]] = {name: {} for name in processes}
         for one, other in combinations(sorted(processes), 2):
             connection = self.network.connect((one, other), (processes[one], processes[other]))
             links[one][other] = links[other][one] = connection
         for name, process in processes.items():
-            process.links.adopt_all(links.pop(name), boots)
+            process.links.adopt_all(links.pop(name), hellos)
 
     def adopted(self, topology: Topology) -> None:
         """Record a topology that a node adopted, and check that its epoch has no other (P10)."""

@@ -16,6 +16,7 @@ from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.outcomes import APPLIED, NOT_APPLIED
 from dynamo.errors import StorageFailed
 from dynamo.kernel.cold_reads import ColdReadGate
+from dynamo.kernel.handshake import Handshake
 from dynamo.kernel.kernel import DIRECT_READS, Kernel
 from dynamo.kernel.node_core import NodeCore, RejoinRequired, load_membership
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
@@ -42,7 +43,6 @@ from dynamo.messages.kv import (
     Put,
 )
 from dynamo.metrics import Metrics
-from dynamo.model.cluster_time import ClockReading
 from dynamo.model.keys import is_register_key
 from dynamo.model.load import Caller
 from dynamo.model.types import Instant, ItemKey, NodeId
@@ -124,6 +124,7 @@ class Process:
         self._state: CoordinatorState | None = None
         """The coordinator state under which the current responses were decided."""
         self.boot: Boot | None = None
+        self.handshake: Handshake
         self.links = Links(environment, self, self.world.rng(f"links {name} {self.world.now}"))
         self._requests: dict[tuple[Source, int, int], Put | OutcomeRequest] = {}
         """Unanswered requests by (source, request id, index in the batch)."""
@@ -143,15 +144,6 @@ class Process:
     def knows(self, name: NodeId) -> bool:
         """Return whether `name` is a member in this node's topology."""
         return self.core is not None and name in self.core.topology.members
-
-    def admits(self, name: NodeId, epoch: int) -> bool:
-        """Return whether a peer at `epoch` may connect."""
-        return self.core is not None and self.core.admits(name, epoch)
-
-    def report_clock(self) -> ClockReading:
-        """Return the clock reading for a handshake."""
-        assert self.core is not None, "only a started node has links"
-        return self.core.clock.report(self.core.clock.convert(self.clock.instant()))
 
     # lifecycle
 
@@ -196,6 +188,7 @@ class Process:
         )
         core.archive.identify_store("", (*decided.history, decided.number))
         core.guard_against_rollback(decided)
+        self.handshake = Handshake(core, engine, decided, find_link=self.links.find_link)
         core.transactions.rules = catalog_rules
         if engine.prefetcher.is_active:
             self._gate = ColdReadGate(engine.prefetcher, lambda: core.kernel.state, metrics)
@@ -290,6 +283,7 @@ class Process:
         if source is None:
             self.links.finish_handshake(connection, messages)
             return
+        self.links.count_frame(source)
         for message in messages:
             if message[0] == PUT:
                 self._requests[source, message[1], 0] = Put._make(message)

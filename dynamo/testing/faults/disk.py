@@ -16,6 +16,7 @@ from typing import ClassVar
 import msgpack
 
 from dynamo.errors import CorruptData
+from dynamo.kernel.handshake import PEER_BOOTS
 from dynamo.model.keys import is_register_key, item_of_register, partition_of_key, table_of_key
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import ItemKey, NodeId
@@ -25,7 +26,6 @@ from dynamo.repair.recovery.boot import IDENTITY
 from dynamo.repair.recovery.progress_marks import OWN_MARK, PEER_MARKS
 from dynamo.repair.recovery.rollback_detection import decode_known_boots, start_number
 from dynamo.testing.cluster.cluster import Cluster, Machine
-from dynamo.testing.cluster.links import PEER_BOOTS
 from dynamo.testing.cluster.store import DISK_BYTES, Image
 from dynamo.testing.faults.machine import DOWN_MS
 from dynamo.testing.faults.network import EPISODE_MS, Episode

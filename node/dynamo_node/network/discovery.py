@@ -9,11 +9,11 @@ import structlog
 
 from dynamo.errors import ProtocolViolation, WrongCluster
 from dynamo.membership.addresses import Address, AddressBook
+from dynamo.messages.hello import fit_members
 from dynamo.model.types import NodeId
 from dynamo.toolkit.process import real_time as time
 from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, reason_of
-from dynamo.wire.handshake import fit_members
 from dynamo_node.runtime.node import Node
 
 log = structlog.get_logger()
@@ -41,7 +41,7 @@ class Discovery:
         def on_open(link: Link, theirs: Hello) -> None:
             inner.on_open(link, theirs)
             if theirs.role == "node" and not (
-                self._node.failed.done() or self._node.explain_refusal(theirs)
+                self._node.failed.done() or self._explain_refusal(theirs)
             ):
                 self._learn(theirs, is_accepted=link.is_open)
 
@@ -57,7 +57,7 @@ class Discovery:
             try:
                 link = await links.dial(host, port, ours)
                 theirs = link.their_hello if hello.role == "node" and not link.is_open else None
-                if theirs is not None and (why := self._node.explain_refusal(theirs)):
+                if theirs is not None and (why := self._explain_refusal(theirs)):
                     raise WrongCluster(why)
                 return link
             except (OSError, ProtocolViolation) as error:
@@ -68,6 +68,9 @@ class Discovery:
         """Drop the addresses of nodes that are not in the current ring."""
         self._book.retain(self._node.core.topology.members)
         self._met.intersection_update(self._node.core.topology.members)
+
+    def _explain_refusal(self, theirs: Hello) -> str:
+        return self._node.handshake.explain_refusal(theirs, time.monotonic() * 1000)
 
     def _candidates(self, peer: NodeId) -> list[Address]:
         # A protocol 9 node ignores `expects`: dialing it by mistake would replace its working link.
@@ -110,7 +113,7 @@ class Discovery:
                 report = log.info
                 if address[0] != members[peer][0]:
                     report, hosts = log.warning, f"from {members[peer][0]} to {address[0]}"
-                    self._node.identity.record_move(peer, hosts, time.monotonic() * 1000)
+                    self._node.handshake.record_move(peer, hosts, time.monotonic() * 1000)
                 report(
                     "peer has a new address",
                     peer=peer,

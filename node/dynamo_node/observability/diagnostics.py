@@ -94,8 +94,8 @@ class DiagnosticsSource:
             cluster_id_digest=digest_cluster_id(node.config.id),
             inactive_fast_paths=tuple(sorted(node.inactive_fast_paths)),
             machine=self._machine,
-            refused_peer=node.identity.describe_refusal(time.monotonic() * 1000),
-            moved_peers=node.identity.describe_moves(time.monotonic() * 1000),
+            refused_peer=node.handshake.describe_refusal(time.monotonic() * 1000),
+            moved_peers=node.handshake.describe_moves(time.monotonic() * 1000),
         )
 
     def _measure_disk(self) -> int:

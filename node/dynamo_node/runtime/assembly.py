@@ -27,6 +27,7 @@ from dynamo.kernel.node_core import (
 )
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
+from dynamo.messages.hello import Hello
 from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
 from dynamo.model.types import NodeId
@@ -52,7 +53,6 @@ from dynamo.transactions.dynamodb import catalog_rules
 from dynamo.util.addresses import format_address
 from dynamo.wire.endpoints import LinkSet
 from dynamo.wire.frames import FRAME_BYTES_TARGET
-from dynamo.wire.handshake import Hello
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.link import Callbacks, Link
 from dynamo.wire.shaping import DelayLine, ShapedTransport, shape_to

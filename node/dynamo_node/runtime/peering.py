@@ -3,7 +3,7 @@
 While disconnected, the node with the higher name sends reconnect probes: connections that both
 sides close after the handshake. A probe makes the peer dial back without waiting for its backoff.
 It stays open only if one side must learn a newer ring, such as after losing its disk
-(`Node.opened`). Non-members are rejected and retry at the longest delay.
+(`Handshake.judge`). Non-members are rejected and retry at the longest delay.
 """
 
 import asyncio

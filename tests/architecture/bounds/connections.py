@@ -98,7 +98,7 @@ CONNECTIONS: tuple[Bound, ...] = (
     Bound(
         "handshake size",
         (
-            "dynamo.wire.handshake:HELLO_BYTES_MAX",
+            "dynamo.messages.hello:HELLO_BYTES_MAX",
             "dynamo.wire.handshake:TEXT_MAX",
             "dynamo.wire.handshake:REASON_MAX",
         ),

@@ -504,7 +504,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "copied stores that a node remembers",
-        ("dynamo_node.runtime.peer_identity:COPIES_MAX",),
+        ("dynamo.kernel.handshake:COPIES_MAX",),
         "the oldest is forgotten",
         "",
         "integration/membership/test_cluster_copies.py::test_the_oldest_copy_is_forgotten",
@@ -862,7 +862,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.storage.table.page_walk:WALK_BYTES_MAX": "large values prefetched for one read",
     "dynamo.storage.table.repack_budget:SEGMENTS_MAX": "segments that one walk empties at once",
     "dynamo.storage.table.page_walk:WAITS_MAX": "polls before a prefetch gives up",
-    "dynamo.wire.handshake:Hello.version_max": "protocol version",
+    "dynamo.messages.hello:Hello.version_max": "protocol version",
     "dynamo.wire.tls.credentials:PEM_BYTES_MAX": "how much of a file is searched for a PEM label",
     "dynamo.wire.tracing.propagation:HEADER_CHARS_MAX": "length of a trace header",
     "dynamo.protocol:PROTOCOL_MAX": "protocol version",

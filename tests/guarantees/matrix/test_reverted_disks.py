@@ -11,6 +11,7 @@ from simulated_table import SimulatedTable, run_on_table
 from table_kinds import EVENTUAL_KINDS, REGISTER_KINDS, GatewayError, Sibling, Strong, TableKind
 
 from dynamo.repair.passes.records import RecordPasses
+from dynamo.repair.recovery.boot import ROLLED_BACK
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.testing.cluster.links import Links
 from dynamo.testing.cluster.store import Image
@@ -102,7 +103,8 @@ def test_a_rebuild_keeps_a_value_that_no_peer_has_seen() -> None:
         await collect_after_image(table)
         await table.kill("n1", "n2")
         await table.client.db.table("items").put(GONE[0], "only copy", w=1)
-        table.machines["n3"].process.links._restart_after_rollback()
+        table.machines["n3"].process.store.engine.put_meta(ROLLED_BACK, b"1")
+        table.machines["n3"].stop()
         before = list_incarnations(table)
         await table.expect(lambda: list_incarnations(table) == before, False)
         await table.start("n1", "n2")

@@ -25,10 +25,11 @@ from dynamo.messages.kv import (
 )
 from dynamo.model.keys import item_key
 from dynamo.model.types import ItemKey, OperationId
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.records.codec import encode_context, parse_context
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.wire import Hello, Refusal
-from dynamo.wire.handshake import PROTOCOL_MAX, PROTOCOL_MIN, encode_hello
+from dynamo.wire.handshake import encode_hello
 from dynamo_client import (
     InvalidContext,
     InvalidQuorum,

@@ -18,6 +18,7 @@ from doctor_checks import Doctor
 from recovery_simulation import archiving
 
 from dynamo.config import builtin
+from dynamo.kernel.handshake import COPIES_MAX, Handshake, Linked, RolledBack
 from dynamo.repair.recovery.boot import Boot
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.toolkit.process.ports import reserve_port
@@ -30,9 +31,7 @@ from dynamo_client.backups.repository.retention import Retention, find_expired
 from dynamo_client.backups.single_table import expire_archive, list_periods
 from dynamo_node import LocalCluster
 from dynamo_node.runtime import assembly
-from dynamo_node.runtime.node import Node, RolledBack
-from dynamo_node.runtime.peer_boots import PeerBoots
-from dynamo_node.runtime.peer_identity import COPIES_MAX, Linked, PeerIdentity
+from dynamo_node.runtime.node import Node
 
 pytestmark = pytest.mark.slow
 
@@ -235,14 +234,14 @@ async def check_copy_is_refused(original: LocalCluster, copy: LocalCluster, memb
 
 
 def is_refusing(node: Node) -> bool:
-    return "is of a copy of this cluster" in node.identity.describe_refusal(monotonic() * 1000)
+    return "is of a copy of this cluster" in node.handshake.describe_refusal(monotonic() * 1000)
 
 
 async def test_a_node_that_joined_a_copy_is_refused(tmp_path: Path) -> None:
     original, copy = await copy_pair(tmp_path)
     async with original, copy:
         joined = copy.node("n1").hello_to("n2")._replace(name="n3", address=("n3", 7400), epoch=9)
-        assert "with another n2" in original.node("n2").explain_refusal(joined)
+        assert "with another n2" in original.node("n2").handshake.explain_refusal(joined, 0.0)
 
 
 async def test_a_rolled_back_disk_believes_a_moved_peer_once_it_is_configured(
@@ -302,16 +301,20 @@ class Witness:
         self.restart()
 
     def restart(self) -> None:
-        boot = Boot(self._me.incarnation, 1, 0, frozenset())
-        self._identity = PeerIdentity(self._core, self._engine, PeerBoots(self._engine), boot)
+        boot = Boot(
+            self._me.incarnation, 1, 0, frozenset(), self._core.kernel.state.identity.started_ms
+        )
+        self._linked: dict[str, Linked] = {}
+        self._handshake = Handshake(self._core, self._engine, boot, find_link=self._linked.get)
 
     def meet_beside(self, member: Hello, caller: Hello, *, is_heard: bool = True) -> None:
         for attempt in range(4):
-            linked = {"n1": Linked(member, attempt if is_heard else min(attempt, 1))}
-            assert self._identity.explain_refusal(caller, self._me, linked, attempt * 60_000.0)
+            self._linked["n1"] = Linked(member, attempt if is_heard else min(attempt, 1))
+            assert self._handshake.explain_refusal(caller, attempt * 60_000.0)
+        self._linked.clear()
 
     def refuses(self, caller: Hello) -> bool:
-        return bool(self._identity.explain_refusal(caller, self._me, {}, 240_000.0))
+        return bool(self._handshake.explain_refusal(caller, 240_000.0))
 
 
 def start_again(node: Hello, delay_ms: int = 0) -> Hello:

@@ -3,23 +3,39 @@
 from itertools import count, product
 
 import pytest
+from membership_cluster import N2, MembershipCluster
 
 from dynamo.errors import CorruptData, ProtocolViolation
-from dynamo.repair.recovery.boot import BOOT_HISTORY, IDENTITY, DiskState, boot, read_boot_history
+from dynamo.kernel.handshake import Accepted, Handshake
+from dynamo.kernel.node_core import NodeCore
+from dynamo.messages.hello import Hello, fit_members, fit_starts
+from dynamo.repair.recovery.boot import (
+    BOOT_HISTORY,
+    IDENTITY,
+    Boot,
+    DiskState,
+    boot,
+    read_boot_history,
+)
 from dynamo.repair.recovery.lineage import ANCESTORS_MAX, merge_ancestors
 from dynamo.repair.recovery.rollback_detection import BOOT_HISTORY_MAX
 from dynamo.storage.memory.engine import MemoryEngine
-from dynamo.wire.handshake import (
-    TEXT_MAX,
-    Hello,
-    HelloDecoder,
-    encode_hello,
-    fit_members,
-    fit_starts,
-)
-from dynamo_node.runtime.peer_boots import PeerBoots
+from dynamo.wire.handshake import TEXT_MAX, HelloDecoder, encode_hello
 
 CLOCK_MS = count(1_700_000_000_000)
+
+
+@pytest.fixture
+def core() -> NodeCore:
+    return MembershipCluster().cores[N2]
+
+
+def start_peer(core: NodeCore) -> Handshake:
+    return Handshake(core, MemoryEngine(), Boot("a", 1, 0, frozenset()), find_link=lambda _: None)
+
+
+def accepts(peer: Handshake, hello: Hello) -> bool:
+    return isinstance(peer.judge(hello, 0.0, is_dialing=False), Accepted)
 
 
 def start(disk: dict[str, bytes], *, first_release: bool = False) -> Hello:
@@ -47,28 +63,30 @@ def start(disk: dict[str, bytes], *, first_release: bool = False) -> Hello:
 
 @pytest.mark.parametrize("first_release", [False, True])
 @pytest.mark.parametrize("restarts", [0, 1, 5, BOOT_HISTORY_MAX])
-def test_a_rollback_is_detected_after_isolated_restarts(restarts: int, first_release: bool) -> None:
+def test_a_rollback_is_detected_after_isolated_restarts(
+    core: NodeCore, restarts: int, first_release: bool
+) -> None:
     disk: dict[str, bytes] = {}
-    peer = PeerBoots(MemoryEngine())
+    peer = start_peer(core)
     start(disk, first_release=first_release)
     image = dict(disk)
-    assert peer.remember(start(disk, first_release=first_release))
+    assert accepts(peer, start(disk, first_release=first_release))
     for _ in range(restarts):
         start(image)
     hello = start(image)
-    assert not peer.remember(hello)
-    assert (peer.later_boot(hello) or 0) > hello.boot
+    assert not accepts(peer, hello)
+    assert (peer.find_later_boot(hello) or 0) > hello.boot
 
 
 @pytest.mark.compiled
 @pytest.mark.slow
-def test_no_sequence_of_upgrades_and_downgrades_looks_like_a_rollback() -> None:
+def test_no_sequence_of_upgrades_and_downgrades_looks_like_a_rollback(core: NodeCore) -> None:
     for releases, meetings in product(product([False, True], repeat=5), repeat=2):
         disk: dict[str, bytes] = {}
-        peer = PeerBoots(MemoryEngine())
+        peer = start_peer(core)
         for first_release, meets_peer in zip(releases, meetings, strict=True):
             hello = start(disk, first_release=first_release)
-            assert not meets_peer or peer.remember(hello), (releases, meetings)
+            assert not meets_peer or accepts(peer, hello), (releases, meetings)
 
 
 def test_the_history_of_a_former_incarnation_is_ignored() -> None:
@@ -79,14 +97,14 @@ def test_the_history_of_a_former_incarnation_is_ignored() -> None:
     assert start(disk).boot_history == ()
 
 
-def test_a_full_history_fits_in_the_handshake() -> None:
+def test_a_full_history_fits_in_the_handshake(core: NodeCore) -> None:
     disk: dict[str, bytes] = {}
-    peer = PeerBoots(MemoryEngine())
-    peer.remember(start(disk))
+    peer = start_peer(core)
+    accepts(peer, start(disk))
     for _ in range(BOOT_HISTORY_MAX + 5):
         hello = start(disk)
     assert len(hello.boot_history) == BOOT_HISTORY_MAX
-    assert peer.remember(hello), "a crash loop is not a rollback"
+    assert accepts(peer, hello), "a crash loop is not a rollback"
     text = "x" * TEXT_MAX
     members = fit_members((f"n{number}", ("node.example", 7400)) for number in range(1000))
     largest = hello._replace(name=text, expects=text, address=(text, 7400), members=members)

@@ -5,7 +5,6 @@ from dynamo.repair.recovery.rollback_detection import (
     KnownBoots,
     decode_known_boots,
     encode_known_boots,
-    observe_boot,
     start_number,
 )
 
@@ -15,7 +14,9 @@ NOW_MS = 1_700_000_000_000
 def observe(
     known: KnownBoots | None, incarnation: str, epoch: int, wall_ms: int = NOW_MS
 ) -> KnownBoots | None:
-    return observe_boot(known, incarnation, start_number(epoch, wall_ms))
+    start = incarnation, start_number(epoch, wall_ms)
+    known = known or KnownBoots(*start)
+    return None if known.is_rolled_back(*start) else known.after(*start)
 
 
 def after(incarnation: str, epoch: int, former: tuple[str, ...] = ()) -> KnownBoots:

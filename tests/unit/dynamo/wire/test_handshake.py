@@ -4,9 +4,9 @@ import msgpack
 import pytest
 
 from dynamo.errors import IncompatiblePeer, ProtocolViolation, WrongCluster
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.wire.handshake import (
     HELLO_BYTES_MAX,
-    PROTOCOL_MAX,
     REASON_MAX,
     Hello,
     HelloDecoder,

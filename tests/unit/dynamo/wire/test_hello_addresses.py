@@ -3,8 +3,8 @@
 import pytest
 
 from dynamo.errors import ProtocolViolation
+from dynamo.messages.hello import fit_members
 from dynamo.wire import Hello, HelloDecoder, agree, encode_hello
-from dynamo.wire.handshake import fit_members
 
 N1 = Hello("node", "n1", b"c", durability="fsync")
 

@@ -12,10 +12,11 @@ from frames_client import framed
 
 from dynamo.errors import IncompatiblePeer, ValueTooLarge, WrongCluster
 from dynamo.metrics import Histogram
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo.wire import Callbacks, Hello, HelloDecoder, Link, LinkLimits, LinkSet, Message
 from dynamo.wire.frames import FrameDecoder, FrameEncoder, pack_message
-from dynamo.wire.handshake import PROTOCOL_MAX, Refusal, encode_hello
+from dynamo.wire.handshake import Refusal, encode_hello
 
 NODE = Hello("node", "n1", b"\x01", incarnation="a", boot=1, durability="fsync")
 CLIENT = Hello("client", "cart", b"")
