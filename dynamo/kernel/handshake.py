@@ -41,6 +41,8 @@ REFUSAL_REPORTED_MS, MOVE_REPORTED_MS = 60_000, 86_400_000
 
 PEER_BOOTS = "starts of peers"
 _ANCESTORS, _COPIES = "ancestors", "copies of peers"
+_TWIN_REFUSAL = "has called while another process runs as"
+"""The refused node compares this text, which earlier releases send too."""
 
 
 class PeerRefused(WrongCluster):
@@ -200,6 +202,14 @@ class Handshake:
         clock = ClockReading(peer.clock_ms, peer.time_ms, is_confirmed=peer.time_ms > 0)
         return Accepted(is_probe, clock if peer.clock_ms else None)
 
+    def record_failed_dial(self, peer: NodeId, reason: str) -> None:
+        """Stop awaiting a witness, unless its link to this node's last start must time out."""
+        wait, timing = self._core.witness_wait, self._core.config.timing
+        if _TWIN_REFUSAL in reason:
+            wait.extension_ms = timing.idle_timeout_ms + timing.reconnect_delay_ms_max
+        else:
+            wait.stop_awaiting([peer])
+
     def find_later_boot(self, peer: Hello) -> int | None:
         """Return a boot number above the peer's if its disk was rolled back, otherwise None."""
         known = self._get_boots(peer)
@@ -225,7 +235,7 @@ class Handshake:
             problem = f"{subject} is a copy that has run beside {name}"
             remedy = f"; to replace {name}, start it on an empty directory"
         elif self._is_twin(peer, linked.get(name), now_ms):
-            problem, remedy = f"{subject} has called while another process runs as {name}", ""
+            problem, remedy = f"{subject} {_TWIN_REFUSAL} {name}", ""
         elif self._is_founded_separately(peer):
             problem = f"{subject} is of a cluster that was founded separately with the same id"
             remedy = "; start a new disk empty and without --bootstrap"

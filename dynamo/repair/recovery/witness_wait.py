@@ -20,6 +20,8 @@ class WitnessWait(Component):
         self.awaited: set[NodeId] = set()
         self.on_confirmed: Callable[[], None] = lambda: None
         """Called when a peer has accepted this start and none is awaited."""
+        self.extension_ms = 0
+        """Added to the timeout once a witness has refused this start for the time being."""
         self._is_accepted = False
         self._timeout_ms = timeout_ms
         self._until_ms = 0.0
@@ -36,10 +38,10 @@ class WitnessWait(Component):
             self.on_confirmed()
 
     def deadline(self) -> float | None:
-        return self._until_ms if self.awaited else None
+        return self._until_ms + self.extension_ms if self.awaited else None
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         self._until_ms = self._until_ms or now_ms + self._timeout_ms
-        if self.awaited and now_ms >= self._until_ms:
+        if self.awaited and now_ms >= self._until_ms + self.extension_ms:
             self.stop_awaiting(list(self.awaited))
         return []

@@ -171,23 +171,16 @@ class Links:
         if kind == HELLO:  # anything else is from a link that was refused or replaced
             self._judge(connection, DIALER, Hello(*fields))
 
-    @property
-    def _core(self) -> NodeCore:
-        assert self._owner.core is not None, "only a started node has links"
-        return self._owner.core
-
     def _complete_hello(self, hello: Hello) -> Hello:
         node = self._environment.config.node(hello.name)
         mark = hello.mark if self._environment.compares_marks else None
         return hello._replace(address=(node.address, node.port), mark=mark)
 
     def _check_reachable(self, peer: NodeId) -> None:
-        """Stop waiting for a witness that the daemon would fail to dial."""
-        wait = self._core.witness_wait
-        if peer in wait.awaited and not (
-            self._environment.accepting(peer) and self._network.reaches(self._owner.name, peer)
-        ):
-            wait.stop_awaiting([peer])
+        """Report a peer that the daemon would fail to dial."""
+        owner = self._owner
+        if not (self._environment.accepting(peer) and self._network.reaches(owner.name, peer)):
+            owner.handshake.record_failed_dial(peer, "unreachable")
 
     def _connect(self, peer: NodeId) -> None:
         if peer == self._owner.name or peer in self._reconnecting:
@@ -225,8 +218,8 @@ class Links:
         hello = self._complete_hello(owner.handshake.build_hello_to(peer, owner.clock.instant()))
         try:
             reply = self._complete_hello(other.handshake.build_hello(hello, other.clock.instant()))
-        except PeerRefused:
-            owner.post(self._core.witness_wait.stop_awaiting, [peer])  # as after any failed dial
+        except PeerRefused as refusal:
+            owner.post(owner.handshake.record_failed_dial, peer, str(refusal))
             return
         connection = self._network.connect((owner.name, peer), (owner, other))
         self._dialing[peer] = connection

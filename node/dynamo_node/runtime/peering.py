@@ -92,6 +92,6 @@ async def _try_dial(node: Node, dial: Dial, peer: NodeId) -> str:
     try:
         await dial(peer, node.hello_to(peer))
     except ConnectionError as error:
-        node.record_unreachable(peer)
+        node.record_unreachable(peer, str(error))
         return str(error)
     return ""

@@ -1,5 +1,6 @@
 """A copy of a cluster beside its original: restored from it, or started on copied directories."""
 
+import asyncio
 import json
 import shutil
 from contextlib import AsyncExitStack, suppress
@@ -22,7 +23,7 @@ from dynamo.kernel.handshake import COPIES_MAX, Handshake, Linked, RolledBack
 from dynamo.repair.recovery.boot import Boot
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.toolkit.process.ports import reserve_port
-from dynamo.wire import Hello
+from dynamo.wire import Hello, encode_hello
 from dynamo_client import Database, InvalidRequest, backups, connect
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters
@@ -235,6 +236,22 @@ async def check_copy_is_refused(original: LocalCluster, copy: LocalCluster, memb
 
 def is_refusing(node: Node) -> bool:
     return "is of a copy of this cluster" in node.handshake.describe_refusal(monotonic() * 1000)
+
+
+async def test_a_node_awaits_a_witness_that_is_linked_to_its_last_start(tmp_path: Path) -> None:
+    config = replace(PAIR, timing=replace(PAIR.timing, idle_timeout_ms=60_000))
+    async with LocalCluster(path=tmp_path, config=config) as cluster:
+        last_start, witness = cluster.node("n1").hello_to("n2"), cluster.node("n2")
+        await cluster.stop("n1")
+        await until(lambda: not witness.is_linked("n1"), "the end of the link")
+        _, silent = await asyncio.open_connection(*cluster.config.addresses()["n2"])
+        silent.write(encode_hello(last_start))
+        await until(lambda: witness.is_linked("n1"), "a link like one after a power loss")
+        async with assembly.running_node(cluster.config, "n1", bootstrap=False) as node:
+            await until(node.has_tried_all_peers, "a refusal")
+            assert not node.is_serving()
+            silent.close()
+            await until(lambda: node.is_linked("n2") and node.is_serving(), "the acceptance")
 
 
 async def test_a_node_that_joined_a_copy_is_refused(tmp_path: Path) -> None:

@@ -101,7 +101,7 @@ class RejectedNode:
         self.me, self.dialed = "n1", 0
         self.core = SimpleNamespace(topology=SimpleNamespace(members=members))
         self.probe_received, self.unreachable = asyncio.Event(), set[NodeId]()
-        self.record_unreachable = self.unreachable.add
+        self.record_unreachable = lambda peer, reason: self.unreachable.add(peer)
 
     def is_linked(self, peer: NodeId) -> bool:
         return False

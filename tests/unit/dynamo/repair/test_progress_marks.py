@@ -97,3 +97,11 @@ def test_the_wait_for_a_silent_witness_ends(is_accepted: bool) -> None:
     assert (wait.deadline(), confirmations) == (3000, [])
     wait.advance(set(), 3000)
     assert (wait.deadline(), bool(confirmations)) == (None, is_accepted)
+
+
+def test_an_extended_wait_ends_too() -> None:
+    wait = WitnessWait(2000)
+    wait.awaited, wait.extension_ms = {N2}, 4000
+    for now_ms, deadline_ms in (1000, 7000), (3000, 7000), (7000, None):
+        wait.advance(set(), now_ms)
+        assert wait.deadline() == deadline_ms
