@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from dynamo.testing.cluster.cluster import Cluster
+from dynamo.testing.faults.clones import CloneFaults
 from dynamo.testing.faults.dead_nodes import DeadNodes
 from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.machine import MachineFaults
@@ -31,7 +32,15 @@ KINDS: tuple[str, ...] = (
 GAP_MS = 60.0
 DEATH_MS = 1500.0
 """The longest delay before the next permanent node loss, if all disks are intact."""
-Injector = NetworkFaults | MachineFaults | DiskFaults | MemberFaults | DeadNodes | RegionFaults
+Injector = (
+    NetworkFaults
+    | MachineFaults
+    | DiskFaults
+    | MemberFaults
+    | DeadNodes
+    | RegionFaults
+    | CloneFaults
+)
 
 
 class FaultScheduler:
@@ -60,6 +69,7 @@ class FaultScheduler:
             members,
             dead,
             RegionFaults(cluster),
+            CloneFaults(cluster),
         )
         self._injectors = {kind: injector for injector in injectors for kind in injector.KINDS}
         self._running: dict[int, tuple[str, Heal]] = {}
@@ -76,8 +86,8 @@ class FaultScheduler:
             for _ in range(self._tracks):
                 self._world.at(self._rng.random() * self._gap_ms, self._next)
             self._schedule_death()
-        for planned in script or ():
-            self._world.at(planned.at_ms - self._world.now, self._replay, planned)
+        for number, kind, at_ms in script or ():
+            self._world.at(at_ms - self._world.now, self.inject, number, kind)
 
     def stop(self) -> None:
         """End every episode and restart stopped nodes."""
@@ -111,9 +121,10 @@ class FaultScheduler:
         self._deaths -= 1
         self._schedule_death()
 
-    def _replay(self, planned: PlannedFault) -> None:
+    def inject(self, number: int, kind: str) -> None:
+        """Start an episode outside the tracks, which number theirs from 1."""
         if not self._stopped:
-            self._begin(planned.number, planned.kind)
+            self._begin(number, kind)
 
     def _begin(self, number: int, kind: str) -> float | None:
         """Start an episode and return its duration in ms, or None if it is impossible now."""

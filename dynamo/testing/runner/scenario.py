@@ -141,6 +141,8 @@ class ScenarioConfig(NamedTuple):
     """The workers of each node. Each is a machine, which can also fail alone."""
     zones: tuple[str, ...] = ("",)
     """The nodes of each region are dealt to these zones in turn."""
+    clone_after_ms: float = 0.0
+    """When `Scenario` clones disks, beside the tracks of faults; 0 for never."""
 
 
 DEFAULT = ScenarioConfig()
@@ -306,6 +308,8 @@ class Scenario:
         script = self.config.script
         names = [client.name for client in (*self.clients, *self.documents.clients)]
         self.faults.begin(names, None if script is None else script.faults)
+        if script is None and (delay_ms := self.config.clone_after_ms):
+            self.world.at(delay_ms, self.faults.inject, 0, "cloned disk")
         self.workload.begin()
         for query_client in self.query_clients:
             query_client.begin()

@@ -56,6 +56,7 @@ def draw_config(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
         replays=Random(f"{seed} replays").random() < 0.1,
         duplicates=Random(f"{seed} duplicates").choice((0.0, 0.0, 0.0, 0.2)),
         schema_changes=Random(f"{seed} table orders").choice((0, 0, 6, 20)),
+        clone_after_ms=Random(f"{seed} clones").choice((0.0, 0.0, 0.0, 100.0, 2000.0)),
     )
     config = config._replace(deaths=_draw_deaths(seed, config.tables))
     if Random(f"{seed} tables in change").random() < 0.25:

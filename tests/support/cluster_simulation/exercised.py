@@ -53,6 +53,7 @@ REQUIRED = (
     # An old image is a rare special case of a reverted snapshot.
     *(f"faults: {kind}" for kind in ("damaged value", "reverted snapshot", "dead node")),
     *("strong model: change applied", "plain model: crossed request ok", "faults: isolation"),
+    "faults: cloned disk",
     "touches: late attempts",
     *map(str, PATHS),
     *(f"ways back: {way}" for way in WAYS),

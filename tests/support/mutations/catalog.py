@@ -41,7 +41,7 @@ from dynamo.testing.cluster.store import Store
 from dynamo.testing.runner.scenario import TABLES, TIMING, Scenario, ScenarioConfig
 from dynamo.testing.workloads.client import Client
 from dynamo.testing.workloads.workload import Mix
-from mutations import batches, documents, reads, repairs, tables, ttl, watches
+from mutations import batches, clones, documents, reads, repairs, tables, ttl, watches
 from mutations.mutation import READ_ONE, SLOW_REPAIR, SMALL, Mutation
 from mutations.mutation import apply_mutation as apply_mutation
 
@@ -495,6 +495,7 @@ MUTATIONS = {
     **watches.MUTATIONS,
     **batches.MUTATIONS,
     **tables.MUTATIONS,
+    **clones.MUTATIONS,
 }
 
 RARE = {
