@@ -137,8 +137,8 @@ def measure_all(
             failed += 1
             continue
         result.save(to / f"{point.name}.json")
-        failed = format_percentage(result.failed_share, 1)
-        log(f"{point.name}: {result.total.ops_per_s:,.0f}/s, {failed} failed")
+        share = format_percentage(result.failed_share, 1)
+        log(f"{point.name}: {result.total.ops_per_s:,.0f}/s, {share} failed")
         remaining, failed = remaining - 1, 0
     return remaining
 
