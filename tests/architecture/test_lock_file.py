@@ -59,7 +59,9 @@ def test_missing_and_conflicting_pins_are_found():
     assert list(find_gaps(["aiobotocore>=2"], LOCKED)) == [
         "aiobotocore>=2: the lock has no version"
     ]
-    locked = {**LOCKED, "boto3": metadata.version("boto3"), "botocore": "1.0"}
+    # The installed versions may differ from the lock's, as after `pip install -e '.[dev]'`.
+    installed = {name: metadata.version(name) for name in ("boto3", "jmespath", "s3transfer")}
+    locked = {**LOCKED, **installed, "botocore": "1.0"}
     gaps = list(find_gaps(["boto3"], locked))
     assert gaps
     assert all(gap.startswith("botocore") for gap in gaps)
