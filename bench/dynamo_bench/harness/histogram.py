@@ -12,6 +12,8 @@ from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
+from dynamo.toolkit.inputs.compression import ExpandsTooFar, inflate
+
 LATENCY_US_MAX = 600_000_000
 
 _SIGNIFICANT_DIGITS = 3
@@ -94,16 +96,15 @@ def _count_buckets() -> int:
 
 
 def _unpack_counts(encoded: str | bytes) -> bytes:
-    inflater = zlib.decompressobj()
     size_limit = _HEADER.size + _VARINT_BYTES * _count_buckets()
     try:
-        payload = inflater.decompress(b64decode(encoded)[_ENVELOPE.size :], size_limit)
+        payload = inflate(b64decode(encoded)[_ENVELOPE.size :], size_limit)
         cookie, length, *layout, _scale = _HEADER.unpack_from(payload)
-    except (ValueError, struct.error, zlib.error) as error:
+    except (ValueError, struct.error, ExpandsTooFar) as error:
         raise ValueError(f"the histogram is damaged: {error}") from error
     if cookie != _HEADER_COOKIE or tuple(layout) != _LAYOUT:
         raise ValueError("the histogram has another format, range or precision")
-    if not inflater.eof or len(payload) != _HEADER.size + length:
+    if len(payload) != _HEADER.size + length:
         raise ValueError("the histogram is damaged: its length is wrong")
     return payload[_HEADER.size :]
 
