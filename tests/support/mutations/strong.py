@@ -174,7 +174,6 @@ MUTATIONS: dict[str, Mutation] = {
         "New owners lack earlier decisions.",
         ((Replica, "_rows", _records_only),),
         _MOVES,
-        seed=1,
     ),
     "anti-entropy omits registers": Mutation(
         "An owner that missed a write never gets it.",
