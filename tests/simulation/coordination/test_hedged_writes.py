@@ -15,7 +15,7 @@ from dynamo.model.types import NodeId, TableId
 from dynamo.protocol import PROTOCOL_14, PROTOCOL_MAX
 from dynamo.records.codec import decode_record
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
-from dynamo_client import MSGPACK, Database
+from dynamo_client import MSGPACK, Database, Write
 from dynamo_client._cluster import calls
 from dynamo_client._requests.coordinated import CoordinatedCall
 
@@ -218,9 +218,12 @@ def test_writes_whose_late_copy_could_do_harm_are_not_hedged() -> None:
             ("document", lambda: document.counter("k").add(1), 0),
             ("ledger", lambda: db.strong("ledger").touch("k", ttl="2h"), 0),
             ("cart", lambda: cart.put("k", 1, ttl="1s", timeout_ms=2000), 0),
+            ("cart", lambda: cart.batch_put([Write("k", 1, ttl="1s")], timeout_ms=2000), 0),
             ("cart", lambda: cart.put("k", 1), 1),
+            ("cart", lambda: cart.batch_put([Write("k", 1)]), 2),
         ]
         for name, request, hedges in requests:
+            await simulation.passing(200)  # the slow node answers
             await simulation.until(lambda: not any(at.is_ejected for at in peers.values()))
             route = simulation.cluster.network.route(CLIENT, list_owners(db, name)[0])
             route.wan_ms = 60.0

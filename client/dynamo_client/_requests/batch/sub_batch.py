@@ -152,7 +152,7 @@ class SubBatch:
         if self._kind == BATCH_PUT:
             _, _, _, writes, *_ = self.body
             allowance_ms += BYTE_ALLOWANCE_MS * sum([len(write[3] or b"") for write in writes])
-            is_safe = is_early_retry_safe(router, router.links.peers.values())
+            is_safe = self._is_early_retry_safe()
         return FailoverTimer(
             router,
             self.peer,
@@ -161,6 +161,19 @@ class SubBatch:
             allowance_ms=allowance_ms,
             may_leave_early=is_safe and not self._was_ejected,
         )
+
+    def _is_early_retry_safe(self) -> bool:
+        """As for a single put, a late copy must not outlive its value's TTL or its ring."""
+        router = self._router
+        _, epoch, table_id, writes, *_ = self.body
+        table = router.view.tables.get(table_id)
+        if table is None or epoch != router.view.ring.epoch:
+            return False
+        left_ms = self.deadline_ms - self._sent_ms
+        for _, _, _, _, _, _, ttl_ms in writes:
+            if 0 < (ttl_ms or table.ttl_ms) <= left_ms:
+                return False
+        return is_early_retry_safe(router, router.links.peers.values())
 
     def release(self) -> None:
         if self.was_sent:
