@@ -138,7 +138,8 @@ class CertificateDirectory:
         created = [] if self.ca.exists() else [self.create_ca()]
         for node in nodes:
             if force or self._is_due(self.node_files(node.name)) or self._lacks_address(node):
-                files = self.create_node(node.name, [node.address], force=True)
+                days = _choose_days(Path(str(self.node_files(node.name).cert)), force)
+                files = self.create_node(node.name, [node.address], days, force=True)
                 created.append(Path(str(files.cert)))
         if force or self._is_due(self.client_files()):
             created.append(Path(str(self.create_client(ROOT_USER, force=True).cert)))
@@ -153,7 +154,7 @@ class CertificateDirectory:
         for file, holder in self.find_holders().items():
             if file not in skip and (force or self._is_due(self._files(file.stem))):
                 create = self.create_node if holder.role == "node" else self.create_client
-                create(holder.name, force=True)
+                create(holder.name, days=_choose_days(file, force), force=True)
                 renewed.append(file)
         return renewed
 
@@ -223,6 +224,14 @@ class CertificateDirectory:
                     )
                 return KeyPair(certificate, cast(CertificateIssuerPrivateKeyTypes, key))
         raise InvalidCertificate(f"{file} matches no certificate in {self.ca}; restore the pair")
+
+
+def _choose_days(file: Path, force: bool) -> float:
+    """Return the validity of a file's successor. Adding a host name must not shorten it."""
+    if force or not file.exists():
+        return CERTIFICATE_DAYS
+    left = _summarize_file(file)[0].expires - datetime.fromtimestamp(real_time.time(), UTC)
+    return max(CERTIFICATE_DAYS, left / timedelta(days=1))
 
 
 def _check_name(name: str) -> str:

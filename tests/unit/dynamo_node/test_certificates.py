@@ -168,6 +168,20 @@ def test_each_renewal_gives_only_nodes_the_clusters_host_name(
     assert "up to date" in certs("init")[1]
 
 
+@pytest.mark.parametrize("name", ["n1", "*"])
+def test_adding_the_clusters_host_name_keeps_a_longer_validity(
+    outdated: CertificateDirectory, certs: Certs, name: str
+) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dynamo.wire.certificates.directory.CLUSTER_HOST", "db.example")
+        file = Path(outdated.create_node(name, days=2000, force=True).cert)
+    before = outdated.find_holders()[file]
+    assert certs("init")[0] == 0
+    after = outdated.find_holders()[file]
+    assert CLUSTER_HOST in after.hosts
+    assert abs(after.expires - before.expires).days == 0
+
+
 @pytest.mark.parametrize("ca_key", ["present", "absent", "rotated"])
 def test_up_adds_the_clusters_host_name_only_with_the_same_ca(
     outdated: CertificateDirectory, tmp_path: Path, ca_key: str
