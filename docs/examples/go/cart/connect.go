@@ -11,14 +11,17 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -100,6 +103,7 @@ func hedgeSlowCalls(ctx context.Context, method string, request, reply any,
 		return invoke(ctx, method, request, reply, conn, options...)
 	}
 	var attempts sync.WaitGroup
+	var running atomic.Int32
 	var first sync.Once
 	var result error
 	ctx, cancel := context.WithCancel(ctx)
@@ -108,9 +112,14 @@ func hedgeSlowCalls(ctx context.Context, method string, request, reply any,
 	replyType := message.ProtoReflect().Type()
 	sizeMiB := proto.Size(request.(proto.Message)) >> 20
 	for delay := time.Duration(1+sizeMiB/4) * time.Second; ; delay *= 2 {
+		running.Add(1)
 		attempts.Go(func() {
 			response := replyType.New().Interface()
 			err := invoke(ctx, method, request, response, conn, options...)
+			isBusy := status.Code(err) == codes.Unavailable || status.Code(err) == codes.ResourceExhausted
+			if running.Add(-1) > 0 && isBusy {
+				return // Another attempt may still succeed.
+			}
 			first.Do(func() {
 				proto.Merge(message, response)
 				result = err
