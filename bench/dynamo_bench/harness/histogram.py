@@ -12,7 +12,7 @@ from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from dynamo.toolkit.inputs.compression import ExpandsTooFar, inflate
+from dynamo.toolkit.inputs.compression import inflate
 
 LATENCY_US_MAX = 600_000_000
 
@@ -100,7 +100,7 @@ def _unpack_counts(encoded: str | bytes) -> bytes:
     try:
         payload = inflate(b64decode(encoded)[_ENVELOPE.size :], size_limit)
         cookie, length, *layout, _scale = _HEADER.unpack_from(payload)
-    except (ValueError, struct.error, ExpandsTooFar) as error:
+    except (ValueError, struct.error) as error:
         raise ValueError(f"the histogram is damaged: {error}") from error
     if cookie != _HEADER_COOKIE or tuple(layout) != _LAYOUT:
         raise ValueError("the histogram has another format, range or precision")
