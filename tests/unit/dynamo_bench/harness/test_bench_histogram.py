@@ -61,7 +61,7 @@ def test_each_implementation_reads_the_others_data():
         ("", "damaged"),
         ("é", "damaged"),
         (RELEASED[:-8], "damaged"),
-        (replace_counts(bytes(1 << 20)), "length"),
+        (replace_counts(bytes(1 << 20)), "expands to more than"),
         (replace_counts(b"\x80"), "does not end"),
         (replace_counts(b"\x80" * 9 + b"\x01"), "does not end"),
         (replace_counts(b"\xff\xff\x7f\x02"), "latency above"),
