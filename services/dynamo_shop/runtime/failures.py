@@ -95,7 +95,7 @@ CREDENTIALS_REMEDY = "if the shop is secured, run `dynamo-shop --credentials DIR
 
 _HANDSHAKE = re.compile(
     r"last error: \w+: ipv[46]:(\S+): .*?"
-    r"(?:(handshake failed)|socket closed|reset by peer|failed parsing HTTP/2)",
+    r"(?:(handshake failed)|socket closed|reset by peer|failed parsing HTTP/2|an http1\.x server)",
     re.IGNORECASE,
 )
 """gRPC reports why it cannot connect only in the text of the status."""

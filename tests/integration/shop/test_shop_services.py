@@ -156,7 +156,7 @@ async def test_frozen_majority_fails_calls_within_their_deadline_except_carts(
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await method(request, timeout=1)
             assert caught.value.code() in RETRYABLE_CODES
-            assert "grpc-status-details-bin" in dict(caught.value.trailing_metadata() or ())
+            assert "grpc-status-details-bin" in dict([*caught.value.trailing_metadata()])
         await until_health(shop, health_pb2.HealthCheckResponse.NOT_SERVING)
         await shop.carts.AddItem(addition("mug", "r2"), timeout=30)
         cluster.thaw("n2", "n3")

@@ -126,7 +126,7 @@ async def test_unparsable_request_is_an_invalid_argument(shop: Shop, data: bytes
             await method(data)
         assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
         assert "cannot be parsed" in (caught.value.details() or "")
-        assert "grpc-status-details-bin" in dict(caught.value.trailing_metadata() or ())
+        assert "grpc-status-details-bin" in dict([*caught.value.trailing_metadata()])
 
 
 async def test_a_session_is_made_touched_and_revoked(shop: Shop) -> None:
