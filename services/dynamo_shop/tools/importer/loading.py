@@ -107,7 +107,7 @@ class ProductLoader:
         is_written = count is not None and (self._reset_stock or not any(current))
         if history and is_written:
             if is_new or history.is_edit("stock", shelf.units, current.units, step.stock):
-                edits = history.add_edit("stock", count).applied_edits
+                edits = history.add_edit("stock", step.stock).applied_edits
                 step = step._replace(record=record._replace(applied_edits=edits).encode())
             else:
                 count, note = None, describe_kept("stock")

@@ -355,6 +355,9 @@ class Planner:
         # A first row that was not merged, such as a removed product's, passes on nothing.
         outdated = self._outdated.get(row.first_sku, [*PARTS]) if row.first_sku else []
         inherited = row.copied.intersection(outdated)
+        name, changed = self._contents.columns.read_name(row), _list_changed(stored, update)
+        if history.is_exported_name(name) and not {"attributes", "group_id"} & {*changed}:
+            update.product.name = name  # a repeated option edit must not yield `Shirt (S) (XS)`
         update, kept = history.merge(stored, update, inherited)
         if not row.first_sku and {"sku", "group"} <= row.cells.keys():
             self._outdated[row.cells["sku"]] = kept

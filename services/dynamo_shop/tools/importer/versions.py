@@ -1,9 +1,9 @@
 """Merge an export's row with the edits that the shop has had since: a three-way merge by part.
 
-Invariant: a row replaces only a value that its file has had, and only with one that it has not had.
-Those values are the exported one, whose hash is in the cell `exported version`, and the edits that
-earlier imports of the file applied, whose hashes are in the product's import record. So a file can
-be edited and imported repeatedly, but it never undoes a later edit.
+Invariant: a row replaces only the exported value, whose hash is in the cell `exported version`.
+A file that was edited again looks the same as another copy of its export, so a second edit of one
+part is a conflict. The product's import record has hashes of the applied edits, so that a repeated
+import skips them, even if the shop has returned to the exported value.
 """
 
 import re
@@ -36,7 +36,7 @@ EDITS_MAX = 40
 """The applied edits that a product's record holds. The oldest are forgotten."""
 _HASH_CHARS = 8
 _CELL = re.compile(f"v[0-9a-f]{{{_HASH_CHARS * (len(PARTS) + 1)}}}")
-_REMEDY = f"export again, or empty the cell `{EXPORTED_VERSION}` to apply the whole row"
+_REMEDY = f"export again, or empty the cell `{EXPORTED_VERSION}` to overwrite with the whole row"
 
 
 def render_version(stored: StoredProduct, record: ImportRecord) -> str:
@@ -50,7 +50,7 @@ def describe_kept(word: str) -> str:
 
 
 class RowHistory(NamedTuple):
-    """The values that one row of an export has had."""
+    """The values that one row of an export has had, in any copy of the file."""
 
     version: str
     applied_edits: Sequence[str]
@@ -76,15 +76,16 @@ class RowHistory(NamedTuple):
         return Update(Product(**values), (current if "price" in kept else update).changes), kept
 
     def is_edit(self, part: str, exported: object, in_shop: object, in_file: object) -> bool:
-        """Return whether the file's value is new. Raises BadRow if the shop's is new too."""
-        is_new_in_shop, is_new_in_file = (
-            value != exported and _hash(self.version, part, value) not in self.applied_edits
-            for value in (in_shop, in_file)
-        )
-        if is_new_in_shop and is_new_in_file:
+        """Return whether the file's value is new. Raises BadRow if the shop's changed too."""
+        if in_file == exported or _hash(self.version, part, in_file) in self.applied_edits:
+            return False
+        if in_shop != exported:
             problem = "the shop's value changed since the export, and differs from the row's"
             raise BadRow(PARTS.get(part, part), f"{problem}; {_REMEDY}")
-        return is_new_in_file
+        return True
+
+    def is_exported_name(self, name: str) -> bool:
+        return _hash(name) == self._list_exported()["name"]
 
     def add_update(self, update: Update, parts: Iterable[str]) -> "RowHistory":
         history, exported, new = self, self._list_exported(), _hash_parts(update)

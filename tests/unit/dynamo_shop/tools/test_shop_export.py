@@ -180,9 +180,11 @@ async def test_edits_of_different_parts_merge(merchant: Merchant) -> None:
     ("history", "expected", "is_refused"),
     [
         ("file=6 file=6", 6, False),
-        ("file=6 file=7", 7, False),
+        ("file=6 file=7", 6, True),
+        ("file=6 export file=7", 7, False),
+        ("file=6 forced=7", 7, False),
         ("file=6 file=5", 6, False),
-        ("file=6 file=7 file=6", 7, False),
+        ("file=6 forced=7 file=6", 7, False),
         ("shop=8 file=6", 8, True),
         ("shop=8 file=8", 8, False),
         ("shop=8 forced=6", 6, False),
@@ -211,6 +213,35 @@ async def test_edits_of_one_part(
     assert bool(result.problems or result.notes) == (int(value) != expected)
 
 
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ({"price": "40"}, {"price": "35"}),
+        ({"price": "40"}, {"sale price": "20"}),
+        ({"sale price": "20"}, {"price": "40"}),
+        ({"stock": "0"}, {"stock": "9"}),
+        ({"description": "Silk"}, {"description": "Hemp"}),
+        ({"option 1 value": "XS"}, {"option 1 value": "XL"}),
+    ],
+    ids=str,
+)
+async def test_a_second_copy_keeps_the_edits_of_the_first(
+    merchant: Merchant, first: dict[str, str], second: dict[str, str]
+) -> None:
+    await merchant.load(*SHIRTS)
+    before, file = await merchant.read(), await merchant.export()
+    await merchant.load_file(edit_first_row(file, first), reset=True)
+    after = await merchant.read()
+    assert after != before
+    for cells in (first, {}, second, first):
+        result = await merchant.load_file(edit_first_row(file, cells), reset=True)
+        assert await merchant.read() == after
+        assert ["export again" in each for each in result.problems] == [True] * (cells == second)
+    await merchant.load_file(edit_first_row(file, {"featured": "yes"}), reset=True)
+    after["1"].product.featured = True
+    assert await merchant.read() == after
+
+
 async def test_a_variant_does_not_inherit_an_outdated_cell(merchant: Merchant) -> None:
     await merchant.load(*SHIRTS)
     before = await merchant.read()
@@ -222,14 +253,15 @@ async def test_a_variant_does_not_inherit_an_outdated_cell(merchant: Merchant) -
     assert await merchant.read() == before
 
 
-async def test_a_copied_row_makes_a_product_that_the_file_can_edit(merchant: Merchant) -> None:
+async def test_a_copied_row_makes_a_product_that_another_copy_keeps(merchant: Merchant) -> None:
     await merchant.load("sku,name,price", "mug,Mug,5")
     file = await merchant.export()
-    for price in ("6.00", "7.00"):
-        await merchant.load_file(
+    for price in ("6", "6", "7"):
+        result = await merchant.load_file(
             edit_first_row(file, {"sku": "pot", "name": "Pot", "price": price})
         )
-        assert (await merchant.read())["pot"].prices == [price]
+        assert (await merchant.read())["pot"].prices == ["6.00"]
+        assert bool(result.problems) == (price == "7")
 
 
 async def test_an_interrupted_edit_can_be_repeated(

@@ -50,6 +50,15 @@ async def test_an_edited_count_is_refused_once_units_were_packed(merchant: Merch
     assert (await merchant.read())["mug"].units == 15
 
 
+async def test_another_shop_can_repeat_an_edited_count(merchant: Merchant, tmp_path: Path) -> None:
+    file = edit(await merchant.export(), b",10,", b",15,")
+    edit(file, b"0 unpacked of 0", b"2 unpacked of 2")
+    async with running_merchant(tmp_path) as other:
+        for _ in range(2):
+            assert not (await other.load_file(file, reset=True)).problems
+            assert (await other.read())["mug"].units == 13
+
+
 async def test_an_export_without_versions_warns_that_it_restores_a_product(
     merchant: Merchant,
 ) -> None:
