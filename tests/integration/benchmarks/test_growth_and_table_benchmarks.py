@@ -7,6 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 from dynamo_bench.cli.commands import app
+from dynamo_bench.performance.suites.growth.callers import CALLS
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration]
 
@@ -35,5 +36,6 @@ def test_invalid_cluster_sizes_are_usage_errors(sizes: str) -> None:
 def test_real_clusters() -> None:
     (cluster,) = run("growth", "--nodes", "4", "--simulated", "", "--seconds", "0.5")["clusters"]
     assert cluster["costs"]["put"]["bytes"] > 1024
+    assert list(cluster["busiest_node_cpu_us"]) == list(CALLS)
     assert len(run("ranges", "--rounds", "1")["cases"]) == 12
     assert run("table-changes", "--rounds", "1", "--seconds", "0.5")["changes"] >= 2

@@ -43,11 +43,15 @@ def growth(
             "nodes": costs.nodes,
             "simulated": costs.is_simulated,
             "costs": {name: usage._asdict() for name, usage in _list_costs(costs).items()},
+            "busiest_node_cpu_us": costs.busiest_cpu_us,
         }
         for costs in results
     ]
     groups = [[each for each in results if each.is_simulated == kind] for kind in (False, True)]
-    output.show_result(as_json, {"clusters": clusters}, *map(_build_table, filter(None, groups)))
+    tables = [_build_table(group) for group in groups if group]
+    if real := groups[0]:
+        tables.append(build_gain_table(real))
+    output.show_result(as_json, {"clusters": clusters}, *tables)
 
 
 def _measure(
@@ -86,4 +90,17 @@ def _build_table(group: list[Costs]) -> Table:
             cells = [f"{value:,.{1 if field == 'messages' else 0}f}" for value in values]
             ratio = f"{values[-1] / values[0]:.2f}" if values[0] >= 0.1 else ""
             table.add_row(name if field == "messages" else "", units[field], *cells, ratio)
+    return table
+
+
+def build_gain_table(group: list[Costs]) -> Table:
+    """Show the busiest node's cost by size, and the smallest cluster's ratio to the largest."""
+    sizes = output.numeric_columns(*(f"{costs.nodes} nodes" for costs in group), "gain")
+    ideal = group[-1].nodes / group[0].nodes
+    caption = f"The ideal gain is {ideal:.1f}. This is not a measured throughput."
+    table = Table("busiest node, CPU µs per call", *sizes, box=None, caption=caption)
+    for name in group[0].busiest_cpu_us:
+        values = [costs.busiest_cpu_us[name] for costs in group]
+        gain = f"{values[0] / values[-1]:.1f}" if values[0] and values[-1] else ""
+        table.add_row(name, *(f"{value:,.0f}" for value in values), gain)
     return table

@@ -68,7 +68,7 @@ class SimulatedRun:
         before = self._read_usage()
         self._world.run_until(self._world.now + idle_ms)
         idle = self._read_usage().minus(before).times(1000 / (idle_ms * self._members))
-        return Costs(self._nodes, True, idle, self.run_loads(idle))
+        return Costs(self._nodes, True, idle, self.run_loads(idle), busiest_cpu_us={})
 
     def start(self) -> None:
         """Start the cluster, and wait until it is quiet. Raises CannotMeasure."""
