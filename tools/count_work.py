@@ -1,8 +1,11 @@
 """Count the bytecodes, messages and system calls of everyday calls, in the client and the nodes.
 
-Three durable nodes and the blocking client run in this process, over loopback. The nodes run only
+Durable nodes and the blocking client run in this process, over loopback. The nodes run only
 while the client waits, and until they are idle. The clocks stand still during a count, so no timer
 fires and the machine's load has no effect. Run it on the source, not on a compiled build.
+
+By default three nodes have one partition. With --nodes they have 256, so that the random keys of a
+batch have different owners.
 """
 
 import argparse
@@ -23,7 +26,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from tempfile import TemporaryDirectory
 from types import CodeType, FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy
 
@@ -31,6 +34,7 @@ TOOL = __file__
 KEYS = [f"user{number}" for number in range(64)]
 """Each is used once in a count. The stores batch some work by 32 writes of a partition or by 64
 log groups, so a count in one partition includes exactly its share."""
+BATCH_KEYS = [f"item{number}" for number in range(500)]
 VALUE = bytes(1024)
 SIDES = ("client", "nodes")
 SYSTEM_CALLS = re.compile(r"p?(read|write)v?|recv(_into)?|send(msg)?|f(data)?sync|modify|getpid")
@@ -40,6 +44,14 @@ NATIVE_IN_A_DAEMON = ("asyncio/", "selectors.py", "wire/sigpipe.py", "process/re
 
 Counts = Counter[tuple[str, str, str]]
 """By side, file and function. The files "messages" and "system calls" count those instead."""
+
+
+class Call(NamedTuple):
+    """Each function takes a key."""
+
+    prepare: Callable[[str], object]
+    run: Callable[[str], object]
+    repeats: int = len(KEYS)
 
 
 class Clock:
@@ -193,8 +205,8 @@ def install_lockstep(loop: NodesLoop, clock: Clock, tracer: Tracer) -> Callable[
     return wait_until_idle
 
 
-def list_calls(db: Any) -> dict[str, tuple[Callable[[str], object], Callable[[str], object]]]:
-    """Return each call by name, after the call that prepares its key."""
+def list_calls(db: Any) -> dict[str, Call]:
+    """Return the calls of one item by name."""
     plain, strong, cart = db.table("session"), db.strong("ledger"), db.table("cart")
     documents = db.table("document")
 
@@ -217,26 +229,60 @@ def list_calls(db: Any) -> dict[str, tuple[Callable[[str], object], Callable[[st
         strong.increment(f"{key}/visits")
 
     return {
-        "get": (put, lambda key: plain.get(key).value),
-        "put": (put, put),
-        "delete": (put, plain.delete),
-        "strong get": (put_strong, lambda key: strong.get(key).value),
-        "strong put": (put_strong, put_strong),
-        "strong increment": (increment, increment),
-        "put with a TTL": (put_session, put_session),
-        "touch": (put_session, lambda key: plain.touch(f"{key}/session", ttl="1h")),
-        "sibling update": (update, update),
-        "CRDT counter": (add, add),
-        "batch_get of 24": (put, lambda _: [each.value for each in plain.batch_get(KEYS[:24])]),
+        "get": Call(put, lambda key: plain.get(key).value),
+        "put": Call(put, put),
+        "delete": Call(put, plain.delete),
+        "strong get": Call(put_strong, lambda key: strong.get(key).value),
+        "strong put": Call(put_strong, put_strong),
+        "strong increment": Call(increment, increment),
+        "put with a TTL": Call(put_session, put_session),
+        "touch": Call(put_session, lambda key: plain.touch(f"{key}/session", ttl="1h")),
+        "sibling update": Call(update, update),
+        "CRDT counter": Call(add, add),
+    }
+
+
+def list_batch_calls(table: Any, prefix: str) -> dict[str, Call]:
+    """Return the calls of many random items by name."""
+    connection, asyncio_table = table._binding.resolve()
+
+    def get(keys: list[str]) -> object:
+        return [each.value for each in table.batch_get(keys)]
+
+    def put(keys: list[str]) -> None:
+        for result in table.batch_put([(key, VALUE) for key in keys]):
+            if isinstance(result, Exception):
+                raise result
+
+    async def get_concurrently(keys: list[str]) -> None:
+        await asyncio.gather(*map(asyncio_table.get, keys))
+
+    async def put_concurrently(keys: list[str]) -> None:
+        await asyncio.gather(*[asyncio_table.put(key, VALUE) for key in keys])
+
+    def build(size: int, send: Callable[[list[str]], object]) -> Call:
+        def draw(seed: str) -> list[str]:
+            return random.Random(seed).sample(BATCH_KEYS, size)
+
+        drawn = {key: draw(key) for key in KEYS}
+        repeats = len(BATCH_KEYS) // size
+        return Call(lambda key: put(drawn[key]), lambda key: send(drawn[key]), repeats)
+
+    return {
+        f"{prefix}batch_get of 24": build(24, get),
+        f"{prefix}batch_put of 24": build(24, put),
+        f"{prefix}batch_put of 250": build(250, put),
+        f"64 concurrent {prefix}gets": build(64, lambda at: connection.run(get_concurrently(at))),
+        f"64 concurrent {prefix}puts": build(64, lambda at: connection.run(put_concurrently(at))),
     }
 
 
 @contextmanager
-def start_cluster(loop: NodesLoop, directory: str) -> Iterator[Any]:
+def start_cluster(loop: NodesLoop, directory: str, nodes: int | None) -> Iterator[Any]:
     from dynamo.config import PRESETS, builtin
     from dynamo_node.local.cluster import LocalCluster
 
-    config = replace(builtin(3), partitions=1, timing=PRESETS["wan"])
+    config = replace(builtin(nodes or 3), partitions=256 if nodes else 1, timing=PRESETS["wan"])
     cluster = loop.run_until_complete(LocalCluster(path=directory, config=config).__aenter__())
     try:
         yield cluster
@@ -254,8 +300,8 @@ def count_messages(cluster: Any) -> Counts:
     )
 
 
-def count_calls(names: list[str]) -> Iterator[tuple[str, Counts]]:
-    """Yield the work of one call for each key."""
+def count_calls(names: list[str], nodes: int | None) -> Iterator[tuple[str, Counts, int]]:
+    """Yield each call's name, the work of its repeats, and their number."""
     clock, tracer = Clock(), Tracer({})
     threading.settrace(tracer.on_call)
     threading.setprofile(tracer.on_builtin)
@@ -265,32 +311,33 @@ def count_calls(names: list[str]) -> Iterator[tuple[str, Counts]]:
 
     with (
         TemporaryDirectory() as directory,
-        start_cluster(loop, directory) as cluster,
+        start_cluster(loop, directory, nodes) as cluster,
         Client(cluster.seeds) as db,
     ):
 
-        def repeat(call: Callable[[str], object], keys: list[str] = KEYS) -> None:
-            for key in keys:
+        def repeat(call: Callable[[str], object], count: int) -> None:
+            for key in KEYS[:count]:
                 call(key)
                 wait_until_idle()
 
-        calls = list_calls(db)
+        calls = list_calls(db) | list_batch_calls(db.table("session"), "")
+        calls |= list_batch_calls(db.strong("ledger"), "strong ")
         for name in names or calls:
-            prepare, call = calls[name]
+            prepare, call, repeats = calls[name]
             random.seed(0)
-            repeat(prepare, KEYS[:24])
-            repeat(call, KEYS[:4])  # fills the caches
-            repeat(prepare)
+            repeat(prepare, min(repeats, 24))
+            repeat(call, repeats if nodes else min(repeats, 4))  # fills the caches
+            repeat(prepare, repeats)
             before = tracer.read() + count_messages(cluster)
             sys.settrace(tracer.on_call)
             sys.setprofile(tracer.on_builtin)
-            repeat(call)
+            repeat(call, repeats)
             sys.setprofile(None)
             sys.settrace(None)
-            yield name, tracer.read() + count_messages(cluster) - before
+            yield name, tracer.read() + count_messages(cluster) - before, repeats
 
 
-def summarize(counts: Counts, side: str, root: Path) -> dict[str, Any]:
+def summarize(counts: Counts, repeats: int, side: str, root: Path) -> dict[str, Any]:
     """Return one side's work per call."""
     totals = dict.fromkeys(("bytecodes", "messages", "system calls"), 0.0)
     packages: Counter[str] = Counter()
@@ -298,7 +345,7 @@ def summarize(counts: Counts, side: str, root: Path) -> dict[str, Any]:
     for (owner, file, function), count in counts.items():
         if owner != side:
             continue
-        totals[file if file in totals else "bytecodes"] += count / len(KEYS)
+        totals[file if file in totals else "bytecodes"] += count / repeats
         if file not in totals:
             is_ours = Path(file).is_relative_to(root) and "site-packages" not in file
             path = Path(file).relative_to(root) if is_ours else Path("libraries", Path(file).name)
@@ -306,14 +353,15 @@ def summarize(counts: Counts, side: str, root: Path) -> dict[str, Any]:
             packages[".".join(parts[:2]).removesuffix(".py") if is_ours else "libraries"] += count
             functions[f"{path}:{function}"] += count
     return totals | {
-        "packages": {name: count / len(KEYS) for name, count in packages.most_common()},
-        "functions": {name: count / len(KEYS) for name, count in functions.most_common()},
+        "packages": {name: count / repeats for name, count in packages.most_common()},
+        "functions": {name: count / repeats for name, count in functions.most_common()},
     }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("calls", nargs="*", help="such as get or 'strong put'; by default all")
+    parser.add_argument("--nodes", type=int, help="so many nodes, with 256 partitions")
     parser.add_argument("--packages", action="store_true", help="list the bytecodes by package")
     parser.add_argument("--functions", type=int, default=0, help="list so many costly functions")
     parser.add_argument("--json", action="store_true", help="print everything as JSON")
@@ -322,8 +370,8 @@ def main() -> None:
     root = options.checkout.resolve()
     sys.path[:0] = [str(root / part) for part in ("", "node", "client", "protos")]
     work = {
-        name: {side: summarize(counts, side, root) for side in SIDES}
-        for name, counts in count_calls(options.calls)
+        name: {side: summarize(counts, repeats, side, root) for side in SIDES}
+        for name, counts, repeats in count_calls(options.calls, options.nodes)
     }
     if options.json:
         print(json.dumps(work))
