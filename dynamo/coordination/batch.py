@@ -1,6 +1,6 @@
 """Coordination of batches: many items in one request and one response (design/requests.md#batches).
 
-    BatchPut ─┬▶ items with the same owners: replicated as a group (`writes.grouped`)
+    BatchPut ─┬▶ items that this node owns: replicated as a group (`writes.grouped`)
               └▶ other items: single Puts, sent to this node
     Puts of one frame ─▶ grouped likewise, but admitted and answered one by one
     BatchGet ─┬▶ items that this node owns: confirmed as a group (`reads.grouped`)

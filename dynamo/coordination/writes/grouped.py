@@ -1,15 +1,16 @@
-"""Replicates the puts of one batch or frame as a group, if they have the same owners.
+"""Replicates the puts of one batch or frame as a group, with one message to each other node.
 
     build each record as a single put would
-      -> store locally; one ReplicaPuts and one ReplicaPutsStored per other owner
-      -> at W acknowledgements, answer all items
-    an owner is down, silent or full, or a record is corrupt -> continue as single puts
+      -> store locally; send each peer one ReplicaPuts with the items that it owns
+      -> answer an item once W of its owners have acknowledged their messages
+    an owner is down, silent or full, or a record is corrupt -> its items continue as single puts
 
 Invariant: a node counts for an item only if it has that item durably. An item that continues as a
 single put is a retry of the same operation, so it remains one write. An item starts as a single put
 if this node does not own it, an owner is silent, or an absent owner has fallbacks.
 """
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Final, NamedTuple, TypeAlias
 
@@ -70,42 +71,49 @@ class SinglePut(NamedTuple):
 
 
 COALESCED_MIN: Final = 3
-"""Fewer separate puts with the same owners are cheaper one by one."""
+"""Fewer separate puts are cheaper one by one."""
 
 GroupResult: TypeAlias = PendingBatch | SinglePut | Decision
 """A `PendingBatch` here is complete and ready to be sent."""
 
 
 class _GroupItem:
-    __slots__ = ("built", "key", "put")
+    is_detached: bool = False
+    """Whether it continues as a single put."""
+    differs: bool = False
+    """Whether some replica holds a different record."""
 
-    def __init__(self, put: Put, key: ItemKey, built: BuiltRecord) -> None:
-        self.put, self.key, self.built = put, key, built
+    def __init__(
+        self, put: Put, key: ItemKey, built: BuiltRecord, replicas: tuple[NodeId, ...], needed: int
+    ) -> None:
+        self.put = put
+        self.key = key
+        self.built = built
+        self.replicas = replicas
+        self.missing = needed
+        """The copies that it lacks for W. Positive exactly while the group owes its response."""
 
 
 class _Group:
-    """Items with the same owners."""
+    """Items that are replicated under one request id."""
 
     def __init__(
-        self,
-        batch: PendingBatch,
-        owners: tuple[NodeId, ...],
-        needed: int,
-        now_ms: float,
-        until_ms: float,
-        whole: bool,
+        self, id: int, batch: PendingBatch, needed: int, now_ms: float, until_ms: float
     ) -> None:
-        """`whole`: every owner is reachable."""
-        self.batch, self.owners, self.needed = batch, owners, needed
-        self.started_ms, self.until_ms = now_ms, until_ms
-        self.items: list[_GroupItem | None] = []
-        """None marks an item that continues as a single put."""
-        self.pending = list(owners)
-        self.differs: set[int] = set()
-        """Indexes of the items for which some replica holds a different record."""
-        self.size = self.acks = 0
-        self.answered = False
-        self.whole = whole
+        self.id = id
+        self.batch = batch
+        self.needed = needed
+        self.started_ms = now_ms
+        self.until_ms = until_ms
+        self.items: list[_GroupItem] = []
+        self.pending: dict[NodeId, list[_GroupItem]] = {}
+        """The nodes that have yet to respond, and the items of each one's message."""
+        self.size = self.unanswered = 0
+        self.whole = True
+        """Whether every owner of every item has stored it or still may, and none is rebuilding."""
+
+    def list_awaited(self, item: _GroupItem) -> list[NodeId]:
+        return [node for node in item.replicas if node in self.pending]
 
 
 class GroupedPuts:
@@ -130,34 +138,27 @@ class GroupedPuts:
         usual = BatchPutLimits(state, table, now.wall_ms)
         needed, now_ms = puts[0].w or table.w, now.monotonic_ms
         until_ms = now_ms + state.timeout_ms(puts[0].deadline_ms)
-        reachable: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
-        by_replicas: dict[tuple[NodeId, ...], list[tuple[Put, PartitionId, ItemKey]]] = {}
+        payer, healthy = self._payer(batch), (state.peers.up - state.peers.silent) | {state.me}
+        group = _Group(self._ids.next(), batch, needed, now_ms, until_ms)
         for put in puts:
-            partition, key = state.place(put.table, put.key, put.sort_key)
-            owners = state.owners(partition, table)
-            present = reachable.get(owners)
-            if present is None:
-                present = reachable[owners] = self._select_replicas(owners, partition, put, needed)
-            by_replicas.setdefault(present, []).append((put, partition, key))
-        payer = self._payer(batch)
-        for present, placed in by_replicas.items():
-            if not present or (batch.is_coalesced and len(placed) < COALESCED_MIN):
-                results += [SinglePut(batch, put) for put, _, _ in placed]
-                continue
-            whole = len(present) == table.n
-            group = _Group(batch, present, needed, now_ms, until_ms, whole)
-            for put, partition, key in placed:
-                built = self._build_and_store(payer, put, partition, key, now, usual)
-                if built is None:
-                    results.append(SinglePut(batch, put))
-                    continue
-                if group.size > BYTES_AT_ONCE_TARGET:
-                    self._replicate(group, results)
-                    group = _Group(batch, present, needed, now_ms, until_ms, whole)
-                group.items.append(_GroupItem(put, key, built))
-                group.size += len(built.data)
-            if group.items:
+            if group.size > BYTES_AT_ONCE_TARGET:
                 self._replicate(group, results)
+                group = _Group(self._ids.next(), batch, needed, now_ms, until_ms)
+            partition, key = state.place(put.table, put.key, put.sort_key)
+            replicas = state.rings.owners(partition, table.serving)
+            if len(replicas) != table.n or not healthy.issuperset(replicas):
+                replicas = self._select_replicas(replicas, key, put, needed)
+                group.whole &= not replicas
+            built = None
+            if state.me in replicas:
+                built = self._build_and_store(payer, put, partition, key, now, usual)
+            if built is None:
+                results.append(SinglePut(batch, put))
+            else:
+                group.items.append(_GroupItem(put, key, built, replicas, needed))
+                group.size += len(built.data)
+        if group.items:
+            self._replicate(group, results)
         return results
 
     def stored(
@@ -176,36 +177,46 @@ class GroupedPuts:
         results: list[GroupResult] = []
         if group is None or node not in group.pending:
             return results
-        group.pending.remove(node)
-        group.acks += 1
+        items = group.pending.pop(node)
         group.whole &= whole
-        if merged:
-            group.differs.update(merged)
-            if not group.answered and self._needs_merged_records(group):
-                refused = (*refused, *merged)
-        for index in refused:
-            self._detach(group, index, now_ms, results)
-        if group.acks == group.needed and not group.answered:
-            self._time(group, [node], now_ms, is_over=True)
-            self._state.load.visibility.note_acknowledged(id, now_ms)
-            self._respond(group, now_ms, results)
+        if merged or refused:
+            for index, item in enumerate(items):
+                item.differs |= index in merged
+                if index in refused or (item.differs and self._needs_merged_record(group, item)):
+                    self._detach(group, item, now_ms, results)
+        if group.unanswered:
+            complete: list[_GroupItem] = []
+            for item in items:
+                item.missing -= 1
+                if not item.missing:
+                    complete.append(item)
+            if complete:
+                self._time(group, complete, [node], now_ms, is_over=True)
+                self._respond(group, complete, now_ms, results)
         if not group.pending:
-            self._settle(id, group, results)
+            self._settle(group, results)
         return results
 
     def missed(self, node: NodeId, id: int, now_ms: float) -> list[GroupResult]:
-        """Stop waiting for a node. Split the group if it has fallbacks or can no longer reach W."""
+        """Stop waiting for a node. Detach its items that have fallbacks or cannot reach W."""
         results: list[GroupResult] = []
         group = self._open.get(id)
         if group is None or node not in group.pending:
             return results
-        group.pending.remove(node)
+        detached = [
+            item
+            for item in group.pending[node]
+            if item.missing >= len(group.list_awaited(item))
+            or self._has_fallbacks(item.key, item.put)
+        ]
+        if unanswered := [item for item in detached if item.missing > 0]:
+            self._time(group, unanswered, [], now_ms, is_over=False)
+        del group.pending[node]
         group.whole = False
-        is_short = group.acks + len(group.pending) < group.needed
-        if is_short or self._group_has_fallbacks(group):
-            self._split(id, group, now_ms, results)
-        elif not group.pending:
-            self._settle(id, group, results)
+        for item in detached:
+            self._detach(group, item, now_ms, results)
+        if not group.pending:
+            self._settle(group, results)
         return results
 
     def lost(self, node: NodeId, now_ms: float) -> list[GroupResult]:
@@ -222,23 +233,25 @@ class GroupedPuts:
         return results
 
     def expire(self, now_ms: float) -> list[GroupResult]:
-        """Fail groups that timed out, and split slow ones that have fallbacks."""
+        """Fail groups that timed out, and replace slow owners that have fallbacks."""
         results: list[GroupResult] = []
         for id in self._timers.due(now_ms):
             group = self._open.get(id)
             if group is None:
                 continue
             if now_ms >= group.until_ms:
-                del self._open[id]
                 self._fail(group, Code.DEADLINE_EXCEEDED, now_ms, results)
+                self._settle(group, results)
                 continue
             for node in group.pending:
                 if node != self._state.me:
                     self._state.peers.note_slow_write(node, now_ms)
             if now_ms < group.started_ms + SILENT_AFTER_MS:
                 self._timers.add(group.started_ms + SILENT_AFTER_MS, id)
-            elif self._group_has_fallbacks(group):
-                self._split(id, group, now_ms, results)
+                continue
+            for node, items in list(group.pending.items()):
+                if any(self._has_fallbacks(item.key, item.put) for item in items):
+                    results += self.missed(node, id, now_ms)
         self._timers.skip_to(self._open)  # A needless wake-up would poll every component.
         return results
 
@@ -251,18 +264,16 @@ class GroupedPuts:
 
     def batch_items(self) -> int:
         """Return the number of unanswered items that belong to batch requests."""
-        groups = [group for group in self._open.values() if not group.batch.is_coalesced]
-        unanswered = [item for group in groups if not group.answered for item in group.items]
-        return len(unanswered) - unanswered.count(None)
+        return sum([each.unanswered for each in self._open.values() if not each.batch.is_coalesced])
 
     def validate(self) -> None:
-        left = 0
+        assert self._in_flight == sum([each.unanswered for each in self._open.values()])
         for group in self._open.values():
             assert group.pending, "a group has no pending replica"
-            assert group.answered == (group.acks >= group.needed), "a group at W is not answered"
-            if not group.answered:
-                left += sum([item is not None for item in group.items])
-        assert left == self._in_flight, "an item of a group is not counted"
+            unanswered = [item for item in group.items if item.missing > 0]
+            assert len(unanswered) == group.unanswered, "an item of a group is not counted"
+            for item in unanswered:
+                assert item.missing <= len(group.list_awaited(item)), "W is unreachable"
 
     def _can_group(self, put: Put) -> bool:
         """Return whether the table and the cluster's state allow the fast path."""
@@ -270,34 +281,28 @@ class GroupedPuts:
         is_current = state.is_current(put.epoch) and put.deadline_ms >= 0
         table = state.tables[put.table]
         is_plain = table.conflict_rule != "crdt" and state.rings.has_plain_quorums(table)
-        none_silent = state.peers.silent.isdisjoint(state.peers.up)
         is_writable = state.check_table(table.id, put.w) is None and state.store.refusal() is None
-        return is_current and is_plain and none_silent and is_writable
+        return is_current and is_plain and is_writable
 
     def _payer(self, batch: PendingBatch) -> Source:
         """Return the source that admission control charges. Batches have a limit of their own."""
         return batch.source if batch.is_coalesced else self._state.me
 
-    def _needs_merged_records(self, group: _Group) -> bool:
+    def _needs_merged_record(self, group: _Group, item: _GroupItem) -> bool:
         """A separate `lww` put reports a replica's future stamp, for which it needs the record."""
-        for item in group.items:
-            if item is not None and group.batch.is_coalesced:
-                table = self._state.tables.get(item.put.table)
-                return table is not None and table.conflict_rule == "lww"
-        return False
+        table = self._state.tables.get(item.put.table)
+        is_lww = table is not None and table.conflict_rule == "lww"
+        return is_lww and group.batch.is_coalesced and item.missing > 0
 
     def _select_replicas(
-        self, owners: tuple[NodeId, ...], partition: PartitionId, put: Put, needed: int
+        self, owners: tuple[NodeId, ...], key: ItemKey, put: Put, needed: int
     ) -> tuple[NodeId, ...]:
-        """Return the reachable owners, or () if the item needs a single put.
-
-        They are sorted, so that preference lists with the same members share a group.
-        """
-        up, me = self._state.peers.up, self._state.me
-        present = tuple(sorted([node for node in owners if node in up or node == me]))
-        if me not in owners or len(present) < needed:
+        """Return the reachable owners, or () if the item needs a single put."""
+        peers, me = self._state.peers, self._state.me
+        present = tuple([node for node in owners if node in peers.up or node == me])
+        if len(present) < needed or not peers.silent.isdisjoint(present):
             return ()
-        if len(present) < len(owners) and self._has_fallbacks(partition, put):
+        if len(present) < len(owners) and self._has_fallbacks(key, put):
             return ()
         return present
 
@@ -326,138 +331,131 @@ class GroupedPuts:
         return built
 
     def _replicate(self, group: _Group, results: list[GroupResult]) -> None:
-        """Send a group to the other owners. One log barrier covers all its local copies."""
-        state, id = self._state, self._ids.next()
+        """Send each peer its items. One log barrier covers all local copies."""
+        state, id = self._state, group.id
+        shares: defaultdict[NodeId, list[_GroupItem]] = defaultdict(list)
+        for item in group.items:
+            for node in item.replicas:
+                shares[node].append(item)
+        group.pending = dict(shares)
+        group.unanswered = len(group.items)
+        self._in_flight += group.unanswered
         self._open[id] = group
-        self._in_flight += len(group.items)
         first, visibility = group.items[0], state.load.visibility
-        if first is not None and (weight := visibility.draw(first.put.table, len(group.items))):
+        if weight := visibility.draw(first.put.table, len(group.items)):
             table = state.tables[first.put.table]
-            visibility.track(id, table, weight, list(group.owners), group.started_ms)
+            visibility.track(id, table, weight, list(first.replicas), group.started_ms)
         self._timers.add(group.started_ms + NOTICED_AFTER_MS, id)
         self._timers.add(group.until_ms, id)
         state.store.put_meta(
             BARRIER, b"", OnDurable(lambda now_ms: self._count_local_copy(id, now_ms))
         )
-        others = tuple([node for node in group.owners if node != state.me])
-        if others:
-            items = tuple(
-                [
-                    (item.key, item.built.data, item.built.base)
-                    for item in group.items
-                    if item is not None
-                ]
-            )
-            results.append(Broadcast(others, ReplicaPuts(REPLICA_PUTS, id, items)))
+        del shares[state.me]
+        receivers: defaultdict[tuple[_GroupItem, ...], list[NodeId]] = defaultdict(list)
+        for node, share in shares.items():
+            receivers[tuple(share)].append(node)  # Equal messages are built once.
+        for items, nodes in receivers.items():
+            rows = tuple([(item.key, item.built.data, item.built.base) for item in items])
+            results.append(Broadcast(tuple(nodes), ReplicaPuts(REPLICA_PUTS, id, rows)))
 
     def _count_local_copy(self, id: int, now_ms: float) -> list[Decision]:
         return self._resolve(self.stored(self._state.me, id, True, (), (), now_ms))
 
-    def _respond(self, group: _Group, now_ms: float, results: list[GroupResult]) -> None:
-        """Acknowledge every item still in the group."""
-        state, group.answered = self._state, True
-        items = [item for item in group.items if item is not None]
+    def _respond(
+        self, group: _Group, items: list[_GroupItem], now_ms: float, results: list[GroupResult]
+    ) -> None:
+        """Acknowledge items that have W copies."""
+        state, took_ms = self._state, now_ms - group.started_ms
         for item in items:
             id, built = item.put.id, item.built
             response = put_response(id, built.context, built.stamp, built.expires_ms)
             _answer(group.batch, id, response, results)
-        if items:
-            state.admission.leave(self._payer(group.batch), len(items))
-        state.metrics.put_ok.observe(now_ms - group.started_ms, len(items))
-        if items:
-            state.note_latency(items[0].put.table, now_ms - group.started_ms, len(items))
-        self._in_flight -= len(items)
-        self._ship(group, now_ms)
+        self._release(group, len(items))
+        state.metrics.put_ok.observe(took_ms, len(items))
+        if items[0] is group.items[0]:
+            state.load.visibility.note_acknowledged(group.id, now_ms)
+        if state.region is not None:
+            state.note_latency(items[0].put.table, took_ms, len(items))
+            for item in items:
+                ship(state, item.key, item.built, now_ms)
 
-    def _time(self, group: _Group, last: list[NodeId], now_ms: float, *, is_over: bool) -> None:
+    def _release(self, group: _Group, count: int) -> None:
+        group.unanswered -= count
+        self._in_flight -= count
+        self._state.admission.leave(self._payer(group.batch), count)
+
+    def _time(
+        self,
+        group: _Group,
+        items: list[_GroupItem],
+        last: list[NodeId],
+        now_ms: float,
+        *,
+        is_over: bool,
+    ) -> None:
         """`last` has the node that completed the quorum. Single puts time themselves."""
-        load, batch = self._state.load, group.batch
-        items = [item for item in group.items if item is not None]
-        count = len(items)
-        if items and load.time(
-            WRITE, items[0].key, group.started_ms, now_ms, count if is_over else 0
-        ):
-            sender = batch.source, items[0].put.id if batch.is_coalesced else batch.id
-            wait, is_lost = Wait("write", tuple(last + group.pending)), is_over and not last
+        load, first = self._state.load, items[0]
+        if load.time(WRITE, first.key, group.started_ms, now_ms, len(items) if is_over else 0):
+            batch = group.batch
             load.log_slow(
                 WRITE,
-                items[0].key,
-                sender,
+                first.key,
+                (batch.source, first.put.id if batch.is_coalesced else batch.id),
                 group.started_ms,
                 now_ms,
-                wait,
-                items=count,
-                failed=is_lost,
+                Wait("write", tuple(last + group.list_awaited(first))),
+                items=len(items),
+                failed=is_over and not last,
             )
 
-    def _ship(self, group: _Group, now_ms: float) -> None:
-        if self._state.outbox is not None:
-            for item in group.items:
-                if item is not None:
-                    ship(self._state, item.key, item.built, now_ms)
-
-    def _settle(self, id: int, group: _Group, results: list[GroupResult]) -> None:
-        """After the last owner responds, request read repair or gap compaction."""
-        del self._open[id]
-        for index, item in enumerate(group.items):
-            if item is None:
+    def _settle(self, group: _Group, results: list[GroupResult]) -> None:
+        """Forget a group, and request read repair or gap compaction."""
+        del self._open[group.id]
+        is_complete = group.whole and not group.pending
+        for item in group.items:
+            if item.is_detached:
                 continue
-            if index in group.differs:
+            if item.differs:
                 results.append(NeedsRepair(item.key))
             elif (
-                item.built.gaps >= GAPS_MAX and group.whole and not self._state.is_shipped(item.key)
+                item.built.gaps >= GAPS_MAX and is_complete and not self._state.is_shipped(item.key)
             ):
                 results.append(AllAgree(item.key, item.built.data))
 
-    def _split(self, id: int, group: _Group, now_ms: float, results: list[GroupResult]) -> None:
-        """Continue all of a group's items as single puts."""
-        del self._open[id]
-        if not group.answered:
-            self._time(group, [], now_ms, is_over=False)
-        for index in range(len(group.items)):
-            self._detach(group, index, now_ms, results)
-
-    def _detach(self, group: _Group, index: int, now_ms: float, results: list[GroupResult]) -> None:
+    def _detach(
+        self, group: _Group, item: _GroupItem, now_ms: float, results: list[GroupResult]
+    ) -> None:
         """Continue an item as a single put, even if acknowledged, so that it gets its hints."""
-        item = group.items[index] if index < len(group.items) else None
-        if item is None:
+        if item.is_detached:
             return
-        group.items[index] = None
-        if not group.answered:
-            self._state.admission.leave(self._payer(group.batch))
-            self._in_flight -= 1
+        item.is_detached = True
+        if is_awaited := item.missing > 0:
+            item.missing = 0
+            self._release(group, 1)
         left_ms = max(1, int(group.until_ms - now_ms))
         put = item.put._replace(deadline_ms=left_ms, retried=True)
-        results.append(
-            SinglePut(group.batch, put, maybe_applied=True, is_awaited=not group.answered)
-        )
+        results.append(SinglePut(group.batch, put, maybe_applied=True, is_awaited=is_awaited))
 
     def _fail(self, group: _Group, code: Code, now_ms: float, results: list[GroupResult]) -> None:
-        """Report an unknown outcome for each unanswered item."""
-        if group.answered:
+        """Report an unknown outcome for each unanswered item. The caller forgets the group."""
+        items = [item for item in group.items if item.missing > 0]
+        if not items:
             return
-        self._time(group, [], now_ms, is_over=True)
-        self._ship(group, now_ms)
-        causes = tuple([(str(node), TIMED_OUT) for node in group.pending])
-        needed, asked = group.needed, len(group.owners)
-        failure = Failure(code, "", needed, group.acks, asked, causes, unknown=True)
-        for item in group.items:
-            if item is not None:
-                _answer(group.batch, item.put.id, failed(item.put.id, failure), results)
-                results.append(NeedsRepair(item.key))
-                self._state.metrics.put_unknown.observe(now_ms - group.started_ms)
-                self._state.admission.leave(self._payer(group.batch))
-                self._in_flight -= 1
+        self._time(group, items, [], now_ms, is_over=True)
+        self._release(group, len(items))
+        self._state.metrics.put_unknown.observe(now_ms - group.started_ms, len(items))
+        for item in items:
+            ship(self._state, item.key, item.built, now_ms)
+            causes = tuple([(str(node), TIMED_OUT) for node in group.list_awaited(item)])
+            got, asked = group.needed - item.missing, len(item.replicas)
+            failure = Failure(code, "", group.needed, got, asked, causes, unknown=True)
+            _answer(group.batch, item.put.id, failed(item.put.id, failure), results)
+            results.append(NeedsRepair(item.key))
 
-    def _group_has_fallbacks(self, group: _Group) -> bool:
-        for item in group.items:
-            if item is not None:
-                return self._has_fallbacks(partition_of_key(item.key), item.put)
-        return False
-
-    def _has_fallbacks(self, partition: PartitionId, put: Put) -> bool:
+    def _has_fallbacks(self, key: ItemKey, put: Put) -> bool:
         table = self._state.tables[put.table]
-        return table.sloppy and not put.strict and bool(self._state.fallbacks(partition, table))
+        is_sloppy = table.sloppy and not put.strict
+        return is_sloppy and bool(self._state.fallbacks(partition_of_key(key), table))
 
 
 def _answer(batch: PendingBatch, id: int, response: Message, results: list[GroupResult]) -> None:

@@ -18,11 +18,23 @@ def _store_in_arrival_order(self: PendingBatch, index: int, answer: Any) -> bool
 def _respond_at_once(self: GroupedPuts, group: Any, results: Any) -> None:
     _replicate(self, group, results)
     if group.batch.is_coalesced:
-        group.needed = 0
-        self._respond(group, group.started_ms, results)
+        for item in group.items:
+            item.missing = 0
+        self._respond(group, group.items, group.started_ms, results)
+
+
+def _count_for_all_items(self: GroupedPuts, group: Any, results: Any) -> None:
+    _replicate(self, group, results)
+    for share in group.pending.values():
+        share += [item for item in group.items if item not in share]
 
 
 MUTATIONS = {
+    "a peer's acknowledgement counts for a whole batch": Mutation(
+        "An item is acknowledged before W of its own owners have it.",
+        ((GroupedPuts, "_replicate", _count_for_all_items),),
+        ScenarioConfig(mix=Mix(batch=80)),
+    ),
     "coalesced puts are acknowledged before they are stored": Mutation(
         "A read misses an acknowledged write.",
         ((GroupedPuts, "_replicate", _respond_at_once),),
