@@ -29,7 +29,7 @@ NOT_DECISIONS = {
     ("dynamo_node.api.grpc.tables", ".is_settling"): "describes a table",
 }
 REPLICA_READS = {"REPLICA_GET", "REPLICA_GETS", "REGISTER_GETS", "ACCEPTOR_STATE_REQUEST"}
-READ_CLASSES = {"QuorumRead", "ReplicaRead", "RegisterRead", "GroupedRead", "LocalReader"}
+READ_CLASSES = {"QuorumRead", "ReplicaRead", "RegisterRead", "ScatteredRead", "LocalReader"}
 NOT_READ_PATHS = {
     "dynamo.coordination.contention": "classifies messages",
     "dynamo.coordination.item_requests": "classifies messages",
@@ -41,8 +41,10 @@ NOT_READ_PATHS = {
     "dynamo.coordination.writes.keyed_puts": "reads for a write",
     "dynamo.coordination.writes.outcomes": "reads for a write",
     "dynamo.coordination.writes.touch": "reads for a write; test_get_and_touch.py has its cases",
+    "dynamo_client._requests.batch.formats": "has the messages of `ScatteredRead`",
     "dynamo_client._requests.expiry": "returns no value; has its own test of the situations",
     "dynamo_client._requests.get": "chooses among the listed paths",
+    "dynamo_client._requests.grouped_read": "chooses among the listed paths",
     "dynamo_client.transfer.expiries": "runs a single read unchanged, for an export",
     "dynamo_node.api.console.data.items": "shows each replica separately",
     "dynamo_node.embedded.shared.answers": "has one copy; test_shared_reads.py drops its tables",

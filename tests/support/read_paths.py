@@ -10,12 +10,12 @@ from dynamo.coordination.reads.grouped import GroupedGets
 from dynamo.coordination.reads.query import QueryCoordinator
 from dynamo_client import ReadCache, connect, sync
 from dynamo_client._requests.batch.operations import BatchOperations
+from dynamo_client._requests.batch.scattered_read import ScatteredRead
 from dynamo_client._requests.first_round import FirstRound
-from dynamo_client._requests.grouped_read import GroupedRead
 from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.quorum_read import ReplicaRead
 from dynamo_client._requests.register_batch import RegisterBatch
-from dynamo_client._requests.register_read import RegisterGroup, RegisterRead
+from dynamo_client._requests.register_read import RegisterRead
 from dynamo_client.caching.reads import CachedReads
 from dynamo_node.embedded.reader import NodeReader
 
@@ -79,13 +79,13 @@ class ReadPath(NamedTuple):
         return (db.strong if name == "ledger" else db.table)(name, cache=cache)
 
 
-_BATCH = (BatchOperations, "_plan_replica_reads"), (RegisterBatch, "_send")
+_BATCH = (BatchOperations, "_read_slice"), (RegisterBatch, "collect")
 _LOCAL = (NodeReader, "read_record"), (NodeReader, "read_register")
 _CACHE, _COORDINATED = (CachedReads, "_is_valid"), (Operations, "get_coordinated_register")
 _QUERY = QueryCoordinator, "_schedule_hedge"
 READ_PATHS = {
     "single": ReadPath(get_each, (ReplicaRead, "_send"), (RegisterRead, "_send")),
-    "grouped": ReadPath(get_concurrently, (GroupedRead, "_send"), (RegisterGroup, "begin")),
+    "grouped": ReadPath(get_concurrently, (ScatteredRead, "_send"), (ScatteredRead, "_send")),
     "batched": ReadPath(get_batch, *_BATCH),
     "query": ReadPath(query_each, _QUERY, _QUERY, on_server=True),
     "blocking": ReadPath(get_blocking, (FirstRound, "_exchange"), (FirstRound, "_exchange")),

@@ -23,6 +23,7 @@ from collections.abc import Iterable
 from math import inf
 from typing import Final
 
+from dynamo.model.table_config import TableConfig
 from dynamo.protocol import V_HEDGED_PUTS
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
@@ -34,6 +35,9 @@ ITEM_ALLOWANCE_MS: Final = 1.0
 BYTE_ALLOWANCE_MS: Final = 1 / (32 << 10)
 """Added to the delay for each item and byte of a batch, behind which a probe has to wait. Raising
 them lets a frozen node delay batches longer; lowering them repeats large batches on a busy node."""
+ABANDON_AFTER_MS = 2000.0
+"""The timeout of a batch, which may be queued behind other clients' batches. Raising it lets a lost
+batch wait longer; lowering it discards work that a busy node is about to finish."""
 
 
 class FailoverTimer:
@@ -48,14 +52,18 @@ class FailoverTimer:
         *,
         allowance_ms: float,
         may_leave_early: bool,
+        abandons: bool = False,
     ) -> None:
         """`allowance_ms` is the time that the request's size and distance add.
 
         Without `may_leave_early`, the delay is the timeout; see `is_early_retry_safe`.
+        `abandons` means that the attempt's response no longer counts after the failover.
         """
         calls, left_ms = router.calls, deadline_ms - sent_ms
         timeout_ms = calls.compute_failover_timeout_ms(left_ms)
         delay_ms = calls.compute_failover_delay_ms(left_ms) if may_leave_early else timeout_ms
+        if abandons:
+            timeout_ms = max(timeout_ms, min(left_ms / 2, ABANDON_AFTER_MS))
         self.peer = peer
         self._router = router
         self.sent_ms = sent_ms
@@ -115,6 +123,11 @@ class FailoverTimer:
             calls.hedging.hedges += 1
             return True
         return False
+
+
+def could_outlive_ttl(table: TableConfig, ttl_ms: int, left_ms: float) -> bool:
+    """Return whether a put's late copy could arrive after the value has expired, and revive it."""
+    return 0 < (ttl_ms or table.ttl_ms) <= left_ms
 
 
 def is_early_retry_safe(

@@ -33,7 +33,7 @@ from dynamo_client._cluster.slow_nodes import shows_fitness
 from dynamo_client._requests.coordinated import GATES, CoordinatedCall, rank_readers, record_success
 from dynamo_client._requests.handles import ItemLocation
 from dynamo_client._requests.quorum_read import SILENT_MS, ReplicaRead, rank_owners
-from dynamo_client._requests.register_read import RegisterRead, compare_ballots
+from dynamo_client._requests.register_read import RegisterRead
 
 READS_PER_RANKING: Final = 16
 """So many reads may share one choice of owners, and one sample of their latencies.
@@ -112,13 +112,12 @@ class FirstRound:
         others = REGISTER_GETS, id, BALLOTS, (key,), epoch, timeout_ms
         votes = self._exchange(self._reader_links, first, others, until_ms)
         if _is_single_vote(votes):
-            confirmation = [(REGISTER_VOTES, id, votes[2], (), (), ())]
-            if self._received.count(confirmation) == r - 1:
-                found = compare_ballots(votes, [votes[2]])[0]
-                if found is not None:
-                    self._finish_read()
-                    return found
-        return self._continue_read(RegisterRead(router, table, [key], r, deadline_ms), until_ms)
+            _, _, (ballot,), (changes,), (payload,), (expires_ms,) = votes
+            confirmation = [(REGISTER_VOTES, id, (ballot,), (), (), ())]
+            if ballot is not None and self._received.count(confirmation) == r - 1:
+                self._finish_read()
+                return payload, changes, expires_ms, ballot
+        return self._continue_read(RegisterRead(router, table, key, deadline_ms), until_ms)
 
     def write(
         self,

@@ -1,6 +1,6 @@
 """Linearizable reads of strong items straight from their owners (design/requests.md#strong-reads).
 
-    items with the same owners ─▶ one owner for values, the rest of a majority for ballots
+    an item ─▶ one owner for its value, the rest of a majority for their ballots
 
 Invariant: a value is returned only if a majority of one epoch's owners report its ballot, in
 response to messages that were sent after the read was issued. In any other case the caller asks a
@@ -9,7 +9,7 @@ coordinator, which can wait for a sync, decide an expiry or complete an unfinish
 Owners are chosen, hedged and replaced as in a plain read.
 """
 
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.register_reads import (
@@ -26,17 +26,14 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, TableId
 from dynamo.protocol import V_REGISTER_READS
 from dynamo.wire import Message
-from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
+from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
-from dynamo_client._cluster.scheduler import Future
+from dynamo_client._requests.batch.formats import REGISTERS
 from dynamo_client._requests.quorum_read import SILENT_MS, ReplicaRead
 
 Outcome: TypeAlias = Any
 """An item's (payload, changes, expires_ms, ballot), a final `Failure`, or None if a coordinator
 must read it. The tuple is a plain one, because a response's fields are zipped in one call."""
-
-UNREAD: Final = object()
-"""The outcome of a coalesced read that must be sent again by itself."""
 
 
 def find_direct_table(router: Router, id: TableId) -> TableConfig | None:
@@ -47,25 +44,21 @@ def find_direct_table(router: Router, id: TableId) -> TableConfig | None:
 
 
 class RegisterRead(ReplicaRead):
-    """Reads items with the same owners. `list_outcomes` interprets its result."""
+    """Reads one item. `to_outcome` interprets its result."""
 
-    __slots__ = ("_ballots", "_values", "keys")
+    __slots__ = ("_ballots", "_value")
 
     def __init__(
         self,
         router: Router,
         table: TableConfig,
-        keys: list[ItemKey],
-        quorum: int,
+        key: ItemKey,
         deadline_ms: float,
-        future: Future | None = None,
     ) -> None:
         """`table` is what `find_direct_table` has returned, without an `await` since."""
-        partition = partition_of_key(keys[0])
-        super().__init__(router, keys[0], partition, table, quorum, deadline_ms, future)
-        self.keys = keys
-        self._ballots: list[tuple[Any, ...]] = []
-        self._values: Any = None
+        super().__init__(router, key, partition_of_key(key), table, table.r, deadline_ms)
+        self._ballots: list[Any] = []
+        self._value: Outcome = None
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
         """Handle an owner's votes or rejection."""
@@ -75,22 +68,21 @@ class RegisterRead(ReplicaRead):
             return
         if peer not in self._sent_ms or self._replace_if_behind(peer, now_ms):
             return
-        ballots: tuple[Any, ...] = response.ballots
-        has_values = peer not in self._digest_peers
-        if len(ballots) > len(self.keys) or (has_values and not response.payloads):
+        ballots, values, refused = REGISTERS.unpack(response, int(peer in self._digest_peers))
+        if len(ballots) != 1:
             raise ProtocolViolation("the votes do not match the request")
         took_ms = now_ms - self._sent_ms.pop(peer)
         peer.record_response(took_ms)
-        if ballots.count(None) == len(self.keys):
+        if refused:
             self._read.refuse(peer.node, "has no vote")
             self.advance(now_ms)
             return
-        self._ballots.append(ballots)
-        if has_values:
-            self._values = response
+        self._ballots += ballots
+        if values:
+            self._value = values[0]
         if self._read.answer(peer.node, None):
             self._calls.hedging.record_response(took_ms - peer.rtt_ms)
-            self._calls.finish(self, compare_ballots(self._values, self._ballots))
+            self._calls.finish(self, self._value if len({*self._ballots}) == 1 else None)
 
     def _rank_owners(self, now_ms: float) -> list[Peer]:
         """Leave out the owners of earlier releases, and those that are out of reach."""
@@ -109,7 +101,7 @@ class RegisterRead(ReplicaRead):
         wanted = BALLOTS
         if known is None:
             wanted, self.is_counted = VALUES_AGAIN if self.is_counted else VALUES, True
-        request = REGISTER_GETS, self.id, wanted, self.keys, self._router.view.rings.epoch
+        request = REGISTER_GETS, self.id, wanted, (self.key,), self._router.view.rings.epoch
         peer.send_read(request, self.deadline_ms, now_ms)
 
     def _is_cut_off(self, now_ms: float) -> bool:
@@ -128,77 +120,8 @@ class RegisterRead(ReplicaRead):
         self._fail(Code.QUORUM_NOT_REACHED, "", ())
 
 
-def compare_ballots(values: Any, votes: list[tuple[Any, ...]]) -> list[Outcome]:
-    """Return the outcomes of the response that has the `values`, given a majority's ballots."""
-    ballots, changes, payloads, expiries = values[2:]
-    found: list[Outcome] = list(zip(payloads, changes, expiries, ballots, strict=True))
-    for other in votes:
-        if other != ballots or None in other:
-            del found[len(other) :]
-            for at in range(len(found)):
-                if other[at] is None or other[at] != ballots[at]:
-                    found[at] = None
-    return found
-
-
-def list_outcomes(result: Any, count: int) -> list[Outcome]:
-    """Return the outcomes of a read of `count` items. Those that did not fit are left off."""
-    if type(result) is not Failure:
-        outcomes: list[Outcome] = result
-        return outcomes
-    needs_coordinator = result.code in (Code.QUORUM_NOT_REACHED, Code.WRONG_RING)
-    return [None if needs_coordinator else result] * count
-
-
-class RegisterGroup:
-    """Concurrent gets that share a `RegisterRead`, for whose future this stands in."""
-
-    __slots__ = ("_calls", "_keys", "_read", "first_deadline_ms", "futures")
-
-    def __init__(
-        self, router: Router, table: TableConfig, key: ItemKey, quorum: int, deadline_ms: float
-    ) -> None:
-        """`key` is any of the items, for its owners."""
-        stand_in: Any = self
-        self._calls, self.first_deadline_ms = router.calls, deadline_ms
-        self._keys: list[ItemKey] = []
-        self.futures: list[Future] = []
-        self._read: RegisterRead | None = RegisterRead(
-            router, table, [key], quorum, deadline_ms, stand_in
-        )
-
-    def add(self, key: ItemKey, deadline_ms: float) -> Future:
-        """Add an item before the group begins. Its future gets an `Outcome`, or UNREAD."""
-        read, future = self._read, self._calls.future()
-        assert read is not None, "a group that has been sent takes no more items"
-        self._keys.append(key)
-        self.futures.append(future)
-        if deadline_ms > read.deadline_ms:
-            read.deadline_ms = deadline_ms
-        return future
-
-    def begin(self, now_ms: float) -> None:
-        """Send the group, unless the client has no room for it."""
-        calls, read, count = self._calls, self._read, len(self._keys)
-        assert read is not None, "a group begins once"
-        calls.grouped_reads += count
-        if calls.grouped_reads > IN_FLIGHT_MAX or calls.failure is not None:
-            self.set_result([])
-            return
-        read.keys = self._keys
-        calls.hedging.budget.earn()
-        calls.begin(read, now_ms)
-
-    def done(self) -> bool:
-        return self._read is None
-
-    def result(self) -> None:
+def to_outcome(result: Any) -> Outcome:
+    """Return a `RegisterRead`'s result, or None for a failure that a coordinator may avoid."""
+    if type(result) is Failure and result.code in (Code.QUORUM_NOT_REACHED, Code.WRONG_RING):
         return None
-
-    def set_result(self, result: Any) -> None:
-        self._read = None
-        self._calls.grouped_reads -= len(self._keys)
-        outcomes = list_outcomes(result, len(self._keys))
-        for at, future in enumerate(self.futures):
-            if not future.done():
-                future.set_result(outcomes[at] if at < len(outcomes) else UNREAD)
+    return result

@@ -8,7 +8,7 @@ from math import inf
 from typing import Any
 
 import pytest
-from mutations.mutation import Mutation, apply_mutation
+from mutations.request_rules import expect_detection
 from simulated_loop import AS_OVER_TCP, Simulation
 
 from dynamo.config import TableConfig
@@ -24,7 +24,9 @@ from dynamo.testing.checkers.register_model import (
 )
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, DynamoError, OutcomeUnknown, StrongTable, Unavailable
-from dynamo_client._requests import register_read
+from dynamo_client._cluster.calls import Calls
+from dynamo_client._requests.batch.scattered_read import ScatteredRead
+from dynamo_client._requests.register_read import RegisterRead
 from dynamo_client.codecs import RAW
 
 pytestmark = pytest.mark.slow
@@ -106,32 +108,26 @@ def is_run_linearizable(seed: int, config: ScenarioConfig) -> bool:
     return all(is_linearizable(each, INITIAL_STATE, step_with_collection) for each in histories)
 
 
-_compare = register_read.compare_ballots
-
-
 @pytest.mark.parametrize("seed", SEEDS)
 def test_histories_are_linearizable(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     counts = Counter[str]()
 
-    def compare_and_count(values: Any, votes: list[Any]) -> list[Any]:
-        outcomes = _compare(values, votes)
-        counts.update("disputed" if each is None else "agreed" for each in outcomes)
-        counts["groups"] += len(outcomes) > 1
-        return outcomes
+    finish = Calls.finish
 
-    monkeypatch.setattr(register_read, "compare_ballots", compare_and_count)
+    def finish_and_count(calls: Calls, call: Any, result: Any) -> None:
+        counts["agreed"] += type(call) is RegisterRead and type(result) is tuple
+        counts["groups"] += type(call) is ScatteredRead and len(call._values) > 1
+        finish(calls, call, result)
+
+    monkeypatch.setattr(Calls, "finish", finish_and_count)
     kinds = (*CONFIG.kinds, *("resize",) * 4 * (seed % 2))
     assert is_run_linearizable(seed, CONFIG._replace(nodes=4 + seed % 2, kinds=kinds))
     assert counts["agreed"] > 50
     assert counts["groups"] > 10
 
 
-def trust_the_values(values: Any, votes: list[Any]) -> list[Any]:
-    return _compare(values, [values.ballots])
-
-
-def test_checker_detects_a_client_that_ignores_the_ballots() -> None:
-    mutation = Mutation("", ((register_read, "compare_ballots", trust_the_values),))
+@pytest.mark.parametrize("reads", ["strong", "scattered"])
+def test_checker_detects_a_client_that_ignores_the_ballots(reads: str) -> None:
     config = CONFIG._replace(nodes=3, spares=0, kinds=("partition", "flapping", "delay"), tracks=3)
-    with apply_mutation(mutation):
-        assert not all(is_run_linearizable(seed, config) for seed in range(10))
+    with expect_detection(f"{reads} reads trust one owner"):
+        assert all(is_run_linearizable(seed, config) for seed in range(10))

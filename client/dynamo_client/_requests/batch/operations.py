@@ -6,7 +6,7 @@ get or put. A put keeps its operation id.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -18,35 +18,36 @@ from dynamo.errors import (
     InvalidRequest,
     OutcomeUnknown,
     ProtocolViolation,
+    ValueTooLarge,
 )
 from dynamo.messages.batch import (
     BATCH_BYTES_MAX,
     BATCH_GET,
     BATCH_PUT,
-    BATCH_RESPONSE,
-    ITEMS_AT_ONCE_MAX,
-    REPLICA_GETS,
-    REPLICA_RECORDS,
     BatchWriteFields,
-    ReplicaRecords,
     split_into_messages,
 )
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
 from dynamo.messages.registry import parse
-from dynamo.model.table_config import TableConfig
 from dynamo.model.types import TableId
 from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.capacity import Capacity
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS, keep_open, mark_retry
 from dynamo.util.tuples import has_types
-from dynamo_client._cluster.catching_up import list_avoided, put_current_first, select_current
-from dynamo_client._cluster.peer import Peer, get_round_trip_ms
-from dynamo_client._cluster.router import Router, pick_available
+from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
+from dynamo_client._requests.batch.coordinators import choose_coordinators
 from dynamo_client._requests.batch.fan_out import check_count, check_size
+from dynamo_client._requests.batch.formats import RECORDS
 from dynamo_client._requests.batch.grouped_puts import PutCoalescer
-from dynamo_client._requests.batch.items import BatchLocations, BatchRead, ReadResult
+from dynamo_client._requests.batch.items import (
+    RESULTS_TOO_LARGE,
+    BatchLocations,
+    BatchRead,
+    ReadResult,
+)
+from dynamo_client._requests.batch.scattered_read import UNREAD, UNRESOLVED, ScatteredRead
 from dynamo_client._requests.batch.sub_batch import IN_FLIGHT_ITEMS_MAX, SubBatch, SubBatchSender
 from dynamo_client._requests.batch.write import Write as Write
 from dynamo_client._requests.handles import REMOVED, ItemLocation, Reads, TableHandle, TimeLimit
@@ -59,8 +60,6 @@ from dynamo_client._requests.stale_reads import DecidedBallots
 from dynamo_client._requests.ttl import parse_ttl_ms
 from dynamo_client.codecs import RAW, encode_value
 
-FAILED_ROUNDS: Final = 3
-"""After this many rounds with a failed replica, the remaining items are read individually."""
 RECENT_WRITE_MS: Final = 1000.0
 """For this long after the client wrote to a table, a batch at R = 1 reads each item's first owner.
 Raising it costs up to N times the messages; lowering it makes missing one's own write likelier."""
@@ -145,7 +144,7 @@ class BatchOperations(Operations):
         else:
             bulk, read = self._bulk, partial(self._read_slice, batch)
             await bulk.read_batch(
-                bulk.reads, handle.table, len(keys), deadline_ms, read, _count_record_bytes
+                bulk.reads, handle.table, len(keys), deadline_ms, read, RECORDS.measure
             )
         unresolved = [index for index, found in enumerate(batch.found) if found is None]
         if unresolved:
@@ -216,117 +215,49 @@ class BatchOperations(Operations):
         if self.local_reads is None:
             return False
         records = self.local_reads.read_batch(batch.keys, self.router.view.ring.epoch, False)
-        for index, record in records.items():
-            batch.records[index] = record
-        self._resolve_items(batch, [*records])
+        self._resolve_items(batch, records.items())
         return len(records) == len(batch.keys)
 
-    async def _read_slice(self, batch: BatchRead, start: int, end: int) -> list[bytes | None]:
-        """Return the records received. Items may still be unread after FAILED_ROUNDS."""
-        pending = [at for at in range(start, end) if batch.found[at] is None]
-        while pending and batch.failures < FAILED_ROUNDS:
-            pending = await self._read_replicas(batch, pending)
-        return batch.records[start:end]
+    async def _read_slice(self, batch: BatchRead, start: int, end: int) -> list[Any]:
+        """Resolve the items on which R owners agree, and return the outcomes for the pacer."""
+        router, now_ms = self.router, self._calls.now_ms()
+        indexes: Sequence[int] = range(start, end)
+        if self.local_reads is not None:
+            indexes = [at for at in indexes if batch.found[at] is None]
+        table = router.view.table_by_id(batch.handle.table)  # it may have been altered since
+        r = as_quorum("R", batch.r, table)
+        keys = [*map(batch.keys.__getitem__, indexes)]
+        partitions = [*map(batch.places.partitions.__getitem__, indexes)]
+        outcomes: list[Any] = [UNRESOLVED] * (end - start)
+        read = ScatteredRead(
+            router, table, r, batch.deadline_ms, keys, partitions, outcomes.__setitem__
+        )
+        read.bytes_max = batch.bytes_left
+        # A write with R + W <= N goes through the first owner, so that one has it soonest.
+        if r == 1 and (written_ms := self._clock.written_ms.get(table.id)) is not None:
+            read.prefers_first_owners = now_ms < written_ms + RECENT_WRITE_MS
+        await self._calls.run(read, now_ms)
+        await self._sender.wait_for_turn()
+        self._resolve_items(batch, zip(indexes, outcomes, strict=False))
+        return outcomes
 
     async def _coordinate_slice(self, gets: _BatchRequest, start: int, end: int) -> list[Any]:
         results = await self._coordinate(gets, [*range(start, end)])
         return results[start:end]
 
-    async def _read_replicas(self, batch: BatchRead, pending: list[int]) -> list[int]:
-        """Read the replicas once; return the items that failed or did not fit a response."""
-        sub_batches = self._plan_replica_reads(batch, pending)
-        answers = await self._sender.send_all(sub_batches)
-        retries: set[int] = set()
-        responses: list[tuple[list[int], int, ReplicaRecords]] = []
-        for sub_batch, response in zip(sub_batches, answers, strict=True):
-            if isinstance(response, Failure):
-                retries.update(sub_batch.items)
-                if not response.unknown:  # a rejection, not a timeout
-                    self.router.recheck_ring()
-                continue
-            if sub_batch.peer.behind and self._avoids_replica(batch, sub_batch):
-                retries.update(sub_batch.items)
-                continue
-            responses.append((sub_batch.items, sub_batch.body[0], response))
-            retries.update(sub_batch.items[len(response.found) :])
-            if response.refused and sub_batch.peer not in batch.refusing:
-                batch.refusing.add(sub_batch.peer)
-                retries.update(sub_batch.items)
-        batch.failures += len(responses) < len(answers)
-        # Exactly a quorum was asked, so an item needs the response of each of its replicas.
-        self._resolve_items(batch, sorted(batch.take_agreed(responses) - retries))
-        return sorted(retries)
-
-    def _avoids_replica(self, batch: BatchRead, sub_batch: SubBatch) -> bool:
-        """Return whether a replica's answer does not count for some item, as it is catching up."""
-        router, table = self.router, batch.table
-        return any(
-            sub_batch.peer
-            in list_avoided(router, router.owners(at, table.serving), table, batch.quorum)
-            for at in {batch.places.partitions[index] for index in sub_batch.items}
-        )
-
-    def _plan_replica_reads(self, batch: BatchRead, pending: list[int]) -> list[SubBatch]:
-        """Request each item's record from one owner, and its digest from R - 1 others."""
-        for_records: dict[Peer, list[int]] = {}
-        for_digests: dict[Peer, list[int]] = {}
-        router, places = self.router, batch.places
-        table = router.view.table_by_id(batch.handle.table)  # it may have been altered since
-        n, quorum = table.serving, as_quorum("R", batch.r, table)
-        now_ms, peers = self._calls.now_ms(), router.links.peers.values()
-        doubtful = {peer for peer in peers if peer.link is None or peer.is_suspect(now_ms)}
-        doubtful |= batch.refusing
-        batch.table, batch.quorum = table, quorum
-        # A write with R + W <= N goes through the first owner, so that one has it soonest.
-        written_ms = self._clock.written_ms.get(table.id)
-        has_written = written_ms is not None and now_ms < written_ms + RECENT_WRITE_MS
-        for group in self._group_by_owners(places, pending, table, quorum > 1 or not has_written):
-            partition = places.partitions[group[0]]
-            needed = router.view.rings.quorum(partition, table, n, quorum)
-            owners = [peer for peer in router.owners(partition, n) if peer.link is not None]
-            if (table.id, quorum) not in self._calls.unaffected_reads:
-                avoided = list_avoided(router, owners, table, quorum)
-                owners = select_current(owners, avoided, now_ms)
-            if table.is_global and router.regions.nodes is not None:
-                owners.sort(key=get_round_trip_ms)
-            owners.sort(key=doubtful.__contains__)
-            chosen = needed.choose([], [peer.node for peer in owners]) or []
-            for index, peer in enumerate([peer for peer in owners if peer.node in chosen]):
-                (for_digests if index else for_records).setdefault(peer, []).extend(group)
-        sub_batches: list[SubBatch] = []
-        for peer in {**for_records, **for_digests}:
-            sub_batches += self._split_replica_read(
-                batch, peer, for_digests.get(peer, []), for_records.get(peer, [])
-            )
-        return sub_batches
-
-    def _split_replica_read(
-        self, batch: BatchRead, peer: Peer, for_digests: list[int], for_records: list[int]
-    ) -> list[SubBatch]:
-        """Build one replica's messages. Digests come first, because they always fit a response."""
-        indexes = for_digests + for_records
-        sub_batches: list[SubBatch] = []
-        for first in range(0, len(indexes), ITEMS_AT_ONCE_MAX):
-            chunk = indexes[first : first + ITEMS_AT_ONCE_MAX]
-            keys = tuple(map(batch.keys.__getitem__, chunk))
-            body = (min(max(len(for_digests) - first, 0), len(chunk)), keys)
-            kinds = (REPLICA_GETS, REPLICA_RECORDS)
-            sub_batches.append(
-                SubBatch(self.router, peer, kinds, body, chunk, batch.deadline_ms, peer.rtt_ms)
-            )
-        return sub_batches
-
-    def _resolve_items(self, batch: BatchRead, indexes: list[int]) -> None:
-        """Decode the items on which R replicas agree."""
+    def _resolve_items(self, batch: BatchRead, outcomes: Iterable[tuple[int, Any]]) -> None:
+        """Decode the agreed records, which follow their indexes."""
         router, table, codec = self.router, batch.places.table, batch.handle.codec
-        for index in indexes:
-            data = batch.records[index]
-            try:
-                found = resolve_record(router, table, codec, batch.keys[index], data)
-            except DynamoError as error:
-                batch.take(index, error, 0)
-            else:
-                batch.take(index, found, 0 if data is None else len(data))
+        for index, data in outcomes:
+            if data is UNREAD:
+                batch.take(index, ValueTooLarge(RESULTS_TOO_LARGE), 0)
+            elif data is not UNRESOLVED:
+                try:
+                    found = resolve_record(router, table, codec, batch.keys[index], data)
+                except DynamoError as error:
+                    batch.take(index, error, 0)
+                else:
+                    batch.take(index, found, 0 if data is None else len(data))
 
     async def _read_via_coordinators(self, batch: BatchRead, quorum: int, repair: bool) -> None:
         body = (quorum, batch.handle.strict, repair)
@@ -505,32 +436,17 @@ class BatchOperations(Operations):
         return results
 
     def _split_by_coordinator(self, request: _BatchRequest, pending: list[int]) -> list[SubBatch]:
-        """Build the messages. Writes with the same owners go to the least busy of them."""
+        """Build the messages. An item without a reachable owner is in none."""
         kind, places, items, sizes, options, deadline_ms = request
-        calls, router, now_ms = self._calls, self.router, self._calls.now_ms()
-        by_peer: dict[Peer, list[int]] = {}
+        router, now_ms = self.router, self._calls.now_ms()
         table, to_write = places.table, kind == BATCH_PUT
         if router.view.region:  # the region may have changed since the first attempt
             table = router.view.tables.get(table.id, table)
         wan_ms = router.allow_for_wan_ms(table)
-        is_local, r = router.regions.is_local, options[0] or table.r
-        # Without overlapping quorums, write through the first owner, which this client then reads.
-        any_owner = to_write and table.r + (options[0] or table.w) > table.n
-        for group in self._group_by_owners(places, pending, table, any_owner):
-            owners = [*router.coordinators(table, places.partitions[group[0]])]
-            if any_owner and router.view.rings.has_plain_quorums(table):
-                owners.sort(
-                    key=lambda each: (
-                        not is_local(each),
-                        len(by_peer.get(each, ())),
-                        each.in_flight,
-                    )
-                )
-            if not to_write and (table.id, r) not in calls.unaffected_reads:
-                put_current_first(router, owners, table, r)
-            peer = pick_available(owners, (), now_ms, to_write=to_write)
-            if peer is not None:
-                by_peer.setdefault(peer, []).extend(group)
+        quorum = options[0] or (table.w if to_write else table.r)
+        by_peer = choose_coordinators(
+            router, table, quorum, places.partitions, pending, to_write=to_write
+        )
         left_ms = max(1, int(deadline_ms - now_ms - MARGIN_MS))
         head = (left_ms, router.view.ring.epoch, table.id)
         sub_batches: list[SubBatch] = []
@@ -538,30 +454,8 @@ class BatchOperations(Operations):
             for first, end in split_into_messages([sizes[index] for index in indexes]):
                 chunk = indexes[first:end]
                 body = (*head, tuple([items[index] for index in chunk]), *options)
-                kinds = (kind, BATCH_RESPONSE)
-                sub_batches.append(SubBatch(router, peer, kinds, body, chunk, deadline_ms, wan_ms))
+                sub_batches.append(SubBatch(router, peer, kind, body, chunk, deadline_ms, wan_ms))
         return sub_batches
-
-    def _group_by_owners(
-        self, places: BatchLocations, pending: list[int], table: TableConfig, in_any_order: bool
-    ) -> list[list[int]]:
-        """Group items by owners (by partition while they change), in message-sized chunks.
-
-        `in_any_order` ignores the order of the preference list, which yields fewer messages.
-        """
-        router, n = self.router, table.serving
-        is_moving = not router.view.rings.has_plain_quorums(table)
-        groups: dict[object, list[int]] = {}
-        find_owners = router.owner_set if in_any_order else router.owners
-        for index in pending:
-            partition = places.partitions[index]
-            name: object = partition if is_moving else find_owners(partition, n)
-            groups.setdefault(name, []).append(index)
-        return [
-            items[first : first + ITEMS_AT_ONCE_MAX]
-            for items in groups.values()
-            for first in range(0, len(items), ITEMS_AT_ONCE_MAX)
-        ]
 
     async def _acquire_slots(self, items: int, deadline_ms: float) -> None:
         """Wait for in-flight capacity. Raises DeadlineExceeded."""
@@ -580,10 +474,6 @@ def _parse_response(response: Any, kind: int) -> Any:
     if message[0] != kind:
         raise ProtocolViolation(f"unexpected response of kind {message[0]}")
     return message
-
-
-def _count_record_bytes(record: bytes | None) -> int:
-    return len(record or b"")
 
 
 def _count_value_bytes(raw: Any) -> int:

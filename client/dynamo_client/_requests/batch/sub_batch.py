@@ -1,4 +1,4 @@
-"""Sub-batches: the items of a batch that go to one node in one message.
+"""Sub-batches: the items of a batch that go to one coordinator in one message.
 
 Each has at most ITEMS_AT_ONCE_MAX items or about 1 MiB. A sub-batch does not fail over: if its node
 disconnects, is ejected or stalls it fails, and the batch retries its items.
@@ -9,7 +9,7 @@ from collections import deque
 from typing import Any
 
 from dynamo.errors import Code, Failure, ProtocolViolation
-from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE, REPLICA_RECORDS
+from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE
 from dynamo.messages.kv import Failed, ReplicaRefused, failure_of
 from dynamo.messages.registry import parse
 from dynamo.wire import Message
@@ -18,6 +18,7 @@ from dynamo_client._cluster.failover_timer import (
     BYTE_ALLOWANCE_MS,
     ITEM_ALLOWANCE_MS,
     FailoverTimer,
+    could_outlive_ttl,
     is_early_retry_safe,
 )
 from dynamo_client._cluster.peer import Peer
@@ -37,7 +38,6 @@ class SubBatch:
         "_distance_ms",
         "_failover",
         "_kind",
-        "_response_kind",
         "_router",
         "_sent_ms",
         "_was_ejected",
@@ -54,20 +54,19 @@ class SubBatch:
         self,
         router: Router,
         peer: Peer,
-        kinds: tuple[int, int],
+        kind: int,
         body: tuple[Any, ...],
         items: list[int],
         deadline_ms: float,
         distance_ms: float,
     ) -> None:
-        """`kinds` is (request, response), `items` has indexes into the batch, and
-        `distance_ms` is the latency that other regions add."""
+        """`items` has indexes into the batch, and `distance_ms` is what other regions add."""
         self.id = 0
         self.future: Future = router.calls.future()
         self._router = router
         self._failover: FailoverTimer | None = None
         self._calls, self.peer, self.items = router.calls, peer, items
-        self._kind, self._response_kind = kinds
+        self._kind = kind
         self.body, self.deadline_ms = body, deadline_ms
         self._distance_ms = distance_ms
         self.was_sent = self._was_ejected = False
@@ -81,12 +80,8 @@ class SubBatch:
             self._fail(Code.DEADLINE_EXCEEDED, "timed out before it was sent")
             return
         self.was_sent, self._was_ejected, self._sent_ms = True, self.peer.is_ejected, now_ms
-        request = (self._kind, self.id, *self.body)
-        if self._response_kind == REPLICA_RECORDS:
-            self.peer.send_read(request, self.deadline_ms, now_ms)
-        else:
-            self.peer.record_request(now_ms)
-            self.peer.link.send(request)
+        self.peer.record_request(now_ms)
+        self.peer.link.send((self._kind, self.id, *self.body))
         left_ms = self.deadline_ms - now_ms
         self._calls.wake(self, now_ms + min(self._calls.compute_probe_delay_ms(left_ms), left_ms))
 
@@ -96,7 +91,7 @@ class SubBatch:
             self._calls.finish(self, failure_of(parsed))
         elif isinstance(parsed, ReplicaRefused):
             self._calls.finish(self, Failure(Code.NOT_SERVING, parsed.cause))
-        elif message[0] == self._response_kind and self._is_valid_count(len(message[2])):
+        elif message[0] == BATCH_RESPONSE and len(message[2]) == len(self.items):
             if self._kind == BATCH_PUT:
                 peer.record_progress(now_ms, now_ms - self._sent_ms - self._distance_ms)
             peer.answered_batch_ms = now_ms
@@ -117,13 +112,6 @@ class SubBatch:
             and (failure := failure_of(response)).code in REJECTION_CODES
         ):
             self.peer.record_write_rejection(now_ms, failure.retry_after_ms)
-
-    def _is_valid_count(self, count: int) -> bool:
-        """Only a replica read may be truncated to fit a message."""
-        expected = len(self.items)
-        return count == expected or (
-            self._response_kind == REPLICA_RECORDS and 0 < count < expected
-        )
 
     def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
         if peer is self.peer:
@@ -160,19 +148,18 @@ class SubBatch:
             self.deadline_ms,
             allowance_ms=allowance_ms,
             may_leave_early=is_safe and not self._was_ejected,
+            abandons=True,
         )
 
     def _is_early_retry_safe(self) -> bool:
-        """As for a single put, a late copy must not outlive its value's TTL or its ring."""
         router = self._router
         _, epoch, table_id, writes, *_ = self.body
         table = router.view.tables.get(table_id)
         if table is None or epoch != router.view.ring.epoch:
             return False
         left_ms = self.deadline_ms - self._sent_ms
-        for _, _, _, _, _, _, ttl_ms in writes:
-            if 0 < (ttl_ms or table.ttl_ms) <= left_ms:
-                return False
+        if any(could_outlive_ttl(table, ttl_ms, left_ms) for _, _, _, _, _, _, ttl_ms in writes):
+            return False
         return is_early_retry_safe(router, router.links.peers.values())
 
     def release(self) -> None:
@@ -211,14 +198,18 @@ class SubBatchSender:
             for sub_batch in sub_batches:
                 calls.drop(sub_batch)
             raise
+        await self.wait_for_turn()
+        return responses
+
+    async def wait_for_turn(self) -> None:
+        """Return in the first iteration in which no other batch has been resumed."""
         if self._is_taken:
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting.append(turn)
             await turn
-        elif not calls.is_caller_blocked:
+        elif not self._calls.is_caller_blocked:
             asyncio.get_running_loop().call_soon(self._resume_next)
             self._is_taken = True  # last, or an interrupt could leave it set for ever
-        return responses
 
     def _resume_next(self) -> None:
         while self._waiting:

@@ -10,19 +10,20 @@ import pytest
 from compiled_build import patches_core
 from fake_cluster import FakeCluster, fake_cluster, linked, noticed
 from mutations.request_rules import expect_detection
-from read_paths import READ_PATHS, ReadPath, get_concurrently
+from read_paths import READ_PATHS, ReadPath
 
 from dynamo.coordination.peers import Peers
 from dynamo.messages.anti_entropy import COMPARE_NODES, LIST_ITEMS, READ_ITEMS, READ_SKETCH
-from dynamo.messages.batch import REPLICA_GETS, REPLICA_PUTS
+from dynamo.messages.batch import REPLICA_PUTS
 from dynamo.messages.kv import REFILL_SCAN, REGISTER_SCAN, REPLICA_PUT, REPLICA_SCAN
 from dynamo.messages.passes import COMPARE_PASS, FETCH_ITEMS, PULL_ITEMS
 from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.strong import ACCEPT_BATCH, ACCEPT_REQUEST
-from dynamo.model.keys import partition_of_key
 from dynamo.records.expiry_times import NEVER
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo_client import Database, InvalidRequest, UnknownTable, connect
+from dynamo_client._requests import quorum_read
+from dynamo_client._requests.batch import scattered_read
 from dynamo_client._requests.first_round import NOT_SENT, FirstRound
 from dynamo_client.transfer.expiries import read_strong_expiry
 from dynamo_node import Embedded
@@ -105,6 +106,8 @@ async def connect_pair(path: ReadPath, name: str, directory: Path) -> AsyncItera
                 yield admin, reader
         return
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(scattered_read, "_rank", lambda peer: peer.node)
+        patch.setattr(quorum_read, "_score", lambda peer: peer.node)
         if path.on_server:
             patch.setattr(Peers, "by_preference", lambda it, nodes, _: sorted(it.up & {*nodes}))
         async with stale_cluster(name) as cluster:
@@ -233,24 +236,20 @@ async def test_a_change_suspends_direct_strong_reads(change: Situation, way: str
         assert not cluster.requests(REGISTER_GETS)
 
 
-@pytest.mark.slow
-async def test_gets_of_moving_partitions_are_not_grouped() -> None:
-    async with stale_cluster("cart") as cluster, connect(cluster.seeds) as db:
-        await linked(db)
-        await remove_member(db, "cart")
-        cluster.settle()
-        await db.tables()
-        assert await get_concurrently(db.table("cart"), KEYS) == KEYS
-        grouped = [key for request in cluster.requests(REPLICA_GETS) for key in request[3]]
-        assert {db.view().rings.is_moving(partition_of_key(key), 3) for key in grouped} == {False}
-
-
 @pytest.mark.rotating(4)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutations", "name", "situation", "way"),
     [
-        (["one replica is trusted"], "cart", change_nothing, "batched"),
+        (["one replica is trusted"], "cart", change_nothing, "server batch"),
+        *(
+            ([mutation], "cart", situation, way)
+            for way in ("grouped", "batched")
+            for mutation, situation in [
+                ("scattered reads trust one owner", change_nothing),
+                ("plain quorums ignore a move", remove_member),
+            ]
+        ),
         *(
             (["quorums ignore a change of N"], "cart", raise_n, way)
             for way, path in READ_PATHS.items()
@@ -291,8 +290,6 @@ async def test_the_table_detects_a_mutation(
 @pytest.mark.slow
 @patches_core
 async def test_the_other_tests_detect_their_mutations(tmp_path: Path) -> None:
-    with expect_detection("gets are grouped during a move"):
-        await test_gets_of_moving_partitions_are_not_grouped()
     with expect_detection("strong reads ignore a change"):
         await test_a_change_suspends_direct_strong_reads(remove_member, "batched")
     with expect_detection("first rounds share a quorum between tables"):

@@ -26,7 +26,6 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.wire import Link
 from dynamo_client import Database, ValueTooLarge, connect
 from dynamo_client._cluster.peer import Peer
-from dynamo_client._requests.register_batch import READS_AT_ONCE
 
 KEYS = [f"k{number}" for number in range(20)]
 
@@ -216,12 +215,11 @@ async def test_a_batch_stops_reading_at_its_byte_limit(cluster: FakeCluster, db:
 
 
 @pytest.mark.slow
-async def test_a_batch_has_a_limited_number_of_groups_in_flight() -> None:
+async def test_a_batch_sends_few_messages_to_each_node() -> None:
     async with fake_cluster(12) as cluster, connect(cluster.seeds) as wide:
         await linked(wide)
         ledger, keys = wide.strong("ledger"), [f"k{number}" for number in range(1000)]
         await ledger.batch_put([(key, key) for key in keys[::50]])
-        reading = asyncio.ensure_future(ledger.batch_get(keys))
-        await asyncio.sleep(0)
-        assert wide._require_router().calls.in_flight == READS_AT_ONCE
-        assert [item.value for item in await reading if item] == keys[::50]
+        wide._require_router().calls.hedging.budget._tokens = -1e9
+        assert [item.value for item in await ledger.batch_get(keys) if item] == keys[::50]
+        assert len(cluster.requests(REGISTER_GETS)) <= 4 * len(cluster.nodes)

@@ -185,10 +185,11 @@ async def test_coordinator_failure_loses_no_item(
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", [hang_up, silent])
 async def test_replica_failure_loses_no_item(
-    db: Database, cluster: FakeCluster, rule: object
+    db: Database, cluster: FakeCluster, rule: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cart = db.table("cart")
     await cart.batch_put([(key, key) for key in KEYS], w=3)
+    monkeypatch.setattr(calls, "FAILOVER_MS_MAX", 100.0)
     (await first_owner(db, cluster)).rule(REPLICA_GETS, rule)  # type: ignore[arg-type]
     assert values(await cart.batch_get(KEYS)) == KEYS
     assert all(node.requests(REPLICA_GETS) for node in cluster.nodes.values())
