@@ -265,7 +265,7 @@ def list_batch_calls(table: Any, prefix: str) -> dict[str, Call]:
             return random.Random(seed).sample(BATCH_KEYS, size)
 
         drawn = {key: draw(key) for key in KEYS}
-        repeats = len(BATCH_KEYS) // size
+        repeats = 32  # Fewer would include a checkpoint at some cluster sizes only.
         return Call(lambda key: put(drawn[key]), lambda key: send(drawn[key]), repeats)
 
     return {

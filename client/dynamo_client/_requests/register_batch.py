@@ -10,7 +10,7 @@ from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey, TableId
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.batch.formats import REGISTERS
-from dynamo_client._requests.batch.scattered_read import ScatteredRead
+from dynamo_client._requests.batch.scattered_read import UNREAD, UNRESOLVED, ScatteredRead
 from dynamo_client._requests.register_read import Outcome, find_direct_table
 
 
@@ -44,7 +44,9 @@ class RegisterBatch:
         if self._read is None:
             return self._outcomes
         ending = await self._calls.join(self._read)
-        outcomes: list[Outcome] = [each if type(each) is tuple else None for each in self._outcomes]
+        outcomes: list[Outcome] = [
+            None if it is UNRESOLVED or it is UNREAD else it for it in self._outcomes
+        ]
         for at in self._read.votes:
             outcomes[at] = ending
         return outcomes
@@ -73,5 +75,6 @@ async def _read_slice(
     if sum(sizes) > BATCH_BYTES_MAX:
         return [None] * (end - start)
     outcomes = await RegisterBatch(router, table, keys[start:end], deadline_ms).collect()
-    sizes.append(sum(map(REGISTERS.measure, outcomes)))
+    if end < len(keys):
+        sizes.append(sum(map(REGISTERS.measure, outcomes)))
     return outcomes

@@ -413,7 +413,7 @@ class GroupedPuts:
         del self._open[group.id]
         is_complete = group.whole and not group.pending
         for item in group.items:
-            if item.is_detached:
+            if item.is_detached or item.missing > 0:  # `_fail` has requested the repair
                 continue
             if item.differs:
                 results.append(NeedsRepair(item.key))

@@ -86,7 +86,10 @@ class Workload:
         for turn in count():
             if not self._writers:
                 return
-            if turn % 2:
+            if turn % 3 == 2:
+                for key in KEYS:
+                    await get(key)
+            elif turn % 3:
                 await asyncio.gather(*map(get, KEYS))
             else:
                 began = self._world.now

@@ -6,6 +6,7 @@ batch's cost. Finding the fewest is the set cover problem, which this approximat
 
 from collections import defaultdict
 from collections.abc import Sequence
+from typing import Any
 
 from dynamo.messages.batch import ITEMS_AT_ONCE_MAX
 from dynamo.model.table_config import TableConfig
@@ -25,15 +26,12 @@ def choose_coordinators(
     to_write: bool,
 ) -> dict[Peer, list[int]]:
     """Return the `items` by coordinator. They index `partitions`, and `quorum` is their W or R."""
-    now_ms, n = router.calls.now_ms(), table.serving
+    now_ms = router.calls.now_ms()
     # Without overlapping quorums, a client writes and reads through each item's first owner.
     overlaps = quorum + (table.r if to_write else table.w) > table.n
     may_avoid = not to_write and (table.id, quorum) not in router.calls.unaffected_reads
     is_free = overlaps and not may_avoid and router.view.rings.has_plain_quorums(table)
-    by_owners: defaultdict[object, list[int]] = defaultdict(list)
-    find_owners = router.owner_set if is_free else router.owners
-    for at in items:
-        by_owners[find_owners(partitions[at], n)].append(at)
+    by_owners = group_by_owners(router, table, partitions, items, in_any_order=is_free)
     healthy = _find_healthy(router, now_ms) if is_free else set()
     groups: list[tuple[list[Peer], list[int]]] = []
     for group in by_owners.values():
@@ -45,6 +43,31 @@ def choose_coordinators(
         elif peer := pick_available(owners, (), now_ms, to_write=to_write):
             groups.append(([peer], group))
     return _cover_items(groups)
+
+
+def group_by_owners(
+    router: Router,
+    table: TableConfig,
+    partitions: list[PartitionId],
+    items: list[int],
+    *,
+    in_any_order: bool,
+) -> dict[Any, list[int]]:
+    """Group items by their preference list, or by partition if the quorums are not plain.
+
+    `in_any_order` needs plain quorums, and makes each key the set of the group's owners.
+    """
+    rings, n = router.view.rings, table.serving
+    if in_any_order and len(owners := router.owner_set(partitions[0], n)) == len(
+        rings.ring.members
+    ):
+        return {owners: items}
+    is_plain = rings.has_plain_quorums(table)
+    find_owners = router.owner_set if in_any_order else router.owners
+    groups: defaultdict[Any, list[int]] = defaultdict(list)
+    for at in items:
+        groups[find_owners(partitions[at], n) if is_plain else partitions[at]].append(at)
+    return groups
 
 
 def _find_healthy(router: Router, now_ms: float) -> set[Peer]:

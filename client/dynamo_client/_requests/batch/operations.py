@@ -249,15 +249,17 @@ class BatchOperations(Operations):
         """Decode the agreed records, which follow their indexes."""
         router, table, codec = self.router, batch.places.table, batch.handle.codec
         for index, data in outcomes:
-            if data is UNREAD:
-                batch.take(index, ValueTooLarge(RESULTS_TOO_LARGE), 0)
-            elif data is not UNRESOLVED:
+            if type(data) is bytes or data is None:
                 try:
                     found = resolve_record(router, table, codec, batch.keys[index], data)
                 except DynamoError as error:
                     batch.take(index, error, 0)
                 else:
                     batch.take(index, found, 0 if data is None else len(data))
+            elif data is not UNRESOLVED:
+                batch.take(
+                    index, ValueTooLarge(RESULTS_TOO_LARGE) if data is UNREAD else data.error(), 0
+                )
 
     async def _read_via_coordinators(self, batch: BatchRead, quorum: int, repair: bool) -> None:
         body = (quorum, batch.handle.strict, repair)

@@ -28,16 +28,18 @@ from dynamo_client._cluster.calls import ID_BITS, RECHECK_MS
 from dynamo_client._cluster.catching_up import list_avoided
 from dynamo_client._cluster.failover_timer import ITEM_ALLOWANCE_MS, FailoverTimer
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
-from dynamo_client._cluster.router import Router
+from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
+from dynamo_client._requests.batch.coordinators import group_by_owners
 from dynamo_client._requests.batch.formats import RECORDS, REGISTERS
-from dynamo_client._requests.quorum_read import rank_owners
+from dynamo_client._requests.quorum_read import SILENT_MS, rank_owners
 
 UNRESOLVED: Final = object()
 """The outcome of an item whose owners disagree, or are too few."""
 UNREAD: Final = object()
 """The outcome of an item that did not fit a response, after the read's limit of bytes."""
 
+_TIMED_OUT: Final = Failure(Code.DEADLINE_EXCEEDED, "the request timed out")
 _rank = attrgetter("rtt_ms", "score", "node")
 
 
@@ -84,6 +86,7 @@ class ScatteredRead:
         """`table` must come from the router's current view.
 
         `report` gets an item's position and outcome as soon as that is known, and at most once.
+        An outcome is a value, UNRESOLVED, UNREAD or the `Failure` of a timeout.
         """
         self.id = 0
         self.deadline_ms = deadline_ms
@@ -115,7 +118,7 @@ class ScatteredRead:
         count = len(self.votes)
         step = ITEMS_AT_ONCE_MAX * count_owner_groups(self._router, self._table)
         for first in range(0, count, step):
-            self._ask_quorums(range(first, min(first + step, count)), now_ms)
+            self._ask_quorums([*range(first, min(first + step, count))], now_ms)
         calls = self._calls
         if self.is_hedged:
             calls.hedging.budget.earn()
@@ -166,7 +169,8 @@ class ScatteredRead:
             if self.votes.keys().isdisjoint(part.items):
                 continue
             if part.is_overdue:
-                cut_off += [id] if self._is_cut_off(part.peer, now_ms) else []
+                cut_off += [id] if self._is_lost(part, now_ms) else []
+                slow += part.items  # A replacement may have become available.
             elif self._should_replace(part, now_ms):
                 part.is_overdue = True
                 slow += part.items
@@ -188,15 +192,13 @@ class ScatteredRead:
             return False
         return self._generation == router.generation
 
-    def _ask_quorums(self, items: Iterable[int], now_ms: float) -> None:
+    def _ask_quorums(self, items: list[int], now_ms: float) -> None:
         """With one ranking for all items, the worst nodes get no message."""
-        router, partitions, r, n = self._router, self._partitions, self._r, self._table.serving
+        router, table, r = self._router, self._table, self._r
         is_usual = self._is_plain and not self.prefers_first_owners
-        groups: defaultdict[Any, list[int]] = defaultdict(list)
-        for at in items:
-            groups[router.owner_set(partitions[at], n) if is_usual else partitions[at]].append(at)
+        groups = group_by_owners(router, table, self._partitions, items, in_any_order=is_usual)
         ranked: list[Peer] = []
-        if is_usual and (self._table.id, r) in self._calls.unaffected_reads:
+        if is_usual and (table.id, r) in self._calls.unaffected_reads:
             ranked = self._rank_healthy(frozenset[Peer]().union(*groups), now_ms)
         for_values: defaultdict[Peer, list[int]] = defaultdict(list)
         for_versions: defaultdict[Peer, list[int]] = defaultdict(list)
@@ -337,8 +339,11 @@ class ScatteredRead:
         """Hedge once and within the budget, and otherwise follow the failover rule."""
         router, peer, hedging = self._router, part.peer, self._calls.hedging
         is_slow = now_ms >= part.sent_ms + peer.rtt_ms + hedging.delay_ms
-        may_hedge = self.is_hedged and is_slow and not self._has_hedged and self._r < self._table.n
-        if peer.is_suspect(now_ms) or (may_hedge and hedging.budget.spend()):
+        if peer.is_suspect(now_ms):
+            hedging.hedges += self._has_spare(part, now_ms)
+            return True
+        may_hedge = self.is_hedged and is_slow and not self._has_hedged
+        if may_hedge and self._has_spare(part, now_ms) and hedging.budget.spend():
             self._has_hedged = True
             hedging.hedges += 1
             return True
@@ -352,9 +357,20 @@ class ScatteredRead:
         )
         return timer.should_fail_over(router.slow_nodes.choose_alternative(peer), now_ms)
 
-    def _is_cut_off(self, peer: Peer, now_ms: float) -> bool:
+    def _has_spare(self, part: _Part, now_ms: float) -> bool:
+        """Return whether some open item has a responsive owner that has not been asked."""
+        router, table, asked = self._router, self._table, _list_nodes_by_item(self.parts)
+        for at in self.votes.keys() & part.items:
+            spares = rank_owners(router, self._partitions[at], table, self._r, asked[at], now_ms)
+            if spares and not spares[0].is_suspect(now_ms):
+                return True
+        return False
+
+    def _is_lost(self, part: _Part, now_ms: float) -> bool:
         """If every node is silent, single reads and coordinators would only add to their load."""
-        if not 0 < peer.waiting_since_ms <= now_ms - peer.suspect_after_ms:
+        peer = part.peer
+        is_cut_off = 0 < peer.waiting_since_ms <= now_ms - SILENT_MS - peer.rtt_ms
+        if not is_cut_off and now_ms < (part.sent_ms + self.deadline_ms) / 2:
             return False
         other = self._router.pick_any()
         return other is not None and not other.is_silent(now_ms)
@@ -385,9 +401,16 @@ class ScatteredRead:
             self._calls.finish(self, True)
 
     def _expire(self) -> None:
-        late = {part.peer.node: "no answer in time" for part in self._pending.values()}
-        failure = Failure(Code.DEADLINE_EXCEEDED, "the request timed out", causes=(*late.items(),))
-        self._calls.finish(self, failure)
+        """Give each open item the failure that a single read would have had."""
+        asked = _list_nodes_by_item(self.parts)
+        awaited = _list_nodes_by_item([*self._pending.values()])
+        for at, seen in [*self.votes.items()]:
+            owners = self._router.owners(self._partitions[at], self._table.serving)
+            causes = tuple([(str(node), "no answer in time") for node in awaited[at]])
+            causes += describe_unreachable([it for it in owners if it.node not in asked[at]])
+            counts = self._r, len(seen), len({*asked[at]})
+            self._give_up([at], Failure(_TIMED_OUT.code, _TIMED_OUT.message, *counts, causes))
+        self._calls.finish(self, _TIMED_OUT)
 
 
 def _list_nodes_by_item(parts: list[_Part]) -> defaultdict[int, list[NodeId]]:
