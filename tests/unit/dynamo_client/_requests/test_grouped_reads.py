@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, reply, silent
+from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, noticed, reply, silent
 
 from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
 from dynamo.messages.kv import REPAIR_REQUEST, REPLICA_GET, REPLICA_REFUSED
@@ -67,6 +67,23 @@ async def test_a_stale_replica_is_outvoted_and_repaired(
     assert found == [["new" if key in ("k4", "added") else key] for key in (*KEYS, "added")]
     while len(cluster.requests(REPAIR_REQUEST)) < 2:
         await get_all(db, ["k4", "added"], r=3)
+
+
+@pytest.mark.slow
+async def test_an_owner_that_returns_replaces_an_overdue_one(
+    db: Database, cluster: FakeCluster
+) -> None:
+    await cluster["n2"].refuse_clients()
+    await noticed(db, cluster["n2"])
+    cluster["n1"].rule(REPLICA_GETS, silent)
+    gets = asyncio.create_task(get_all(db))
+    hedging = db._router.calls.hedging
+    hedges = hedging.hedges
+    while hedging.hedges == hedges and not gets.done():
+        await asyncio.sleep(0.01)
+    await cluster["n2"].start()
+    assert await gets == [[key] for key in KEYS]
+    assert cluster["n2"].requests(REPLICA_GETS)
 
 
 def refuse_one(node: FakeNode, link: Link, message: Raw) -> None:
