@@ -325,7 +325,7 @@ def count_calls(names: list[str], nodes: int | None) -> Iterator[tuple[str, Coun
         for name in names or calls:
             prepare, call, repeats = calls[name]
             random.seed(0)
-            repeat(prepare, min(repeats, 24))
+            repeat(prepare, repeats if nodes else 24)
             repeat(call, repeats if nodes else min(repeats, 4))  # fills the caches
             repeat(prepare, repeats)
             before = tracer.read() + count_messages(cluster)
