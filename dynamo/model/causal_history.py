@@ -98,7 +98,7 @@ class History(NamedTuple):
         missing = {actor: self.missing(actor) for actor in self.vector}
         for actor, counter in dots:
             if actor in missing:
-                missing[actor] = _with_interval(missing[actor], (counter, counter))
+                missing[actor] = with_interval(missing[actor], (counter, counter))
         return _from_missing(missing)
 
     def whole(self) -> "History":
@@ -143,7 +143,7 @@ def _intersection(one: tuple[Interval, ...], other: tuple[Interval, ...]) -> tup
     return tuple(found)
 
 
-def _with_interval(intervals: tuple[Interval, ...], added: Interval) -> tuple[Interval, ...]:
+def with_interval(intervals: tuple[Interval, ...], added: Interval) -> tuple[Interval, ...]:
     """Add an interval, merging those that overlap or are adjacent."""
     merged: list[Interval] = []
     for first, last in sorted((*intervals, added)):

@@ -23,6 +23,7 @@ import msgpack
 
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, Limits
+from dynamo.model.causal_history import with_interval
 from dynamo.model.cursors import NUMBER_MAX, OldMajorities
 from dynamo.model.effective_tables import (
     find_placement,
@@ -229,7 +230,8 @@ class Schema(NamedTuple):
         return self._replace(
             tables=tuple(each for each in self.tables if each.id != dropped_id),
             before=tuple(each for each in self.before if each.id != dropped_id),
-            dropped=_with_id(self.dropped, dropped_id),
+            # Adjacent ranges merge, so their number is bounded by the live tables.
+            dropped=with_interval(self.dropped, (dropped_id, dropped_id)),
             resized=tuple(each for each in self.resized if each[0] != dropped_id),
             shadowed=tuple(each for each in self.shadowed if each != dropped_id),
             rewinds=self.rewinds.without(dropped_id),
@@ -468,14 +470,3 @@ def _build_table(settings: dict[str, Any], holders: int, limits: Limits) -> Tabl
 
 def _sorted(tables: Iterable[TableConfig]) -> tuple[TableConfig, ...]:
     return tuple(sorted(tables, key=lambda table: table.id))
-
-
-def _with_id(ranges: tuple[tuple[int, int], ...], id: TableId) -> tuple[tuple[int, int], ...]:
-    """Add an id and merge adjacent ranges, so that their number is bounded by the live tables."""
-    merged: list[tuple[int, int]] = []
-    for first, last in sorted((*ranges, (id, id))):
-        if merged and merged[-1][1] + 1 >= first:
-            merged[-1] = (merged[-1][0], max(last, merged[-1][1]))
-        else:
-            merged.append((first, last))
-    return tuple(merged)

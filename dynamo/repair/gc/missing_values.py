@@ -17,8 +17,9 @@ from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.record import OVERWRITTEN, Record, Value, operation_stamp, restrict_record
+from dynamo.records.restamping import newest_stamp
 from dynamo.repair.anti_entropy.trees import TreeName
-from dynamo.repair.gc.stable_vectors import SeenVector, is_removed, list_missing, newest_operation
+from dynamo.repair.gc.stable_vectors import SeenVector, is_removed, list_missing
 from dynamo.repair.state import PassState
 
 
@@ -59,7 +60,7 @@ def report_collected(
     """Return a notice of a co-owner's tombstones that were collected here, if there are any."""
     trees, seen = state.trees, state.stable_vectors.durable(name)
     found = {
-        (key, data[:DIGEST_BYTES]): newest_operation(record)
+        (key, data[:DIGEST_BYTES]): newest_stamp(record)
         for key, data in (merged if seen else ())
         if trees.held(key) is None and (record := decode_collected(seen, data)) is not None
     }

@@ -42,10 +42,10 @@ from dynamo.records.record import (
     Record,
     Value,
     is_stripped,
-    operation_stamp,
     operation_state,
     restrict_record,
 )
+from dynamo.records.restamping import newest_stamp
 from dynamo.repair.anti_entropy.trees import TreeName
 
 SeenVector: TypeAlias = Mapping[Actor, int]
@@ -155,7 +155,7 @@ class StableVectors:
 
     def record_removal(self, name: TreeName, tombstone: Record) -> None:
         """Raise the floor over the operations of a tombstone that is about to be removed."""
-        self.learn([(*name, newest_operation(tombstone))])
+        self.learn([(*name, newest_stamp(tombstone))])
 
     def begins_at(self, stamp: int) -> None:
         """Raise all floors to the stamp at which a restore began, and reset the vectors.
@@ -362,13 +362,6 @@ class StableVectors:
 def covers(seen: SeenVector, history: History) -> bool:
     """Return whether the vector covers every dot of a history."""
     return all(seen.get(actor, 0) >= counter for actor, counter in history.vector.items())
-
-
-def newest_operation(record: Record) -> int:
-    """Return the newest stamp among a record's operations, values and floor."""
-    stamps = [operation_stamp(operation) for operation in record.operations]
-    stamps += [max(value.stamp, operation_stamp(value.operation)) for value in record.values]
-    return max((record.floor, *stamps))
 
 
 def is_removed(seen: SeenVector, record: Record) -> bool:

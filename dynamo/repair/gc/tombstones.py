@@ -43,6 +43,7 @@ from dynamo.ports import MEMORY_FULL
 from dynamo.protocol import V_GC_NOTICES, ProtocolVersions
 from dynamo.records.codec import DIGEST_BYTES, decode_record, ends_with_payload
 from dynamo.records.record import Record
+from dynamo.records.restamping import newest_stamp
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.safety_check import GcSafetyCheck, node_of
 from dynamo.repair.gc.stable_vectors import (
@@ -50,7 +51,6 @@ from dynamo.repair.gc.stable_vectors import (
     SeenVector,
     covers,
     merge_vectors,
-    newest_operation,
 )
 from dynamo.repair.state import RepairState
 from dynamo.ring.ring import Ring
@@ -153,7 +153,7 @@ class TombstoneGc(Component, DueJob):
                 continue
             if covers(stable, record.history):
                 covered.append((key, data[:DIGEST_BYTES]))
-                floor = max(floor, newest_operation(record))
+                floor = max(floor, newest_stamp(record))
             else:
                 blocked.append(key)
                 self._uncovered.setdefault(name, {}).update(dict.fromkeys(record.history.vector, 0))

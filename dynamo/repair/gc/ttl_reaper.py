@@ -32,12 +32,12 @@ from dynamo.records.expiry import align_expiries, delete_expired
 from dynamo.records.markers import is_marker
 from dynamo.records.reaping import find_expired, select_seen
 from dynamo.records.record import EMPTY_RECORD, NO_SESSION, OPERATIONS_MIN, Record, operation_id
+from dynamo.records.restamping import newest_stamp
 from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.gc.document_check import DocumentCheck, Extended
 from dynamo.repair.gc.due_times import find_expiry_due, find_stripped_due
 from dynamo.repair.gc.expiry_check import TIMEOUT_MS, Copies, ExpiryCheck, Reap
 from dynamo.repair.gc.expiry_view import ExpiryView
-from dynamo.repair.gc.stable_vectors import newest_operation
 from dynamo.repair.gc.stripper import Stripper
 
 NO_REQUEST_ID = 0
@@ -244,7 +244,7 @@ class TtlReaper(DueJob):
         operation = operation_id(stamp, NO_SESSION, dot.counter & 0xFFFFFFFF)
         forgotten = issuer.forgotten_up_to(partition)
         window = self._window
-        age = stamp - newest_operation(record) if rule == "crdt" else 0
+        age = stamp - newest_stamp(record) if rule == "crdt" else 0
         if age > window.retry_window_ms << LOGICAL_BITS:  # the ids would be most of the tombstone
             window = window._replace(operations_max=min(window.operations_max, OPERATIONS_MIN))
         after = encode_record(

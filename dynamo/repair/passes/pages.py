@@ -15,8 +15,8 @@ from dynamo.model.types import ItemKey
 from dynamo.records.codec import decode_record
 from dynamo.records.fingerprint import fingerprint
 from dynamo.records.record import Record
+from dynamo.records.restamping import newest_stamp
 from dynamo.repair.anti_entropy.trees import MerkleTrees, TreeName
-from dynamo.repair.gc.stable_vectors import newest_operation
 from dynamo.repair.state import PassState
 
 ITEM = struct.Struct(">HQI")
@@ -95,7 +95,7 @@ def list_rows(
 def pack_item(key: ItemKey, data: bytes) -> bytes:
     """Describe a local item to the peer."""
     try:
-        written_s = stamp_ms(newest_operation(decode_record(data))) // 1000
+        written_s = stamp_ms(newest_stamp(decode_record(data))) // 1000
     except CorruptData:
         written_s = 0
     return ITEM.pack(leaf_of(key), fingerprint(key, data), min(written_s, 0xFFFFFFFF))

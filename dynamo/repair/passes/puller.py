@@ -57,8 +57,9 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import DISK_FULL, MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import decode_record, has_valid_digest
 from dynamo.records.record import EMPTY_RECORD, Record, adds_values, supersedes
+from dynamo.records.restamping import newest_stamp
 from dynamo.repair.anti_entropy.trees import TreeName
-from dynamo.repair.gc.stable_vectors import SeenVector, newest_operation
+from dynamo.repair.gc.stable_vectors import SeenVector
 from dynamo.repair.passes.pages import (
     count_leaves,
     find_lacking_children,
@@ -432,7 +433,7 @@ class Puller:
         headers = {key: decode_record(header) for key, header in encoded}
         headers = {key: each for key, each in headers.items() if self._needs(name, key, each)}
         recent_ms = self._host.wall_ms() - RECENT_MS
-        if any(stamp_ms(newest_operation(each)) >= recent_ms for each in headers.values()):
+        if any(stamp_ms(newest_stamp(each)) >= recent_ms for each in headers.values()):
             yield self._in_flight
             headers = {key: each for key, each in headers.items() if self._needs(name, key, each)}
         yield from self._fetch_keys(name, sorted(headers))

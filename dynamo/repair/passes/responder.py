@@ -27,8 +27,8 @@ from dynamo.messages.passes import (
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.records.codec import decode_record, encode_record
+from dynamo.records.restamping import newest_stamp
 from dynamo.repair.anti_entropy.trees import TreeName
-from dynamo.repair.gc.stable_vectors import newest_operation
 from dynamo.repair.passes.pages import (
     ITEM,
     hash_node,
@@ -191,7 +191,7 @@ def _build_header(data: bytes, after_ms: float, before_ms: float) -> bytes | Non
         record = decode_record(data)
     except CorruptData:
         return None
-    if after_ms < stamp_ms(newest_operation(record)) < before_ms:
+    if after_ms < stamp_ms(newest_stamp(record)) < before_ms:
         return None
     header = encode_record(strip_payloads(record))
     return header if len(header) + SAVING_BYTES_MIN <= len(data) else None

@@ -99,6 +99,21 @@ def boot(disk: DiskState, owned: tuple[PartitionId, ...], bootstrap: bool, wall_
     return Boot(incarnation, boot_count + 1, unclean, missing, wall_ms, history)
 
 
+def read_disk_state(
+    get_meta: Callable[[str], bytes | None], *, fresh: bool, clean: bool, damaged: bool
+) -> DiskState:
+    """Combine the result of the engine's recovery with the stored metadata."""
+    return DiskState(
+        fresh,
+        clean and not get_meta(FORGOT),
+        damaged,
+        get_meta(IDENTITY),
+        get_meta(MISSING),
+        bool(get_meta(ROLLED_BACK)),
+        read_boot_history(get_meta),
+    )
+
+
 def read_boot_history(get_meta: Callable[[str], bytes | None]) -> bytes | None:
     """Return the stored history, or None if it is corrupt: that is no reason to discard a store."""
     try:

@@ -48,16 +48,7 @@ from dynamo.model.load import Caller
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.codec import decode_record
 from dynamo.records.record import is_stripped, supersedes
-from dynamo.repair.recovery.boot import (
-    FORGOT,
-    IDENTITY,
-    ROLLED_BACK,
-    Boot,
-    DiskState,
-    boot,
-    read_boot_history,
-)
-from dynamo.repair.recovery.rebuild import MISSING
+from dynamo.repair.recovery.boot import Boot, boot, read_disk_state
 from dynamo.ring.ring import Ring
 from dynamo.storage.files import DiskFull
 from dynamo.strong.acceptor import Acceptor
@@ -152,14 +143,8 @@ class Process:
         environment, engine = self.environment, self.store.engine
         recovery = self.store.open()
         self._check_recovery()
-        disk_state = DiskState(
-            recovery.fresh,
-            recovery.clean and not engine.get_meta(FORGOT),
-            recovery.damaged,
-            engine.get_meta(IDENTITY),
-            engine.get_meta(MISSING),
-            bool(engine.get_meta(ROLLED_BACK)),
-            read_boot_history(engine.get_meta),
+        disk_state = read_disk_state(
+            engine.get_meta, fresh=recovery.fresh, clean=recovery.clean, damaged=recovery.damaged
         )
         lost = disk_state.damaged or disk_state.rolled_back
         membership = load_membership(

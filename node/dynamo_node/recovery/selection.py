@@ -18,7 +18,7 @@ from dynamo.model.placements import count_owners
 from dynamo.model.system_tables import ITEMS_PREFIX
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.records.codec import decode_record
-from dynamo.repair.gc.stable_vectors import newest_operation
+from dynamo.records.restamping import newest_stamp
 from dynamo.storage.offline import OfflineStore
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.gc.floors import FLOORS, NO_FLOOR, Floor, decode_floors
@@ -172,7 +172,7 @@ def find_newest_stamp(source: OfflineStore) -> int:
         if is_register_key(ItemKey(key)):
             newest = max(newest, Floor.covering(Acceptor.decoded(data)).stamp)
         else:
-            newest = max(newest, newest_operation(decode_record(data)))
+            newest = max(newest, newest_stamp(decode_record(data)))
     return newest
 
 

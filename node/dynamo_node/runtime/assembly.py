@@ -32,16 +32,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
 from dynamo.model.types import NodeId
 from dynamo.protocol import V_COMPRESSION, V_SPLIT_STATES
-from dynamo.repair.recovery.boot import (
-    FORGOT,
-    IDENTITY,
-    ROLLED_BACK,
-    Boot,
-    DiskState,
-    boot,
-    read_boot_history,
-)
-from dynamo.repair.recovery.rebuild import MISSING
+from dynamo.repair.recovery.boot import ROLLED_BACK, Boot, boot, read_disk_state
 from dynamo.ring.hosts import assign_hosts
 from dynamo.ring.regions import plan_first_ring
 from dynamo.ring.ring import Member, Ring
@@ -290,14 +281,8 @@ def _persist_boot(
     stored = load_membership(
         engine.get_meta, initial, founder=bootstrap or not (recovery.fresh or lost_data)
     )
-    disk = DiskState(
-        recovery.fresh,
-        recovery.clean and not engine.get_meta(FORGOT),
-        recovery.damaged,
-        engine.get_meta(IDENTITY),
-        engine.get_meta(MISSING),
-        bool(engine.get_meta(ROLLED_BACK)),
-        read_boot_history(engine.get_meta),
+    disk = read_disk_state(
+        engine.get_meta, fresh=recovery.fresh, clean=recovery.clean, damaged=recovery.damaged
     )
     ring = stored.state.topology.ring
     owned = ring.primaries_of(me, ring.widest)

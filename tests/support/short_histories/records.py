@@ -12,7 +12,7 @@ from dynamo.records import codec
 from dynamo.records import record as records
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.idempotency import flag_increment, keyed_operation
-from dynamo.repair.gc.stable_vectors import newest_operation
+from dynamo.records.restamping import newest_stamp
 from short_histories.nodes import SKEW_MS, TTL_MS, Node, Nodes
 from short_histories.specification import Promise, Write, check_read
 
@@ -315,7 +315,7 @@ class RecordHistories:
         seen = tuple(record.history.vector.items())
         if seen == node.seen or all(each.data == node.data for each in state.nodes):
             state = state._replace(nodes=tuple(each._replace(seen=seen) for each in state.nodes))
-            floor = max(node.floor, newest_operation(record))
+            floor = max(node.floor, newest_stamp(record))
             yield "collect", _store(state, at, node._replace(data=None, floor=floor, seen=seen))
 
     def _build_id(self, write, number, stamp):

@@ -198,6 +198,6 @@ async def require_protocol(db: Database) -> None:
 
 
 def read_clock_ms(db: Database) -> int:
-    """Return the cluster's time, never this machine's."""
+    """Return the cluster's time, never this machine's. `db.time_ms` may differ from it a little."""
     router = db._require_router()
     return router.clock.wall_ms(router.calls.now_ms())

@@ -10,6 +10,7 @@ from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import decode_document_value
 from dynamo.records.expiry_times import NEVER
+from dynamo_client.backups.continuous.node_logs import read_clock_ms
 from dynamo_client.backups.processes.pool import Report
 from dynamo_client.backups.restoring.expired_items import (
     find_taken_ms,
@@ -38,14 +39,14 @@ class SavedValues:
     ) -> None:
         self._db, self._source, self._ignore_ttl = db, source, ignore_ttl
         self._id, self._rule = table["id"], table["conflict_rule"]
-        self._taken_ms = find_taken_ms(source.manifest, _read_clock_ms(db))
+        self._taken_ms = find_taken_ms(source.manifest, read_clock_ms(db))
         self.expired = 0
         """The items that have lost a value since the backup."""
 
     async def read(self) -> AsyncIterator[list[Row]]:
         size = max(4 * BATCH_ROWS, CONCURRENT_ROWS * len(self._source.manifest.tables))
         async for batch in self._source.batches(size):
-            now_ms = _read_clock_ms(self._db)
+            now_ms = read_clock_ms(self._db)
             records = [each for each in batch if table_of_key(each[0]) == self._id]
             rows = [self._build_row(key, record, now_ms) for key, record in records]
             yield [row for row in rows if row.payloads]
@@ -68,7 +69,7 @@ async def copy_values(
     target, rule = table["name"], table["conflict_rule"]
     writer = None if rule == "crdt" else TableWriter(db, target)
     async for rows in values.read():
-        now_ms = _read_clock_ms(db)
+        now_ms = read_clock_ms(db)
         count = len(rows)
         if is_empty and rule in ("siblings", "lww"):
             rows = await _insert_in_batches(db, target, rows, now_ms)
@@ -151,9 +152,3 @@ def _count_fitting(entries: list[Entry], size: int) -> int:
     while count > 1 and len(encode_changes(entries[:count])) > size:
         count //= 2
     return count
-
-
-def _read_clock_ms(db: Database) -> int:
-    """A TTL is relative to the cluster's time, from which `time_ms` may differ a little."""
-    router = db._require_router()
-    return router.clock.wall_ms(router.calls.now_ms())
