@@ -11,7 +11,7 @@ from operator import itemgetter
 
 from dynamo.messages.query import PageItem, QueryResponse, collect_expiries, strong_item
 from dynamo.model.types import ItemKey
-from dynamo.operations.scheduler import ASYNCIO, Scheduler
+from dynamo.operations.scheduler import ASYNCIO
 
 READS_AT_ONCE = 32
 """Raising it: fewer sequential round trips; lowering it: less memory for each page."""
@@ -24,9 +24,7 @@ ReadItem = Callable[[ItemKey], Awaitable[tuple[bytes | None, int]]]
 _get_payloads = itemgetter(1)
 
 
-async def resolve_page(
-    page: QueryResponse, limit: int, read: ReadItem, scheduler: Scheduler = ASYNCIO
-) -> QueryResponse:
+async def resolve_page(page: QueryResponse, limit: int, read: ReadItem) -> QueryResponse:
     """Return the first `limit` live items of a response to QueryKeys. Raises what `read` raises."""
     if len(page.items) <= limit and all(map(_get_payloads, page.items)):
         return page
@@ -40,7 +38,7 @@ async def resolve_page(
         if not payloads:
             if not fetched:
                 keys = list(islice(unresolved, READS_AT_ONCE))
-                fetched = dict(zip(keys, await scheduler.gather(map(read, keys)), strict=True))
+                fetched = dict(zip(keys, await ASYNCIO.gather(map(read, keys)), strict=True))
             payload, number = fetched.pop(key)
             _, payloads, version = strong_item(key, number, payload)
         if payloads:

@@ -34,7 +34,7 @@ class GossipCluster:
         self.names = [NodeId(f"n{number + 1}") for number in range(members)]
         self.claims = {name: MemberStates(self.names) for name in self.names}
         self.gossips = {
-            name: Gossip(name, self.claims[name], 1, SeededRng(seed << 32 | number), 1.0)
+            name: Gossip(self.claims[name], 1, SeededRng(seed << 32 | number), 1.0)
             for number, name in enumerate(self.names)
         }
         self._others = {

@@ -9,7 +9,6 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from types import TracebackType
 from typing import Final
 
 from dynamo.messages.hello import Hello
@@ -65,12 +64,7 @@ class LinkSet:
         self._timer = self._loop.call_later(self.limits.ping_interval_ms / 1000, self._heartbeat)
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close(SHUTTING_DOWN)
 
     async def listen(self, host: str = LOOPBACK, port: int = 0, tls: Wrapper | None = None) -> int:

@@ -35,17 +35,17 @@ class GossipResult(NamedTuple):
 
 class Gossip:
     def __init__(
-        self, me: NodeId, states: MemberStates, ring_epoch: int, rng: SeededRng, interval_ms: float
+        self, states: MemberStates, ring_epoch: int, rng: SeededRng, interval_ms: float
     ) -> None:
-        self._me, self._states, self._rng = me, states, rng
+        self._states, self._rng = states, rng
         self._interval_ms = interval_ms
         self._due_ms = 0.0
         self._differs = False
         self._cursor = 0
         self._pushed: dict[NodeId, float] = {}
         self.ring_epoch = ring_epoch
-        self.newest: tuple[int, NodeId] = (ring_epoch, me)
-        """The highest epoch seen, and a node that has it."""
+        self.newest_epoch = ring_epoch
+        """The highest epoch seen."""
 
     def advance(self, now_ms: float, peers: Sequence[NodeId]) -> list[Send]:
         """Push to one random peer if the interval has passed."""
@@ -76,8 +76,7 @@ class Gossip:
                 changed.append((node, state))
             elif state < self._states.of(node):
                 stale.append(node)
-        if message.ring_epoch > self.newest[0]:
-            self.newest = (message.ring_epoch, source)
+        self.newest_epoch = max(self.newest_epoch, message.ring_epoch)
         self._differs = message.digest != self._states.digest
         if type(message) is GossipPull:
             began_ms = self._pushed.pop(source, None)
@@ -89,7 +88,7 @@ class Gossip:
     def ring_changed(self, ring_epoch: int) -> None:
         """Prune state after a membership change, which may lower the retransmit limit."""
         self.ring_epoch = ring_epoch
-        self.newest = max(self.newest, (ring_epoch, self._me))
+        self.newest_epoch = max(self.newest_epoch, ring_epoch)
         news, limit = self._states.news, self.retransmit_limit()
         for node in [node for node, times in news.items() if times >= limit]:
             del news[node]

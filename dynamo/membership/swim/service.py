@@ -65,7 +65,7 @@ class SwimService(Component):
         self._detector = FailureDetector(
             me, states, signals, timing, rng, metrics, seed, self._round_trips
         )
-        self._gossip = Gossip(me, states, ring_epoch, rng, interval_ms)
+        self._gossip = Gossip(states, ring_epoch, rng, interval_ms)
         self._up: set[NodeId] = set()
         self._asked_back_ms: dict[NodeId, int] = {}
         """When each unanswered clock request was sent in reply to a peer's. A second one would
@@ -150,10 +150,6 @@ class SwimService(Component):
     def find_resumed_ms(self, now_ms: float) -> float:
         return self._detector.find_resumed_ms(now_ms)
 
-    def newest_ring(self) -> tuple[int, NodeId]:
-        """Return the highest gossiped ring epoch and a node that has it."""
-        return self._gossip.newest
-
     def status(self, now_ms: float) -> dict[str, Any]:
         members = {
             node: {
@@ -166,7 +162,7 @@ class SwimService(Component):
         }
         return {
             "members": members,
-            "ring_epoch_newest": self._gossip.newest[0],
+            "ring_epoch_newest": self._gossip.newest_epoch,
             "clock": self._clocks.status(),
         }
 

@@ -75,9 +75,6 @@ class SimulatedFiles:
         """The number of mutating calls so far."""
         self.power_fails_at: int | None = None
         """The call (counted from 1) that raises PowerLost instead of returning."""
-        self.sync_ms = 0.0
-        """How long one sync takes; raise it for a slow disk."""
-        self._delay_ms = 0.0
         self._failing: list[str] = []
         self._names: _Names = {}
         self._durable_names: _Names = {}
@@ -131,11 +128,6 @@ class SimulatedFiles:
         copy._durable_names = dict(copy._names)
         return copy
 
-    def take_delay_ms(self) -> float:
-        """Return and reset the time spent in syncs."""
-        delay_ms, self._delay_ms = self._delay_ms, 0.0
-        return delay_ms
-
     # Files
 
     def list(self) -> list[str]:
@@ -175,7 +167,6 @@ class SimulatedFiles:
     def fdatasync(self, handle: int) -> None:
         """Sync a file. A failure drops its dirty sectors, as real kernels do."""
         file = self._handles[handle]
-        self._delay_ms += self.sync_ms
         try:
             self._call("fdatasync")
         except StorageFailed:
@@ -208,7 +199,6 @@ class SimulatedFiles:
 
     def sync_directory(self) -> None:
         """All names become durable."""
-        self._delay_ms += self.sync_ms
         self._call("sync_directory")
         for change in self._unsynced_names:
             change(self._durable_names)

@@ -240,7 +240,7 @@ class Client:
             raise Violation(f"{self.name} sent a valid request but received {response}")
         return not response.unknown
 
-    def request_outcome(self, write: Write, then: Done, node: NodeId | None = None) -> None:
+    def request_outcome(self, write: Write, then: Done) -> None:
         """Request the outcome of a write and record it in the history."""
         history = write.key
         request = OutcomeRequest(
@@ -267,9 +267,7 @@ class Client:
             self.world.note(self.name, "outcome of", write, "is", state)
             then()
 
-        self._calls.call(
-            node or self._choose_coordinator(history, ""), request, on_response, TIMEOUT_MS
-        )
+        self._calls.call(self._choose_coordinator(history, ""), request, on_response, TIMEOUT_MS)
 
     # reads
 

@@ -11,7 +11,7 @@ import asyncio
 import faulthandler
 import os
 import socket
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
@@ -55,13 +55,11 @@ class LivenessTimer(NamedTuple):
                 self.reset(self.timeout_s)
 
 
-def find_timer(
-    exit_after_s: float | None = None, environment: Mapping[str, str] = os.environ
-) -> LivenessTimer | None:
+def find_timer(exit_after_s: float | None = None) -> LivenessTimer | None:
     """Return the timers that were asked for as one, with the shorter timeout; None without any."""
     timers = [] if exit_after_s is None else [LivenessTimer(exit_after_s, _exit_after)]
-    address, timeout_us = environment.get("NOTIFY_SOCKET"), environment.get("WATCHDOG_USEC", "")
-    is_mine = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
+    address, timeout_us = os.environ.get("NOTIFY_SOCKET"), os.environ.get("WATCHDOG_USEC", "")
+    is_mine = os.environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
     if address and is_mine and timeout_us.isdecimal() and int(timeout_us):
         timers.append(LivenessTimer(int(timeout_us) / 1e6, lambda s: _notify_systemd(address, s)))
 

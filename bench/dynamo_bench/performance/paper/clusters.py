@@ -1,11 +1,10 @@
 """Helpers for experiments that run local clusters."""
 
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import median
-from typing import Any
 
 from dynamo.config import Durability
 from dynamo_bench.harness.cluster import free_base_port
@@ -15,12 +14,7 @@ from dynamo_bench.harness.nodes import NodeGroup
 
 
 async def start_cluster(
-    stack: AsyncExitStack,
-    directory: Path,
-    count: int,
-    *,
-    durability: Durability = "fsync",
-    limits: Mapping[str, Any] | None = None,
+    stack: AsyncExitStack, directory: Path, count: int, *, durability: Durability = "fsync"
 ) -> NodeGroup:
     """Run nodes n1, n2, ... with the chaos tables until the stack closes. Raises CannotMeasure."""
     own_directory = Path(tempfile.mkdtemp(dir=directory))
@@ -28,10 +22,7 @@ async def start_cluster(
     addresses = {
         f"n{i + 1}": NodeAddress(HOST, base + i, HOST, base + i, HOST) for i in range(count)
     }
-    node_limits = {name: dict(limits) for name in addresses} if limits else {}
-    return await stack.enter_async_context(
-        NodeGroup(own_directory, addresses, node_limits, durability)
-    )
+    return await stack.enter_async_context(NodeGroup(own_directory, addresses, {}, durability))
 
 
 def median_of(rounds: Sequence[LatencyStats], name: str) -> float:

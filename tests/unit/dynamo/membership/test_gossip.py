@@ -17,7 +17,7 @@ N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 def member(name: NodeId, *others: NodeId, epoch: int = 1) -> tuple[MemberStates, Gossip]:
     states = MemberStates([name, *others])
-    return states, Gossip(name, states, epoch, SeededRng(1), 100.0)
+    return states, Gossip(states, epoch, SeededRng(1), 100.0)
 
 
 def push(gossip: Gossip, to: NodeId, now_ms: float) -> GossipPush:
@@ -51,7 +51,7 @@ def test_retransmit_limit_shrinks_with_the_cluster() -> None:
     gossip.ring_changed(4)
     gossip.validate()
     assert states.news == {}
-    assert (gossip.ring_epoch, gossip.newest) == (4, (4, N1))
+    assert (gossip.ring_epoch, gossip.newest_epoch) == (4, 4)
 
 
 def test_both_sides_learn_from_one_exchange() -> None:
@@ -103,7 +103,7 @@ def test_updates_are_sent_least_transmitted_first() -> None:
 def test_message_size_is_bounded() -> None:
     names = [NodeId(f"a-node-with-quite-a-long-name-{number:04}") for number in range(500)]
     states = MemberStates(names)
-    gossip = Gossip(names[0], states, 1, SeededRng(1), 100.0)
+    gossip = Gossip(states, 1, SeededRng(1), 100.0)
     for name in names:
         states.merge(name, MemberState((1 << 62) - 2, DEAD))
     seen: set[str] = set()
@@ -114,12 +114,12 @@ def test_message_size_is_bounded() -> None:
     assert seen == set(names), "the others went with later ones"
 
 
-def test_newer_epoch_is_recorded_with_its_source() -> None:
+def test_newer_epoch_is_recorded() -> None:
     _, one = member(N1, N2)
     _, other = member(N2, N1, epoch=7)
-    assert one.newest == (1, N1)
+    assert one.newest_epoch == 1
     one.handle(N2, pull(other, N1, push(one, N2, 0.0)), 0.0)
-    assert one.newest == (7, N2)
+    assert one.newest_epoch == 7
 
 
 def test_link_loss_discards_the_pending_rtt_sample() -> None:

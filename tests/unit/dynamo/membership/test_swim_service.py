@@ -54,10 +54,9 @@ def test_shutdown_is_announced_to_all_peers() -> None:
 def test_gossip_reveals_a_newer_ring() -> None:
     service = swim()
     service.advance(UP, 1000.0)
-    assert service.newest_ring() == (1, N1)
+    assert service.status(1000.0)["ring_epoch_newest"] == 1
     answer = GossipPull(GOSSIP_PULL, 4, 0, (), 0)
     assert service.handlers()[GossipPull](N3, answer, Instant(1001.0, 0)) == []
-    assert service.newest_ring() == (4, N3)
     assert service.status(1001.0)["ring_epoch_newest"] == 4
 
 
@@ -106,5 +105,5 @@ def test_ring_change_updates_the_peers() -> None:
     service.ring_changed([N1, N3, n4], 2)
     service.advance({N3, n4}, 2000.0)
     assert set(service.views()) == {N3, n4}
-    assert service.newest_ring() == (2, N1)
+    assert service.status(2000.0)["ring_epoch_newest"] == 2
     service.validate()

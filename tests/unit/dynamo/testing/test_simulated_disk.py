@@ -92,16 +92,12 @@ def test_failed_sync_drops_dirty_sectors() -> None:
     assert files.read("file")[:4] == bytes(4)
 
 
-def test_capacity_and_sync_delay() -> None:
+def test_capacity() -> None:
     files = SimulatedFiles(capacity_bytes=1000)
     files.create("a", 600)
     with pytest.raises(DiskFull):
         files.create("b", 600)
     assert (files.list(), files.free_bytes()) == (["a"], 400)
-    files.sync_ms = 7.0
-    files.sync_directory()
-    files.fdatasync(files.open("a"))
-    assert (files.take_delay_ms(), files.take_delay_ms()) == (14.0, 0.0)
 
 
 def test_power_fails_only_at_the_scheduled_call() -> None:
