@@ -6,6 +6,7 @@ with no fallbacks. An owner that misses it gets it from anti-entropy within the 
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 from itertools import chain
 from math import inf
 from typing import Any
@@ -46,31 +47,21 @@ BACKLOG_QUIET_MS = 500.0
 """A backlog counts as over after this long without one of its shipments."""
 
 
+@dataclass(slots=True, eq=False)
 class _PendingShipment:
     """A shipment from another region that awaits this region's owners."""
 
-    __slots__ = (
-        "due_ms",
-        "incomplete",
-        "is_extended",
-        "merged",
-        "pending",
-        "quorums",
-        "request",
-        "source",
-        "until_ms",
-    )
-
-    def __init__(self, source: NodeId, request: Shipment, now_ms: float) -> None:
-        self.source, self.request = source, request
-        self.due_ms, self.until_ms = now_ms + GRACE_MS, now_ms + TIMEOUT_MS
-        self.quorums: list[tuple[OwnerQuorum, list[NodeId]]] = []
-        """By item: its write quorum, and the owners that have stored it."""
-        self.pending: dict[NodeId, list[int]] = {}
-        """By owner that has not responded: the indexes of its items."""
-        self.incomplete: set[int] = set()
-        self.merged: set[ItemKey] = set()
-        self.is_extended = False
+    source: NodeId
+    request: Shipment
+    due_ms: float
+    until_ms: float
+    quorums: list[tuple[OwnerQuorum, list[NodeId]]] = field(default_factory=list)
+    """By item: its write quorum, and the owners that have stored it."""
+    pending: dict[NodeId, list[int]] = field(default_factory=dict)
+    """By owner that has not responded: the indexes of its items."""
+    incomplete: set[int] = field(default_factory=set)
+    merged: set[ItemKey] = field(default_factory=set)
+    is_extended: bool = False
 
     def find_unstored(self) -> set[int]:
         """Return the indexes of the items that no write quorum has stored."""
@@ -150,9 +141,9 @@ class ShipmentReceiver(Component):
             if source in self._neighbours:
                 self._store(source, request.id, request, owned)
                 return []
-            return self._forward(
-                _PendingShipment(source, request, now.monotonic_ms), quorums, owned
-            )
+            due_ms, until_ms = now.monotonic_ms + GRACE_MS, now.monotonic_ms + TIMEOUT_MS
+            shipment = _PendingShipment(source, request, due_ms, until_ms)
+            return self._forward(shipment, quorums, owned)
         except CorruptData as error:
             return [Disconnect(source, str(error))]
 

@@ -18,6 +18,7 @@ Each node sends its outgoing times to the other region's members in turn, which 
 
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import msgpack
@@ -61,25 +62,18 @@ class _Excuse(NamedTuple):
 _NO_EXCUSE = _Excuse(frozenset(), frozenset())
 
 
+@dataclass(slots=True, eq=False)
 class _Outgoing:
     """The progress towards one other region."""
 
-    __slots__ = (
-        "backlog",
-        "bound_ms",
-        "catch_up",
-        "excuse",
-        "members",
-        "next_excuse",
-        "watermark_ms",
-    )
-
-    def __init__(self, backlog: Backlog, members: list[NodeId]) -> None:
-        self.backlog, self.members = backlog, members
-        self.watermark_ms = self.bound_ms = 0
-        self.catch_up: CatchUp | None = None
-        self.excuse = self.next_excuse = _NO_EXCUSE
-        """`next_excuse` applies once `catch_up` is complete."""
+    backlog: Backlog
+    members: list[NodeId]
+    watermark_ms: int = 0
+    bound_ms: int = 0
+    catch_up: CatchUp | None = None
+    excuse: _Excuse = _NO_EXCUSE
+    next_excuse: _Excuse = _NO_EXCUSE
+    """`next_excuse` applies once `catch_up` is complete."""
 
 
 class NodeFacts(NamedTuple):

@@ -14,6 +14,7 @@ See design/regions.md#strong-writes.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 
 from dynamo.errors import Code
@@ -44,21 +45,15 @@ MARGIN_MS = 5.0
 _PROPOSER_FAULTS = (Code.WRONG_RING, Code.NOT_SERVING, Code.QUORUM_NOT_REACHED)
 
 
+@dataclass(slots=True, eq=False)
 class _Forward:
-    __slots__ = ("owner", "receipt_due_ms", "request", "skipped", "was_tried")
-
-    def __init__(
-        self,
-        request: StrongRequest,
-        owner: NodeId,
-        skipped: tuple[NodeId, ...],
-        receipt_due_ms: float,
-    ) -> None:
-        self.request, self.owner, self.skipped = request, owner, skipped
-        self.receipt_due_ms: float | None = receipt_due_ms
-        """None once the receipt has arrived."""
-        self.was_tried = request.tried
-        """Whether an attempt before this one may have been applied."""
+    request: StrongRequest
+    owner: NodeId
+    skipped: tuple[NodeId, ...]
+    receipt_due_ms: float | None
+    """None once the receipt has arrived."""
+    was_tried: bool
+    """Whether an attempt before this one may have been applied."""
 
 
 class HomeRouter:
@@ -91,7 +86,8 @@ class HomeRouter:
         message = message._replace(id=id, deadline_ms=max(int(left_ms), 1), epoch=state.epoch)
         if request.tried and isinstance(message, ChangeMessage):
             message = message._replace(retried=True)
-        self._open[id] = _Forward(request, owner, skipped, now_ms + round_trip_ms + RECEIPT_MS)
+        receipt_due_ms = now_ms + round_trip_ms + RECEIPT_MS
+        self._open[id] = _Forward(request, owner, skipped, receipt_due_ms, request.tried)
         request.tried = True
         self._timers.add(now_ms + CHECK_MS, partial(self._check, id))
         state.metrics.forwards += 1

@@ -17,6 +17,7 @@ See design/records.md#closing-gaps.
 
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
 
 from dynamo.component import Component
 from dynamo.config import TableConfig
@@ -38,27 +39,18 @@ OPEN_MAX = 64
 it sends fewer messages at once."""
 
 
+@dataclass(slots=True, eq=False)
 class _GapCheck:
-    __slots__ = ("key", "others", "owners", "record", "tree", "vacated", "waiting")
-
-    def __init__(
-        self,
-        key: ItemKey,
-        record: bytes,
-        tree: TreeName,
-        *,
-        others: set[NodeId],
-        vacated: set[NodeId],
-        owners: set[NodeId],
-    ) -> None:
-        self.key, self.record, self.tree = key, record, tree
-        self.others = others
-        """Non-owners, which may respond that they have nothing."""
-        self.vacated = vacated
-        """Those of them in a region that the table has left."""
-        self.waiting = others | owners
-        self.owners = owners
-        """The nodes of the second round."""
+    key: ItemKey
+    record: bytes
+    tree: TreeName
+    others: set[NodeId]
+    """Non-owners, which may respond that they have nothing."""
+    vacated: set[NodeId]
+    """Those of them in a region that the table has left."""
+    owners: set[NodeId]
+    """The nodes of the second round."""
+    waiting: set[NodeId]
 
 
 class GapCompaction(Component):
@@ -95,7 +87,7 @@ class GapCompaction(Component):
         if rings.target is not None or self._me not in owners or len(self._open) >= OPEN_MAX:
             return []
         vacated, co_owners = set(list_vacated_members(rings, table)), owners - {self._me}
-        check = _GapCheck(key, record, tree, others=others, vacated=vacated, owners=co_owners)
+        check = _GapCheck(key, record, tree, others, vacated, co_owners, waiting=others | co_owners)
         if not self._up >= check.waiting or self._is_open(key) or self._has_other_version(check):
             return []
         return self._start_round(check)

@@ -1,6 +1,7 @@
 """What a handler needs beside its request."""
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any, TypeVar, TypeVarTuple
 
 from dynamo.toolkit.process.offload import run_aside
@@ -22,38 +23,22 @@ Members = dict[str, Any]
 """A JSON object. A request has passed the check of its shape."""
 
 
+@dataclass(slots=True, eq=False, repr=False)  # the headers contain credentials
 class Context:
     """One attempt at one request."""
 
-    __slots__ = (
-        "backups",
-        "caller",
-        "catalog",
-        "counter",
-        "denials",
-        "headers",
-        "pacer",
-        "security",
-        "tables",
-        "uses_cache",
-    )
-
-    def __init__(
-        self,
-        catalog: Catalog,
-        counter: TableCounter,
-        security: Security,
-        backups: Backups,
-        caller: Caller,
-        headers: dict[bytes, bytes],
-    ) -> None:
-        self.catalog, self.counter, self.caller, self.headers = catalog, counter, caller, headers
-        self.security, self.backups, self.uses_cache = security, backups, True
-        self.pacer: Pacer | None = None
-        self.denials: tuple[DeniedError, ...] = ()
-        """Those that a handler reports inside its response instead of raising them."""
-        self.tables: dict[str, Table] = {}
-        """The tables opened so far, so that a request sees one version of each."""
+    catalog: Catalog
+    counter: TableCounter
+    security: Security
+    backups: Backups
+    caller: Caller
+    headers: dict[bytes, bytes]
+    uses_cache: bool = True
+    pacer: Pacer | None = None
+    denials: tuple[DeniedError, ...] = ()
+    """Those that a handler reports inside its response instead of raising them."""
+    tables: dict[str, Table] = field(default_factory=dict)
+    """The tables opened so far, so that a request sees one version of each."""
 
     @property
     def region(self) -> str:
