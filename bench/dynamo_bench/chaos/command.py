@@ -24,7 +24,12 @@ from dynamo_bench.harness import output
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.namespaces import can_create_namespaces
-from dynamo_bench.harness.options import Directory, JsonAndProgress, refuse_options
+from dynamo_bench.harness.options import (
+    Directory,
+    FaultSeed,
+    JsonAndProgress,
+    refuse_options,
+)
 
 ITEMS = 50_000
 """Enough data that a membership change takes measurable time."""
@@ -76,9 +81,7 @@ def chaos(
             f"[default: long enough for each fault once, or {gray_command.SECONDS:g}]",
         ),
     ] = None,
-    seed: Annotated[
-        int | None, typer.Option(help="Seed of the fault schedule. [default: random]")
-    ] = None,
+    seed: FaultSeed = None,
     faults: Kinds = None,
     rate: Annotated[
         float | None,

@@ -25,9 +25,17 @@ Release = Annotated[
     typer.Option(metavar="REVISION", help="Compare with this git revision; run it in a clone."),
 ]
 ValueBytes = Annotated[int, typer.Option(min=1, help="Value size in bytes.")]
+SmallValueBytes = Annotated[int, typer.Option(min=1, max=65_536, help="Value size in bytes.")]
 Directory = Annotated[
     Path | None,
     typer.Option("--dir", help="Directory for temporary data; must be on a real disk."),
+]
+ExistingDirectory = Annotated[
+    Path | None,
+    typer.Option("--dir", exists=True, file_okay=False, help="Directory for temporary data."),
+]
+FaultSeed = Annotated[
+    int | None, typer.Option(help="Seed of the fault schedule. [default: random]")
 ]
 
 

@@ -1,7 +1,6 @@
 """The `chaos-dynamodb` command."""
 
 from collections import Counter
-from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -10,7 +9,7 @@ from dynamo_bench.chaos.dynamodb.run import NODES, DynamoDbRun
 from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.chaos.schedule import CRASH, MEMBERS_KILL, draw_schedule
 from dynamo_bench.harness.names import node_names
-from dynamo_bench.harness.options import JsonAndProgress
+from dynamo_bench.harness.options import ExistingDirectory, FaultSeed, JsonAndProgress
 
 KINDS = ("kill", "stop", "partition", CRASH, MEMBERS_KILL)
 
@@ -20,14 +19,9 @@ def chaos_dynamodb(
         float,
         typer.Option(min=25, max=600, help="Load duration; a slow ring change extends it."),
     ] = 45,
-    seed: Annotated[
-        int | None, typer.Option(help="Seed of the fault schedule. [default: random]")
-    ] = None,
+    seed: FaultSeed = None,
     gateways: Annotated[int, typer.Option(min=2, max=8, help="Gateway processes.")] = 3,
-    directory: Annotated[
-        Path | None,
-        typer.Option("--dir", exists=True, file_okay=False, help="Directory for temporary data."),
-    ] = None,
+    directory: ExistingDirectory = None,
     json_output: JsonAndProgress = False,
 ) -> None:
     """Check transactions, indexes, streams and snapshots through the DynamoDB API, under faults.

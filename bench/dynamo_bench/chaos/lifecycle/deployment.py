@@ -12,6 +12,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Any
 
+from dynamo.membership.reconfiguration.system_replication import build_majority_options
 from dynamo.model.workers import name_worker
 from dynamo.toolkit.process.child import python_command
 from dynamo_bench.chaos.dynamodb.gateways import GatewayServer
@@ -263,7 +264,8 @@ class Deployment:
     async def set_n(self, tables: Iterable[str], n: int) -> None:
         """Give tables N replicas and majority quorums, and wait until that has settled."""
         for table in tables:
-            await self.admin.alter_table(table, timeout_ms=TABLE_CHANGE_TIMEOUT_MS, **majorities(n))
+            options = build_majority_options(n)
+            await self.admin.alter_table(table, timeout_ms=TABLE_CHANGE_TIMEOUT_MS, **options)
         await self.wait_for_nodes()
 
     async def run_with_backups(
@@ -334,8 +336,3 @@ class Deployment:
             for at in range(self.workers.get(name, 1))
         ]
         return await find_unsettled(self.admin, workers, full=self.limits)
-
-
-def majorities(n: int) -> dict[str, int]:
-    """Return the settings of a table with N replicas whose reads see all acknowledged writes."""
-    return {"n": n, "r": n // 2 + 1, "w": n // 2 + 1}

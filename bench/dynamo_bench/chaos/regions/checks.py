@@ -5,12 +5,12 @@ unknown: they may be lost. Every other acknowledged write must have been applied
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from dynamo.records.codec import live_payloads
 from dynamo.testing.checkers import register_model
-from dynamo.testing.checkers.linearizability import Undecided, is_linearizable
+from dynamo.testing.checkers.linearizability import is_linearizable
 from dynamo.testing.checkers.register_model import RegisterCall
 from dynamo_bench.chaos.checks.audit import ReplicaRead
 from dynamo_bench.chaos.checks.history import HistoryChecker
@@ -30,7 +30,7 @@ from dynamo_bench.chaos.regions.history import (
     Service,
 )
 from dynamo_bench.chaos.regions.recovery import RTO_S_MAX, Destruction, Outage, Rpo, measure_rto
-from dynamo_bench.chaos.transactions.checks import check_history
+from dynamo_bench.chaos.transactions.checks import check_history, judge
 from dynamo_bench.chaos.transactions.history import FinalState, History
 
 CONVERGED = "all regions converge"
@@ -57,15 +57,6 @@ class Evidence(NamedTuple):
     replicas: Mapping[KeyRef, Mapping[str, ReplicaRead]]
     values: FinalValues
     transactions: FinalState
-
-
-def judge(claim: str, problems: Iterable[str], otherwise: str) -> Verdict:
-    """Report the first problem, if any."""
-    try:
-        problem = next(iter(problems), None)
-    except Undecided as error:
-        return Verdict(claim, None, str(error))
-    return Verdict(claim, problem is None, problem or otherwise)
 
 
 class DrillChecker:

@@ -1,7 +1,6 @@
 """The `chaos-regions` command."""
 
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Annotated, NoReturn
 
 import typer
@@ -15,13 +14,16 @@ from dynamo_bench.chaos.regions.schedule import KINDS, draw_drill
 from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.harness import output
 from dynamo_bench.harness.machine import machine_facts
-from dynamo_bench.harness.options import JsonAndProgress, parse_choices
+from dynamo_bench.harness.options import (
+    ExistingDirectory,
+    FaultSeed,
+    JsonAndProgress,
+    parse_choices,
+)
 
 
 def chaos_regions(
-    seed: Annotated[
-        int | None, typer.Option(help="Seed of the fault schedule. [default: random]")
-    ] = None,
+    seed: FaultSeed = None,
     faults: Annotated[
         str, typer.Option(metavar="KIND[,…]", help="The faults to inject.")
     ] = ",".join(KINDS),
@@ -31,10 +33,7 @@ def chaos_regions(
             "--measure", help="Instead, measure latency, WAN traffic, lag and catching up."
         ),
     ] = False,
-    directory: Annotated[
-        Path | None,
-        typer.Option("--dir", exists=True, file_okay=False, help="Directory for temporary data."),
-    ] = None,
+    directory: ExistingDirectory = None,
     json_output: JsonAndProgress = False,
 ) -> None:
     """Partition, freeze and destroy regions under load, and report RPO and RTO.

@@ -6,7 +6,7 @@ linearizability, to which that item's index results, or its log records, are the
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from math import inf
 from typing import NamedTuple
@@ -74,12 +74,13 @@ def check_history(history: History, final: FinalState) -> list[Verdict]:
         (INDEXED, checker.check_indexes, f"{done['query']:,} queries under faults, and at the end"),
         (LOGGED, checker.check_logs, f"{len(records):,} records, {expiries:,} of them expiries"),
     )
-    return [_judge(*each) for each in checks]
+    return [judge(claim, check(), evidence) for claim, check, evidence in checks]
 
 
-def _judge(claim: str, check: Callable[[], Iterator[str]], evidence: str) -> Verdict:
+def judge(claim: str, problems: Iterable[str], evidence: str) -> Verdict:
+    """Report the first problem, if any."""
     try:
-        problem = next(check(), None)
+        problem = next(iter(problems), None)
     except Undecided as error:
         return Verdict(claim, None, str(error))
     return Verdict(claim, problem is None, problem or evidence)

@@ -11,6 +11,7 @@ from itertools import product
 from statistics import median
 from typing import Any, NamedTuple
 
+from dynamo_bench.harness.concurrency import raise_first_error
 from dynamo_bench.harness.load import Load
 from dynamo_bench.harness.measure import LatencyStats, Operate, closed_loop
 from dynamo_bench.harness.output import Check
@@ -54,7 +55,8 @@ class BatchLoad:
         """Write every key once."""
         for first in range(0, len(self._names), BATCH_ITEMS):
             names = self._names[first : first + BATCH_ITEMS]
-            items = require_success(await self._table.batch_get(names))
+            items: list[Any] = await self._table.batch_get(names)
+            raise_first_error(items)
             self._contexts |= {k: item.context for k, item in zip(names, items, strict=True)}
             await self._put(names)
 
@@ -71,22 +73,15 @@ class BatchLoad:
             if workload == "put":
                 await self._put(names)
             else:
-                require_success(await self._table.batch_get(names))
+                raise_first_error(await self._table.batch_get(names))
 
         return operate
 
     async def _put(self, names: list[bytes]) -> None:
         writes = [(name, self._value, self._contexts[name]) for name in names]
-        after = require_success(await self._table.batch_put(writes))
+        after = await self._table.batch_put(writes)
+        raise_first_error(after)
         self._contexts.update(zip(names, after, strict=True))
-
-
-def require_success(results: list[Any]) -> list[Any]:
-    """Return the batch results, or raise the first error among them."""
-    for result in results:
-        if isinstance(result, Exception):
-            raise result
-    return results
 
 
 async def measure_rounds(

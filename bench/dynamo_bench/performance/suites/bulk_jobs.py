@@ -23,8 +23,9 @@ from dynamo_bench.harness import output
 from dynamo_bench.harness.arrivals import open_loop
 from dynamo_bench.harness.clients import ClientProcesses, Reply, serve
 from dynamo_bench.harness.cluster import Cluster
+from dynamo_bench.harness.concurrency import raise_first_error
 from dynamo_bench.harness.measure import LatencyStats, closed_loop, compute_stats
-from dynamo_bench.performance.suites.batches import BatchPlan, require_success
+from dynamo_bench.performance.suites.batches import BatchPlan
 from dynamo_client import RAW, Database, DynamoError, connect
 
 TABLE = "session"
@@ -138,7 +139,7 @@ async def _serve_batches(spec: dict[str, Any]) -> None:
 
         async def put() -> None:
             writes = [(f"bulk-{next(numbers)}", value) for _ in range(BATCH_ITEMS)]
-            require_success(await table.batch_put(writes))
+            raise_first_error(await table.batch_put(writes))
 
         async def measure(seconds: float) -> Reply:
             return (await closed_loop([put] * BATCHES_IN_FLIGHT, seconds)).as_json()

@@ -9,9 +9,8 @@ from collections.abc import Callable
 from itertools import product
 from pathlib import Path
 from statistics import median
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
-import typer
 import uvloop
 from rich.table import Table
 
@@ -19,7 +18,7 @@ from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster, issue_client
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.load import Load, Workload
-from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds
+from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds, SmallValueBytes
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
 from dynamo_client import RAW, Tls, connect
@@ -61,9 +60,7 @@ class Row(NamedTuple):
 def security(
     rounds: Rounds = 5,
     seconds: Seconds = 1.5,
-    value_bytes: Annotated[
-        int, typer.Option(min=1, max=65_536, help="Value size in bytes.")
-    ] = 1024,
+    value_bytes: SmallValueBytes = 1024,
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:

@@ -1,13 +1,10 @@
 """The `dynamo-bench grpc` command."""
 
-from typing import Annotated
-
-import typer
 import uvloop
 from rich.table import Table
 
 from dynamo_bench.harness import output
-from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds
+from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds, SmallValueBytes
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.performance.suites.grpc.comparison import Plan, Row, compare
 
@@ -15,9 +12,7 @@ from dynamo_bench.performance.suites.grpc.comparison import Plan, Row, compare
 def grpc(
     rounds: Rounds = 3,
     seconds: Seconds = 3,
-    value_bytes: Annotated[
-        int, typer.Option(min=1, max=65_536, help="Value size in bytes.")
-    ] = 1024,
+    value_bytes: SmallValueBytes = 1024,
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
