@@ -1,12 +1,13 @@
 """Read and write many items of a table."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from dynamo_client import DynamoError, Item, StrongItem, StrongTable, Table, Write
 from dynamo_shop.util.concurrency import split_batches
 from dynamo_shop.util.deadline import Deadline
 
+T = TypeVar("T")
 BATCH_ITEMS, TIMEOUT_MS = 500, 5_000
 
 
@@ -42,32 +43,30 @@ async def read_batch(
     table: Table, ids: Sequence[str], r: int | None, deadline: Deadline
 ) -> dict[str, Item]:
     """Read items by id. Raises the first item's DynamoError."""
-    items = {}
     results = await table.batch_get(ids, r=r, timeout_ms=deadline.left_ms())
-    for id, result in zip(ids, results, strict=True):
-        if isinstance(result, DynamoError):
-            raise result
-        items[id] = result
-    return items
+    return dict(zip(ids, require_success(results), strict=True))
 
 
 async def read_strong_batch(
     table: StrongTable, ids: Sequence[str], deadline: Deadline
 ) -> dict[str, StrongItem]:
     """Read any number of strong items by id. Raises the first item's DynamoError."""
-    items = {}
+    items: dict[str, StrongItem] = {}
     for part in split_batches(ids, BATCH_ITEMS):
         results = await table.batch_get(part, timeout_ms=deadline.left_ms())
-        for id, result in zip(part, results, strict=True):
-            if isinstance(result, DynamoError):
-                raise result
-            items[id] = result
+        items.update(zip(part, require_success(results), strict=True))
     return items
 
 
 async def write_batch(table: Table, writes: Sequence[Write], deadline: Deadline) -> None:
     """Raises DynamoError, after which any of the items may have been written."""
     for part in split_batches(writes, BATCH_ITEMS):
-        for result in await table.batch_put(part, timeout_ms=deadline.left_ms()):
-            if isinstance(result, DynamoError):
-                raise result
+        require_success(await table.batch_put(part, timeout_ms=deadline.left_ms()))
+
+
+def require_success(results: Sequence[T | DynamoError]) -> Sequence[T]:
+    """Return a batch's results, or raise the first error among them."""
+    for result in results:
+        if isinstance(result, DynamoError):
+            raise result
+    return cast("Sequence[T]", results)

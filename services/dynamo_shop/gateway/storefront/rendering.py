@@ -19,7 +19,7 @@ from dynamo_shop.domain.addresses import format_address
 from dynamo_shop.domain.json_messages import format_amount, get_enum_names
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 from dynamo_shop.domain.order_accounts import find_hold, owed_total
-from dynamo_shop.domain.orders import owed_for
+from dynamo_shop.domain.orders import items_total, owed_for
 from dynamo_shop.gateway.storefront.artwork import (
     Artwork,
     choose_artwork,
@@ -133,8 +133,7 @@ def _render_option_pairs(pairs: tuple[tuple[str, str], ...], chosen: str) -> Mar
 
 
 def _add_lines(priced: Any) -> common_pb2.Money:
-    amounts = (from_message("price", line.price).times(line.quantity) for line in priced.lines)
-    return as_message(total(priced.total.currency_code, amounts))
+    return as_message(items_total(priced))
 
 
 def _add_owed(returns: Sequence[OrderReturn]) -> common_pb2.Money:

@@ -5,10 +5,10 @@ shop_price_schedule   product id, "import"  -> text
 
 from collections.abc import Mapping, Sequence
 
-from dynamo_client import DynamoError, Table, Write
+from dynamo_client import Table, Write
 from dynamo_shop.domain.errors import LimitExceeded
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.store.batches import write_batch
+from dynamo_shop.store.batches import require_success, write_batch
 from dynamo_shop.util.deadline import Deadline
 
 RECORD_BYTES_MAX = 4096
@@ -31,10 +31,5 @@ async def read_import_records(
 ) -> dict[str, str]:
     """Return the records that exist. Raises DynamoError."""
     items = await table.batch_get([(id, _SORT_KEY) for id in ids], timeout_ms=deadline.left_ms())
-    records = {}
-    for id, item in zip(ids, items, strict=True):
-        if isinstance(item, DynamoError):
-            raise item
-        if item.values:
-            records[id] = str(item.values[0])
-    return records
+    found = zip(ids, require_success(items), strict=True)
+    return {id: str(item.values[0]) for id, item in found if item.values}

@@ -51,7 +51,7 @@ from dynamo_shop.services.catalog.schedules import (
     PriceSchedules,
     parse_schedules,
 )
-from dynamo_shop.store.batches import read_batch, write_batch
+from dynamo_shop.store.batches import read_batch, require_success, write_batch
 from dynamo_shop.store.idempotency import choose_once
 from dynamo_shop.store.paging import scan_matching
 from dynamo_shop.store.read_models import ReadModel, Row
@@ -439,9 +439,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
                 lambda edit: self._finish_write(edit[1].product.product_id, *edit, deadline),
                 WRITE_CONCURRENCY,
             )
-            for result in results:
-                if isinstance(result, DynamoError):
-                    raise result
+            require_success(results)
 
     async def _index(self, products: Sequence[Product], deadline: Deadline) -> None:
         """Add index entries. This precedes the write; readers skip entries that do not match."""

@@ -96,8 +96,7 @@ class StepExecutor:
 
     async def find_order(self, purchase: Purchase, deadline: Deadline) -> order_pb2.Order | None:
         with ignore_reasons("NOT_FOUND"):
-            request = order_pb2.GetOrderRequest(order_id=purchase.order.order_id)
-            return await call_peer(self._orders.GetOrder, request, deadline.left_ms())
+            return await self._get_order(purchase, deadline)
         return None
 
     async def clear(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:

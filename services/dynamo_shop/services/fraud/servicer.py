@@ -34,6 +34,7 @@ from dynamo_shop.services.fraud.velocity import (
     count_features,
     merge_window,
 )
+from dynamo_shop.store.batches import require_success
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.policies import Policy, refresh_together
 from dynamo_shop.store.tables import TableSpec
@@ -82,15 +83,13 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
         deadline, keys = Deadline(timeout_ms), list(build_keys(request).values())
         sighting, writes = build_sighting(request, self._host.wall_ms(), declined=True), []
         items = await self._signals.batch_get(keys, timeout_ms=timeout_ms)
-        for key, item in zip(keys, items, strict=True):
-            if isinstance(item, DynamoError):
-                raise item
+        for key, item in zip(keys, require_success(items), strict=True):
             writes += _plan_write(key, item, merge_window(item.values, sighting.at_ms), sighting)
         if writes:
             with after_first_write():
-                for result in await self._signals.batch_put(writes, timeout_ms=deadline.left_ms()):
-                    if isinstance(result, DynamoError):
-                        raise result
+                require_success(
+                    await self._signals.batch_put(writes, timeout_ms=deadline.left_ms())
+                )
         return fraud_pb2.RecordDeclineResponse()
 
     @read_rpc

@@ -28,6 +28,7 @@ from dynamo_shop.services.order.records import (
     parse_index_token,
     scan_orders,
 )
+from dynamo_shop.store.batches import require_success
 from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.store.read_models import Row
 from dynamo_shop.store.tables import Tables, TableSpec
@@ -71,9 +72,7 @@ class OrderDirectory:
     async def add(self, orders: Iterable[Order], deadline: Deadline) -> None:
         rows = (row for order in orders for row in _derive_rows(order))
         if writes := [Write(row.key, None, None, row.sort_key) for row in rows]:
-            for result in await self._index.batch_put(writes, timeout_ms=deadline.left_ms()):
-                if isinstance(result, DynamoError):
-                    raise result
+            require_success(await self._index.batch_put(writes, timeout_ms=deadline.left_ms()))
 
     async def forget_email(self, order: Order, deadline: Deadline) -> None:
         if order.email:

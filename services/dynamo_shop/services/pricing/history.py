@@ -7,10 +7,11 @@ price is not stored here; the catalog supplies it.
 from collections.abc import Sequence
 from decimal import Decimal
 
-from dynamo_client import DynamoError, Item, Table
+from dynamo_client import Item, Table
 from dynamo_protos.shop import catalog_pb2, pricing_pb2
 from dynamo_shop.domain.money import as_message, from_message
 from dynamo_shop.services.pricing.demand import Demands, apply_demand
+from dynamo_shop.store.batches import require_success
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import split_batches
 
@@ -43,17 +44,13 @@ class PriceHistories:
             writes = []
             ids = [product.product_id for product in batch]
             items = await self._table.batch_get(ids, timeout_ms=TIMEOUT_MS)
-            for product, item in zip(batch, items, strict=True):
-                if isinstance(item, DynamoError):
-                    raise item
+            for product, item in zip(batch, require_success(items), strict=True):
                 old, new = _decode(item).changes, _build_change(product, demands, now_ms)
                 if not old or (old[0].list_price, old[0].price) != (new.list_price, new.price):
                     history = pricing_pb2.PriceHistory(changes=[new, *old][:CHANGES_MAX])
                     writes.append((product.product_id, history.SerializeToString(), item.context))
             results = await self._table.batch_put(writes, timeout_ms=TIMEOUT_MS) if writes else []
-            for result in results:
-                if isinstance(result, DynamoError):
-                    raise result
+            require_success(results)
 
     async def read_cursor(self) -> bytes:
         values = (await self._table.get(_CURSOR_KEY)).values
