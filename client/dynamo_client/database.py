@@ -32,6 +32,7 @@ from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
 from dynamo.toolkit.process import real_time as time
+from dynamo.toolkit.process.tasks import cancel_and_wait
 from dynamo.transactions.errors import TableExists
 from dynamo.transactions.storage.layout import find_store_name, name_items
 from dynamo.util.addresses import format_address
@@ -1016,7 +1017,7 @@ class Database:
         if links.embedded is None or links.is_shared:  # an exclusive store pauses with its client
             self._stack.push_async_callback(Resumption(router).close)
         freshness = asyncio.get_running_loop().create_task(router.keep_fresh(), name="freshness")
-        self._stack.push_async_callback(_cancel_and_wait, freshness)
+        self._stack.push_async_callback(cancel_and_wait, freshness)
         monitor = RegionMonitor(router)
         self._stack.push_async_callback(monitor.close)
         await monitor.open()
@@ -1109,11 +1110,6 @@ def _refuse_transactional(call: str, fields: dict[str, Any]) -> None:
     if named or fields.get("conflict_rule") == "transactional":
         what = named[0] if named else "that conflict rule"
         raise InvalidRequest(f"{what} is for transactional tables; call db.transactions.{call}")
-
-
-async def _cancel_and_wait(task: "asyncio.Task[None]") -> None:
-    task.cancel()
-    await asyncio.wait([task])
 
 
 def _parse_access_key(key: str | AccessKey | None, *, has_tls: bool) -> AccessKey | None:

@@ -12,6 +12,7 @@ import structlog
 
 from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.toolkit.process.listening import describe_loopback_name, format_address
+from dynamo.toolkit.process.tasks import cancel_and_wait
 from dynamo_client import AccessDenied, Database, DynamoError, InvalidCertificate, InvalidRequest
 from dynamo_ddb.auth.authenticator import Authenticator
 from dynamo_ddb.auth.callers import Caller
@@ -116,9 +117,7 @@ async def running_gateway(
             yield Gateway(endpoint, service.authenticator is not None)
         finally:
             await asyncio.gather(server.stop(), *([] if worker is None else [worker.stop()]))
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
+            await cancel_and_wait(*tasks)
             await service.backups.jobs.stop()
             await service.denials.flush()
 

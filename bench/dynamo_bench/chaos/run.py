@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
+from dynamo.toolkit.process.tasks import cancel_and_wait
 from dynamo_bench.chaos.ballast import Ballast
 from dynamo_bench.chaos.checks.audit import Auditor, ReplicaRead
 from dynamo_bench.chaos.checks.health import RepairCounters, compute_health, sample_counters
@@ -99,7 +100,7 @@ class ChaosRun:
         stack.enter_context(client_environment(variables))
         if self._full_disk_nodes:
             ballast_task = asyncio.create_task(self._ballast.keep())
-            stack.push_async_callback(_cancel, ballast_task)
+            stack.push_async_callback(cancel_and_wait, ballast_task)
         await stack.enter_async_context(self._network)
         await stack.enter_async_context(self._nodes)
         await stack.enter_async_context(self._auditor)
@@ -307,11 +308,6 @@ class ChaosRun:
 
 async def _sleep_until(moment: float) -> None:
     await asyncio.sleep(max(0.0, moment - time.monotonic()))
-
-
-async def _cancel(task: "asyncio.Task[None]") -> None:
-    task.cancel()
-    await asyncio.wait([task])
 
 
 def _records(read: dict[str, ReplicaRead]) -> dict[str, bytes | None]:

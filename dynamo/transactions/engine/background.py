@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from dynamo.errors import DynamoError
 from dynamo.operations.scheduler import ASYNCIO
+from dynamo.toolkit.process.tasks import cancel_and_wait
 
 T = TypeVar("T")
 
@@ -71,9 +72,7 @@ class BackgroundTasks:
         while self._tasks:
             tasks = [*self._tasks]
             await asyncio.sleep(0)  # a task that has not started would not fail its waiters
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
+            await cancel_and_wait(*tasks)
         while self._timers:
             self._timers.popitem()[1].cancel()
 

@@ -10,6 +10,7 @@ from grpc import StatusCode
 
 from dynamo.toolkit.process.grace import grace_period
 from dynamo.toolkit.process.listening import bind_sockets
+from dynamo.toolkit.process.tasks import cancel_and_wait
 from dynamo.wire.endpoints import Wrapper
 from dynamo.wire.rpc.call import Call
 from dynamo.wire.rpc.connection import ROUND_TRIP_S, Connection, log
@@ -105,7 +106,7 @@ class Listener:
             await asyncio.wait(self._clients, timeout=grace_s)
         if self._grpcio is not None:
             await self._grpcio.stop(min(grace_s, LAST_GOAWAY_S))
-        await _cancel(list(self._clients))
+        await cancel_and_wait(*self._clients)
 
     def find_method(self, path: bytes) -> Any:
         """Return the handler for a request. Raises CallAborted."""
@@ -175,10 +176,3 @@ class Listener:
             self._connections.remove(connection)
             if not connection.closed.is_set():
                 connection.transport.abort()
-
-
-async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
-    for task in tasks:
-        task.cancel()
-    if tasks:
-        await asyncio.wait(tasks)

@@ -40,6 +40,7 @@ from dynamo.storage.files import DiskFull
 from dynamo.storage.port import Engine, ValueFormats
 from dynamo.storage.wal.recovery import Recovery
 from dynamo.toolkit.process import real_time as time
+from dynamo.toolkit.process.tasks import cancel_and_wait
 from dynamo.transactions.dynamodb import catalog_rules
 from dynamo.util.addresses import format_address
 from dynamo.wire.endpoints import LinkSet
@@ -151,7 +152,7 @@ async def running_node(
         await stack.enter_async_context(driver)
         node.driver, node.start_commit, node.tls = driver, driver.kick, tls
         if tls is not None:
-            stack.push_async_callback(_cancel_and_wait, asyncio.create_task(tls.watch()))
+            stack.push_async_callback(cancel_and_wait, asyncio.create_task(tls.watch()))
         budget, discovery = budget_of(node), Discovery(node)
         has_directory = engine is None and me.durability != "memory"
         recovered = RecoveredStores(node, Path(me.data))
@@ -186,7 +187,7 @@ async def running_node(
         if embed is None:
             await listen(links, me, tls)
             dialing = asyncio.create_task(keep_linked(node, links, discovery, config.timing))
-            stack.push_async_callback(_cancel_and_wait, dialing)
+            stack.push_async_callback(cancel_and_wait, dialing)
         else:
             embed(links)
         async with (
@@ -198,7 +199,7 @@ async def running_node(
                 for job in (reinstate_registers(node, Path(me.data)), recovered.run()):
                     task = asyncio.create_task(job)
                     task.add_done_callback(node.fail_on_error)
-                    jobs.push_async_callback(_cancel_and_wait, task)
+                    jobs.push_async_callback(cancel_and_wait, task)
             yield node
         await _drain(node, config.timing.drain_timeout_ms)
 
@@ -391,11 +392,6 @@ async def _drain(node: Node, timeout_ms: int) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_ms / 1000):
             await node.drained()
-
-
-async def _cancel_and_wait(task: "asyncio.Task[None]") -> None:
-    task.cancel()
-    await asyncio.wait([task])
 
 
 async def _close_engine(engine: Engine, node: Node) -> None:

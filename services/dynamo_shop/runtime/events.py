@@ -14,6 +14,7 @@ from contextlib import suppress
 import structlog
 from google.protobuf.message import Message
 
+from dynamo.toolkit.process.tasks import cancel_and_wait
 from dynamo_client import DynamoError
 from dynamo_protos.shop import events_pb2, events_pb2_grpc, order_pb2
 from dynamo_protos.shop.events_pb2 import Event
@@ -107,9 +108,7 @@ async def consume(
                 for task in failed:
                     task.result()
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
+            await cancel_and_wait(*tasks)
 
 
 async def consume_batches(

@@ -15,6 +15,7 @@ from functools import partial
 
 import structlog
 
+from dynamo.toolkit.process.tasks import cancel_and_wait
 from dynamo_client import Conflict, DynamoError
 from dynamo_shop.domain.errors import Busy, FailedPrecondition, NotFound, ShopError
 from dynamo_shop.domain.orders import payments_of
@@ -287,10 +288,7 @@ class Orchestrator:
         """Cancel all running sagas; other processes will resume them."""
         tasks = [run.task for run in self._running.values() if run.task is not None]
         tasks += self._preparations
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
+        await cancel_and_wait(*tasks)
 
     def _run_ahead(self, prepare: Callable[[Deadline], Awaitable[object]]) -> None:
         """Start work that no step waits for. If it fails, the step does it."""
