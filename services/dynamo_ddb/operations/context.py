@@ -76,3 +76,7 @@ class Context:
             if current is None or current.info != table.info:
                 return True
         return False
+
+
+def select(members: Members, names: tuple[str, ...]) -> Members:
+    return {name: members[name] for name in names if name in members}

@@ -15,7 +15,7 @@ from dynamo_ddb.errors import (
 )
 from dynamo_ddb.names import parse_job_arn
 from dynamo_ddb.operations.backups.sources import WAIT_S, add_backup_job, require_source
-from dynamo_ddb.operations.context import Context, Members
+from dynamo_ddb.operations.context import Context, Members, select
 
 _TABLE_MEMBERS = "TableName", "TableId", "TableArn", "KeySchema", "OnDemandThroughput"
 _INDEX_MEMBERS = "IndexName", "KeySchema", "Projection", "OnDemandThroughput"
@@ -81,7 +81,7 @@ async def list_backups(context: Context, request: Members) -> Members:
                 await context.backups.library.authorize(context.caller, "read", by_id[id])
                 found.append(by_id[id])
     summaries = [
-        _select(backup.source["table"], _TABLE_MEMBERS[:3]) | _describe_details(backup)
+        select(backup.source["table"], _TABLE_MEMBERS[:3]) | _describe_details(backup)
         for backup in found[:limit]
     ]
     more = {"LastEvaluatedBackupArn": found[limit - 1].arn} if len(found) > limit else {}
@@ -137,11 +137,11 @@ def _describe_details(backup: Backup) -> Members:
 def _describe(backup: Backup) -> Members:
     table, stored = backup.source["table"], backup.stored
     features: Members = {
-        member: [_select(index, _INDEX_MEMBERS) | _describe_units(index) for index in table[member]]
+        member: [select(index, _INDEX_MEMBERS) | _describe_units(index) for index in table[member]]
         for member in ("LocalSecondaryIndexes", "GlobalSecondaryIndexes")
         if member in table
     }
-    features |= _select(table, ("SSEDescription",))
+    features |= select(table, ("SSEDescription",))
     if "StreamSpecification" in table:
         features["StreamDescription"] = table["StreamSpecification"]
     if (attribute := backup.source["ttl_attribute"]) is not None:
@@ -150,7 +150,7 @@ def _describe(backup: Backup) -> Members:
     return {
         "BackupDetails": _describe_details(backup),
         "SourceTableDetails": {
-            **_select(table, _TABLE_MEMBERS),
+            **select(table, _TABLE_MEMBERS),
             **_describe_units(table),
             "TableCreationDateTime": table["CreationDateTime"],
             "BillingMode": table["BillingModeSummary"]["BillingMode"],
@@ -165,8 +165,4 @@ def _describe_units(owner: Members) -> Members:
     if "ProvisionedThroughput" not in owner:
         return {}
     units = "ReadCapacityUnits", "WriteCapacityUnits"
-    return {"ProvisionedThroughput": _select(owner["ProvisionedThroughput"], units)}
-
-
-def _select(members: Members, names: tuple[str, ...]) -> Members:
-    return {name: members[name] for name in names if name in members}
+    return {"ProvisionedThroughput": select(owner["ProvisionedThroughput"], units)}

@@ -23,7 +23,7 @@ from dynamo_ddb.names import build_arn, parse_job_arn, parse_table_name
 from dynamo_ddb.operations.backups.recovery import SKEW_MS, choose_point, require_recovery
 from dynamo_ddb.operations.backups.sources import require_residency, require_source
 from dynamo_ddb.operations.backups.targets import start_filling
-from dynamo_ddb.operations.context import Context, Members
+from dynamo_ddb.operations.context import Context, Members, select
 
 PAGE_JOBS = 25
 
@@ -68,7 +68,7 @@ async def describe_export(context: Context, request: Members) -> Members:
 async def list_exports(context: Context, request: Members) -> Members:
     jobs, more = await _list_jobs(context, "export", request, request.get("MaxResults", PAGE_JOBS))
     members = "ExportArn", "ExportStatus", "ExportType"
-    return {"ExportSummaries": [_select(_describe_export(job), members) for job in jobs], **more}
+    return {"ExportSummaries": [select(_describe_export(job), members) for job in jobs], **more}
 
 
 async def import_table(context: Context, request: Members) -> Members:
@@ -101,7 +101,7 @@ async def describe_import(context: Context, request: Members) -> Members:
 
 async def list_imports(context: Context, request: Members) -> Members:
     jobs, more = await _list_jobs(context, "import", request, request.get("PageSize", PAGE_JOBS))
-    summaries = [_select(_describe_import(job), _IMPORT_SUMMARY) for job in jobs]
+    summaries = [select(_describe_import(job), _IMPORT_SUMMARY) for job in jobs]
     return {"ImportSummaryList": summaries, **more}
 
 
@@ -177,7 +177,3 @@ def _describe_import(job: Job) -> Members:
     arn = build_arn(job.table, "import", job.id)
     own = {"ImportArn": arn, "ImportStatus": status, "ImportedItemCount": imported}
     return description | _describe(job) | own
-
-
-def _select(members: Members, names: tuple[str, ...]) -> Members:
-    return {name: members[name] for name in names if name in members}
