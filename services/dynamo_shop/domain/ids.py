@@ -59,3 +59,7 @@ def check_answer(field: str, answer: str) -> None:
 def hash_message(message: Message) -> str:
     """Return the SHA-256 that identifies a message's content, in hexadecimal."""
     return hashlib.sha256(message.SerializeToString(deterministic=True)).hexdigest()
+
+
+def hash_text(text: str) -> bytes:
+    return hashlib.sha256(text.encode()).digest()

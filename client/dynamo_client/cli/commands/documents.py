@@ -17,16 +17,11 @@ from dynamo_client.database import Database
 from dynamo_client.documents import Counter, Map, Set
 from dynamo_client.session import Session
 
-Fields = Annotated[
-    list[str] | None,
-    typer.Option("--field", metavar="F", help="A field of a map; repeat for nested maps."),
-]
+_FIELD = typer.Option("--field", metavar="F", help="A field of a map; repeat for nested maps.")
+Fields = Annotated[list[str] | None, _FIELD]
+FieldPath = Annotated[list[str], _FIELD]
 Elements = Annotated[
     list[str], typer.Argument(metavar="ELEMENT", help="Text elements, applied atomically.")
-]
-FieldPath = Annotated[
-    list[str],
-    typer.Option("--field", metavar="F", help="A field of a map; repeat for nested maps."),
 ]
 Number = Annotated[float, typer.Argument(metavar="NUMBER")]
 
@@ -110,12 +105,8 @@ def put_register(
     sort_key: SortKey = "",
 ) -> None:
     """Replace the value of a register."""
-    _change_map(
-        context,
-        Target(table, key, sort_key),
-        path,
-        lambda parent: parent.register(path[-1]).put(value),
-    )
+    target = Target(table, key, sort_key)
+    _change_map(context, target, path, lambda parent: parent.register(path[-1]).put(value))
 
 
 @fields.command("enable", cls=NumericArgumentsCommand)
@@ -123,9 +114,8 @@ def enable_flag(
     context: typer.Context, table: TableName, key: KeyText, path: FieldPath, sort_key: SortKey = ""
 ) -> None:
     """Set a flag; `field remove` clears it."""
-    _change_map(
-        context, Target(table, key, sort_key), path, lambda parent: parent.flag(path[-1]).enable()
-    )
+    target = Target(table, key, sort_key)
+    _change_map(context, target, path, lambda parent: parent.flag(path[-1]).enable())
 
 
 @fields.command("max", cls=NumericArgumentsCommand)
@@ -138,12 +128,8 @@ def put_maximum(
     sort_key: SortKey = "",
 ) -> None:
     """Keep the largest number."""
-    _change_map(
-        context,
-        Target(table, key, sort_key),
-        path,
-        lambda parent: parent.maximum(path[-1]).put(number),
-    )
+    target = Target(table, key, sort_key)
+    _change_map(context, target, path, lambda parent: parent.maximum(path[-1]).put(number))
 
 
 @fields.command("min", cls=NumericArgumentsCommand)
@@ -156,12 +142,8 @@ def put_minimum(
     sort_key: SortKey = "",
 ) -> None:
     """Keep the smallest number."""
-    _change_map(
-        context,
-        Target(table, key, sort_key),
-        path,
-        lambda parent: parent.minimum(path[-1]).put(number),
-    )
+    target = Target(table, key, sort_key)
+    _change_map(context, target, path, lambda parent: parent.minimum(path[-1]).put(number))
 
 
 @fields.command("remove", cls=NumericArgumentsCommand)

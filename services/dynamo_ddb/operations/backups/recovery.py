@@ -22,7 +22,7 @@ from dynamo_ddb.errors import (
     ValidationException,
 )
 from dynamo_ddb.jobs.store import DAY_S, draw_id
-from dynamo_ddb.operations.backups.sources import WAIT_S, check_location
+from dynamo_ddb.operations.backups.sources import WAIT_S, check_location, require_table
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.tables.table import Table
 
@@ -38,7 +38,7 @@ async def update_continuous_backups(context: Context, request: Members) -> Membe
         raise ValidationException(
             "RecoveryPeriodInDays cannot be specified when PointInTimeRecoveryEnabled is false"
         )
-    table = await _require_table(context, name)
+    table = await require_table(context, name)
     if not table.is_active:
         raise ContinuousBackupsUnavailableException(f"Table is being created or deleted: {name}")
     if is_enabled:
@@ -59,12 +59,12 @@ async def update_continuous_backups(context: Context, request: Members) -> Membe
         except ResourceNotFoundException:
             raise TableNotFoundException(f"Table not found: {name}") from None
         await start_archiving(context.backups.jobs, has_changed=True)
-    return await _describe(context, await _require_table(context, name), WAIT_S)
+    return await _describe(context, await require_table(context, name), WAIT_S)
 
 
 async def describe_continuous_backups(context: Context, request: Members) -> Members:
     context.caller.require_any_key("read", request["TableName"])
-    table = await _require_table(context, request["TableName"])
+    table = await require_table(context, request["TableName"])
     if find_recovery_days(table.definition) and await _is_archived_here(context, table):
         # `dynamo restore` brings back the setting without the job.
         await start_archiving(context.backups.jobs, has_changed=False)
@@ -114,13 +114,6 @@ async def choose_point(
         )
     point = {"table": name, "table_id": id, "since_ms": since_ms, "time_ms": time_ms}
     return point | {"is_latest": time_s is None and is_advancing}
-
-
-async def _require_table(context: Context, name: str) -> Table:
-    table = await context.catalog.find(name)
-    if table is None:
-        raise TableNotFoundException(f"Table not found: {name}")
-    return table
 
 
 async def _is_archived_here(context: Context, table: Table) -> bool:

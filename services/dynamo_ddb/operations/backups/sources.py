@@ -27,11 +27,16 @@ WAIT_S = 3.0
 """How long a request waits for its job, so that a small table's is over on return."""
 
 
-async def require_source(context: Context, name: str) -> Table:
-    """Return an active table. Raises the backup operations' errors."""
+async def require_table(context: Context, name: str) -> Table:
     table = await context.catalog.find(name)
     if table is None:
         raise TableNotFoundException(f"Table not found: {name}")
+    return table
+
+
+async def require_source(context: Context, name: str) -> Table:
+    """Return an active table. Raises the backup operations' errors."""
+    table = await require_table(context, name)
     if not table.is_active:
         raise TableInUseException(f"Table is being created or deleted: {name}")
     return table

@@ -4,12 +4,12 @@ A window is a set of sightings, so siblings merge by union and a repeat counts o
 hashes. Orders that are evaluated at the same moment do not see each other.
 """
 
-import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from dynamo_protos.shop import fraud_pb2
 from dynamo_shop.domain.errors import MalformedRecord
+from dynamo_shop.domain.ids import hash_text
 from dynamo_shop.domain.places import compact, find_country
 
 MINUTE_MS = 60_000
@@ -35,7 +35,7 @@ class Sighting(NamedTuple):
 
 def build_sighting(request: fraud_pb2.EvaluateRequest, now_ms: int, declined: bool) -> Sighting:
     ids = request.order_id, request.user_id, request.card_fingerprint
-    order, user, card = (int.from_bytes(_hash(id)[:6]) for id in ids)
+    order, user, card = (int.from_bytes(hash_text(id)[:6]) for id in ids)
     return Sighting(now_ms, order, user, card, declined)
 
 
@@ -47,7 +47,7 @@ def build_keys(request: fraud_pb2.EvaluateRequest) -> dict[str, str]:
         place = compact(f"{address.street_address}{address.city}{country}")
     values = request.user_id, request.card_fingerprint, place, request.ip_address
     return {
-        subject: f"{subject}/{_hash(value)[:12].hex()}"
+        subject: f"{subject}/{hash_text(value)[:12].hex()}"
         for subject, value in zip(SUBJECTS, values, strict=True)
         if value
     }
@@ -93,7 +93,3 @@ def count_features(windows: Mapping[str, Sequence[Sighting]], new: Sighting) -> 
         for name, count in zip(_COUNTS, counts, strict=True):
             features[f"{subject}_{name}"] = min(count, SIGHTINGS_MAX)
     return features
-
-
-def _hash(text: str) -> bytes:
-    return hashlib.sha256(text.encode()).digest()

@@ -8,7 +8,6 @@ session (RFC 9700, section 4.14). The family's secret proves that a token was is
 alone does not, because every access token shows it.
 """
 
-import hashlib
 import hmac
 import secrets
 from typing import NamedTuple
@@ -17,6 +16,7 @@ from dynamo_client import Conflict
 from dynamo_protos.shop import session_pb2, session_pb2_grpc, user_pb2
 from dynamo_shop.domain.crypto.access_tokens import LIFETIME_S, TokenSigner
 from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed
+from dynamo_shop.domain.ids import hash_text
 from dynamo_shop.domain.json_messages import get_enum_names
 from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.runtime.peers import call_peer
@@ -61,9 +61,13 @@ class Logins:
         request = session_pb2.CreateSessionRequest(user_id=user_id)
         session = await call_peer(self._sessions.Create, request, deadline.left_ms())
         family = _Family(
-            user_id, _hash(secret), _hash(account.password_hash), rotates, _hash(family_secret)
+            user_id,
+            hash_text(secret),
+            hash_text(account.password_hash),
+            rotates,
+            hash_text(family_secret),
         )
-        key = _hash(session.session_id)
+        key = hash_text(session.session_id)
         await self._families.put(key, list(family), timeout_ms=deadline.left_ms())
         # Read again: a RevokeAll from before the session's creation does not end it.
         account = await self._read_account(family, session.session_id, deadline)
@@ -72,13 +76,13 @@ class Logins:
     async def refresh(self, token: str, deadline: Deadline) -> user_pb2.Tokens:
         """Raises FailedPrecondition. Rotation comes last, so most failures keep the token valid."""
         session_id, _, secret = token.partition(".")
-        item = await self._families.get(_hash(session_id), timeout_ms=deadline.left_ms())
+        item = await self._families.get(hash_text(session_id), timeout_ms=deadline.left_ms())
         if not item.found:
             raise _session_ended()
         family, family_secret = _Family(*item.value), secret.partition(".")[0]
-        if not hmac.compare_digest(family.family_secret_hash, _hash(family_secret)):
+        if not hmac.compare_digest(family.family_secret_hash, hash_text(family_secret)):
             raise _session_ended()
-        if not hmac.compare_digest(family.secret_hash, _hash(secret)):
+        if not hmac.compare_digest(family.secret_hash, hash_text(secret)):
             raise await self._revoke(session_id, deadline)
         account = await self._read_account(family, session_id, deadline)
         signer = await self.load_signer(deadline)
@@ -91,8 +95,8 @@ class Logins:
             secret = _generate_secret(family_secret)
             try:
                 await self._families.put(
-                    _hash(session_id),
-                    list(family._replace(secret_hash=_hash(secret))),
+                    hash_text(session_id),
+                    list(family._replace(secret_hash=hash_text(secret))),
                     if_version=item.version,
                     timeout_ms=deadline.left_ms(),
                 )
@@ -106,7 +110,7 @@ class Logins:
 
     async def _read_account(self, family: _Family, session_id: str, deadline: Deadline) -> Account:
         account = await self._accounts.find(family.user_id, deadline)
-        if account is None or _hash(account.password_hash) != family.password_stamp:
+        if account is None or hash_text(account.password_hash) != family.password_stamp:
             raise await self._revoke(session_id, deadline)
         return account
 
@@ -118,7 +122,7 @@ class Logins:
         except PeerFailed as error:
             if error.code != "NOT_FOUND":
                 raise
-        await self._families.delete(_hash(session_id), timeout_ms=deadline.left_ms())
+        await self._families.delete(hash_text(session_id), timeout_ms=deadline.left_ms())
         return _session_ended()
 
     def _issue(
@@ -135,10 +139,6 @@ class Logins:
 
 def _generate_secret(family_secret: str) -> str:
     return f"{family_secret}.{secrets.token_urlsafe()}"
-
-
-def _hash(text: str) -> bytes:
-    return hashlib.sha256(text.encode()).digest()
 
 
 def _session_ended() -> FailedPrecondition:

@@ -4,7 +4,6 @@ shop_wishlist         user id -> CRDT map with the set `products`
 shop_wishlist_share   user id -> SHA-256 of the share token, which is USER_ID.SECRET
 """
 
-import hashlib
 import hmac
 import secrets
 from contextlib import suppress
@@ -13,7 +12,7 @@ from typing import Any
 from dynamo_protos.shop import privacy_pb2, wishlist_pb2_grpc
 from dynamo_protos.shop.wishlist_pb2 import Wishlist, WishlistRequest, WishlistShare, WishRequest
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound, PeerFailed
-from dynamo_shop.domain.ids import ID_CHARS_MAX, check_id
+from dynamo_shop.domain.ids import ID_CHARS_MAX, check_id, hash_text
 from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.references import is_unknown_product
@@ -64,7 +63,7 @@ class WishlistService(wishlist_pb2_grpc.WishlistServiceServicer):
     async def ShareWishlist(self, request: WishlistRequest, timeout_ms: float) -> WishlistShare:
         check_id("user_id", request.user_id)
         token = f"{request.user_id}.{secrets.token_hex(16)}"
-        await self._shares.put(request.user_id, _hash(token), timeout_ms=timeout_ms)
+        await self._shares.put(request.user_id, hash_text(token), timeout_ms=timeout_ms)
         return WishlistShare(share_token=token)
 
     @write_rpc
@@ -78,7 +77,7 @@ class WishlistService(wishlist_pb2_grpc.WishlistServiceServicer):
         deadline, user_id = Deadline(timeout_ms), request.share_token.rpartition(".")[0]
         if 0 < len(user_id) <= ID_CHARS_MAX:
             stored = (await self._shares.get(user_id, timeout_ms=timeout_ms)).get(b"")
-            if hmac.compare_digest(stored, _hash(request.share_token)):
+            if hmac.compare_digest(stored, hash_text(request.share_token)):
                 return await self._read(user_id, deadline)
         raise NotFound("no wishlist is shared under this token; ask its owner for a new link")
 
@@ -106,10 +105,6 @@ class WishlistService(wishlist_pb2_grpc.WishlistServiceServicer):
 
     async def _read(self, user_id: str, deadline: Deadline) -> Wishlist:
         return Wishlist(product_ids=sorted(await self._open(user_id, deadline).get()))
-
-
-def _hash(token: str) -> bytes:
-    return hashlib.sha256(token.encode()).digest()
 
 
 SERVICE = Service(
