@@ -491,11 +491,32 @@ class BatchSetStockRequest(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class ExpectedTotalsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     UNITS_FIELD_NUMBER: _builtins.int
     RESET_ID_FIELD_NUMBER: _builtins.int
     SOLD_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     SKIP_REFUSED_FIELD_NUMBER: _builtins.int
+    EXPECTED_TOTALS_FIELD_NUMBER: _builtins.int
     reset_id: _builtins.str
     """Optional request id. Without it, products that have units or sales keep their stock."""
     request_id: _builtins.str
@@ -512,6 +533,12 @@ class BatchSetStockRequest(_message.Message):
     def sold(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """Optional. Each product's `sold` when its units were counted; later sales are subtracted."""
 
+    @_builtins.property
+    def expected_totals(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Optional. Each product's on_hand plus sold, a sum that sales do not change. If it differs, the
+        count is refused with reason STOCK_CHANGED.
+        """
+
     def __init__(
         self,
         *,
@@ -520,10 +547,11 @@ class BatchSetStockRequest(_message.Message):
         sold: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         request_id: _builtins.str = ...,
         skip_refused: _builtins.bool = ...,
+        expected_totals: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "reset_id", b"reset_id", "skip_refused", b"skip_refused", "sold", b"sold", "units", b"units"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_totals", b"expected_totals", "request_id", b"request_id", "reset_id", b"reset_id", "skip_refused", b"skip_refused", "sold", b"sold", "units", b"units"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -143,7 +143,7 @@ def import_products(
     counts["invalid"] += len(contents.problems)
     _print_summary(counts)
     if counts["invalid"] and not skip_invalid:
-        problem = f"rows whose stock could not be set: {counts['invalid']:,}"
+        problem = f"rows that the shop refused: {counts['invalid']:,}"
         raise InvalidArgument("FILE", f"{problem}; the other rows were imported")
 
 

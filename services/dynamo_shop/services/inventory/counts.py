@@ -54,7 +54,11 @@ class StockCounts:
             change_id = request_id or f"import-{now_ms}-{len(stock.changes)}"
             # A count does not say where the units are, unless they are all in one warehouse.
             shares = dict.fromkeys(stock.warehouses, difference)
+            total = stock.on_hand + stock.shipped
             try:
+                if request.expected_totals.get(id, total) != total:
+                    message = f"it has just changed to {stock.on_hand:,}; check it"
+                    raise FailedPrecondition("STOCK_CHANGED", message)
                 stock = stock.apply_change(
                     difference, change_id, now_ms, shares if len(shares) == 1 else None
                 )

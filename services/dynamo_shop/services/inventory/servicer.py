@@ -194,6 +194,8 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
             if product_id not in units or count < 0:
                 problem = f"{product_id[:64]!r} needs an entry in units, and 0 or more sales"
                 raise InvalidArgument("sold", problem)
+        if not {*request.expected_totals} <= {*units}:
+            raise InvalidArgument("expected_totals", "each product needs an entry in units")
         return await self._counts.set_all(request, Deadline(timeout_ms))
 
     @write_rpc

@@ -3,6 +3,9 @@
 Stock is set before a product enters the catalog, and only if the product has neither units nor
 sales. An interrupted import can therefore be repeated, and a repeat does not restock what was sold
 meanwhile. The counts come from the plan, so a retried write cannot distort them.
+
+The writes for an export's row are conditional on the product and the stock that the plan read, so a
+concurrent change makes the row invalid. The stock is written first, and stays if the product fails.
 """
 
 import secrets
@@ -18,16 +21,17 @@ from dynamo_protos.shop import (
 )
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.money import as_message
-from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.runtime.peers import Peers, ignore_reasons
 from dynamo_shop.tools.importer.batching import BATCH, BatchSizer, call_once
 from dynamo_shop.tools.importer.contents import FileContents
 from dynamo_shop.tools.importer.lookups import READ_BATCH, CatalogLookup, StockLookup
-from dynamo_shop.tools.importer.planning import ExportedCount, Plan, Planner, Step
+from dynamo_shop.tools.importer.planning import ExportedCount, Plan, Planner, Step, list_changed
 from dynamo_shop.tools.importer.priced_categories import PricedCategories
 from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.rows import BadRow
 from dynamo_shop.tools.importer.shelves import Shelf, reconcile_count
 from dynamo_shop.tools.importer.unrecorded import describe_count_risk
+from dynamo_shop.tools.importer.updates import Update
 from dynamo_shop.tools.importer.versions import describe_kept
 from dynamo_shop.util.concurrency import for_each
 
@@ -35,6 +39,8 @@ BATCH_BYTES = 1 << 20
 """A write ends at BATCH products or at this size."""
 CONCURRENT_BATCHES = 2
 """Raising it makes shoppers wait behind more of the import."""
+CONCURRENT_ROWS = 8
+"""The same, for a batch's conditional writes, which take one call each."""
 TIMEOUT_MS = 60_000
 
 
@@ -113,7 +119,7 @@ class ProductLoader:
                 count, note = None, describe_kept("stock")
         if note:
             self.plan.notes.add(note, step.line)
-        return step._replace(stock=count)
+        return step._replace(stock=count, shelf=current if history else None)
 
     async def _warn_of_counts(self, warning: str) -> None:
         """Units or sales show that an earlier import did not overrule the product's count."""
@@ -143,28 +149,56 @@ class ProductLoader:
 
         A merged row's record comes last, because it says that the row's edits have been applied.
         """
-        await self._put_records(each for each in steps if not each.is_merged)
+        await self._put_records(each for each in steps if not each.version)
         stocks = await self._set_stock(steps)
-        accepted = [each for each in steps if each.product.product_id not in stocks.refused]
-        await self._put_products([s for s in accepted if s.outcome in ("created", "updated")])
+        refused = {id: BadRow("stock", cause) for id, cause in stocks.refused.items()}
+
+        async def put_row(step: Step) -> None:
+            if not await self._put_if_unchanged(step):
+                id, rest = (
+                    step.product.product_id,
+                    " except for its stock" * (step.stock is not None),
+                )
+                problem = f"{id!r} changed during the import, so the row was skipped{rest}"
+                refused[id] = BadRow("product", f"{problem}; import the file again")
+
+        puts = [
+            s
+            for s in steps
+            if s.outcome in ("created", "updated") and s.product.product_id not in refused
+        ]
+        await self._put_products([each for each in puts if each.version is None])
+        await for_each([s for s in puts if s.version is not None], put_row, CONCURRENT_ROWS)
+        accepted = [each for each in steps if each.product.product_id not in refused]
         await for_each([s for s in accepted if s.outcome == "removed"], self._remove, READ_BATCH)
-        await self._put_records(each for each in accepted if each.is_merged)
+        await self._put_records(each for each in accepted if each.version)
         self.counts.update(each.outcome for each in accepted if each.outcome != "left out")
-        self.counts.update(stocked=stocks.stocked, kept=stocks.kept, invalid=len(stocks.refused))
+        self.counts.update(stocked=stocks.stocked, kept=stocks.kept, invalid=len(refused))
         for each in steps:
-            if cause := stocks.refused.get(each.product.product_id):
-                problem = contents.columns.describe(each.line, BadRow("stock", cause))
-                self.plan.problems.append(problem)
+            if error := refused.get(each.product.product_id):
+                self.plan.problems.append(contents.columns.describe(each.line, error))
 
     async def _put_records(self, steps: Iterable[Step]) -> None:
         if records := {s.product.product_id: s.record for s in steps if s.record is not None}:
             request = catalog_pb2.PutImportRecordsRequest(records=records)
             await call_once(self._catalog.PutImportRecords, request, "catalog")
 
-    async def _put_products(self, steps: Sequence[Step]) -> None:
+    async def _put_if_unchanged(self, step: Step) -> bool:
+        """Return whether the product has the step's values, perhaps from an earlier attempt."""
+        with ignore_reasons("VERSION_CHANGED"):
+            await self._put_products([step], step.version)
+            return True
+        request = catalog_pb2.BatchGetStoredProductsRequest(product_ids=[step.product.product_id])
+        found = await call_once(self._catalog.BatchGetStoredProducts, request, "catalog")
+        if not found.products:
+            return False
+        differing = list_changed(found.products[0], Update(step.product, step.changes))
+        return {*differing}.isdisjoint(step.only or differing)
+
+    async def _put_products(self, steps: Sequence[Step], version: str | None = None) -> None:
         """An update writes only the changed fields, so concurrent edits and removals survive."""
         requests = defaultdict[tuple[str, ...], catalog_pb2.BatchPutProductsRequest](
-            catalog_pb2.BatchPutProductsRequest
+            lambda: catalog_pb2.BatchPutProductsRequest(expected_version=version)
         )
         for step in steps:
             requests[step.only].products.append(step.product)
@@ -190,7 +224,11 @@ class ProductLoader:
             request.reset_id = self._request_id
             # Sales are read first, so that a concurrent one is subtracted at least once.
             request.sold.update({s.product_id: s.sold for s in await self._stocks.read([*targets])})
-            unpacked = await self._stocks.count_unpacked([*targets])
+            unpacked = dict(await self._stocks.count_unpacked([*targets]))
+            for step in steps:
+                if (shelf := step.shelf) and (id := step.product.product_id) in targets:
+                    request.sold[id], unpacked[id] = shelf.sold, shelf.unpacked
+                    request.expected_totals[id] = shelf.units - shelf.unpacked + shelf.sold
             targets = {id: max(0, units - unpacked.get(id, 0)) for id, units in targets.items()}
         request.units.update(targets)
         return await call_once(self._inventory.BatchSetStock, request, "inventory")

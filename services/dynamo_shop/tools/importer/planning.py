@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Literal, NamedTuple, TypeVar
 
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
-from dynamo_shop.domain.ids import is_id
+from dynamo_shop.domain.ids import hash_message, is_id
 from dynamo_shop.domain.money import Money, from_message
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.tools.importer import cells
@@ -64,8 +64,10 @@ class Step(NamedTuple):
     stock: int | None = None
     record: str | None = None
     """The encoded import record, if it changes."""
-    is_merged: bool = False
-    """Whether an export's row was merged with a product on sale; see versions.py."""
+    version: str | None = None
+    """Of the product that an export's row was merged with (versions.py); empty for a new one."""
+    shelf: Shelf | None = None
+    """The stock that an export's count was checked against."""
 
 
 class ExportedCount(NamedTuple):
@@ -288,7 +290,7 @@ class Planner:
                 await self._categories.keep_parts(stored.product, update.product)
             if history:
                 update = self._merge(history, row, stored, update)
-            if only := _list_changed(stored, update):
+            if only := list_changed(stored, update):
                 check_row_product(update.product)
             if "name" in only:
                 self._twins.add_renamed(len(self._plan.steps), update.product)
@@ -333,7 +335,7 @@ class Planner:
             update.changes if not known.sold or "price" in only else (),
             stock if context.states_stock() else None,
             _encode_change(known.record, record),
-            is_merged=bool(history and stored),
+            version=(hash_message(stored) if stored else "") if history else None,
         )
 
     async def _recall_left_out(self, id: str, origin: Origin, record: ImportRecord) -> ImportRecord:
@@ -355,7 +357,7 @@ class Planner:
         # A first row that was not merged, such as a removed product's, passes on nothing.
         outdated = self._outdated.get(row.first_sku, [*PARTS]) if row.first_sku else []
         inherited = row.copied.intersection(outdated)
-        name, changed = self._contents.columns.read_name(row), _list_changed(stored, update)
+        name, changed = self._contents.columns.read_name(row), list_changed(stored, update)
         if history.is_exported_name(name) and not {"attributes", "group_id"} & {*changed}:
             update.product.name = name  # a repeated option edit must not yield `Shirt (S) (XS)`
         update, kept = history.merge(stored, update, inherited)
@@ -595,7 +597,7 @@ def _list_respellings(origin: Origin) -> list[str]:
     return [cells.spell_id(unicodedata.normalize(form, origin.sku)) for form in ("NFC", "NFD")]
 
 
-def _list_changed(stored: StoredProduct, update: Update) -> tuple[str, ...]:
+def list_changed(stored: StoredProduct, update: Update) -> tuple[str, ...]:
     old, new = stored.product, update.product
     changed = [name for name in _MASKABLE if getattr(old, name) != getattr(new, name)]
     future = tuple((p.at_ms, from_message("price", p.price)) for p in stored.scheduled_prices)
