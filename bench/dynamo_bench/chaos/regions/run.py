@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from dynamo_bench.chaos.checks.verdicts import Verdict
 from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.regions import checks
-from dynamo_bench.chaos.regions.checks import DrillChecker, Evidence, judge
+from dynamo_bench.chaos.regions.checks import DrillChecker, Evidence
 from dynamo_bench.chaos.regions.cluster import (
     REGIONS,
     RegionalCluster,
@@ -28,6 +28,7 @@ from dynamo_bench.chaos.regions.cluster import (
 from dynamo_bench.chaos.regions.history import CANARY, TALLY, ClientHistory, Service, define_tables
 from dynamo_bench.chaos.regions.recovery import RTO_S_MAX, Destruction, Outage, Rpo, list_required
 from dynamo_bench.chaos.regions.schedule import ISOLATED_S, DrillSchedule, RegionFault
+from dynamo_bench.chaos.transactions.checks import judge
 from dynamo_bench.harness.cluster import CannotMeasure
 
 CLIENT_MODULE = "dynamo_bench.chaos.regions.client"
