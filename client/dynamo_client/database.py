@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from math import ceil
+from types import TracebackType
 from typing import Any, Literal, TypeVar, cast, overload
 
 from dynamo.codecs.codec import MaybeV, V
@@ -216,7 +217,12 @@ class Database:
             raise
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         if self._guard is None:
             return
         if self._guard.is_orphaned or kind is GeneratorExit:  # nothing can be awaited

@@ -870,6 +870,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_client.backups.snapshots.manifest:BUFFER_BYTES_MAX": "record size in a snapshot",
     "dynamo.toolkit.process.offload:LOOP_BYTES_MAX": "work on the event loop; more uses a thread",
     "dynamo_client._requests.grouped_read:GROUP_ITEMS_MAX": "gets per message; the next begins",
+    "dynamo_client._requests.batch.scattered_read:ScatteredRead.bytes_max": "see BATCH_BYTES_MAX",
     "dynamo_client._runtime.dispatcher:EVENTS_MAX": "sockets read per poll",
     "dynamo_client._runtime.dispatcher:READ_BYTES_MAX": "size of one read",
     "dynamo_client._cluster.router:EAGER_MAX": "cluster size for connecting eagerly",

@@ -80,7 +80,7 @@ async def test_an_owner_that_returns_replaces_an_overdue_one(
     hedging = db._router.calls.hedging
     hedges = hedging.hedges
     while hedging.hedges == hedges and not gets.done():
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0)
     await cluster["n2"].start()
     assert await gets == [[key] for key in KEYS]
     assert cluster["n2"].requests(REPLICA_GETS)
