@@ -73,7 +73,7 @@ class CatchUpMonitor(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Having no deadline, this runs only when a link opens or the epoch begins."""
         views = self._swim.views()
-        for peer in up - self._doubted_ms.keys():
+        for peer in sorted(up - self._doubted_ms.keys()):
             self._doubted_ms[peer], self._state.freshness.check_ms = now_ms, 0.0
             was = views[peer].state if peer in views else ""
             if peer in self._unmet and was != "dead":
@@ -113,7 +113,8 @@ class CatchUpMonitor(Component):
     def _is_behind(self, table: TableConfig, views: Mapping[NodeId, PeerView]) -> bool:
         peers = self._state.peers
         reached = self._doubted_ms.keys() - peers.silent
-        unmerged = {peer for peer in reached if not self._has_merged(peer, table.is_strong)}
+        # Sorted, because one peer's merge changes the verdict on the next, and seeds must repeat.
+        unmerged = {peer for peer in sorted(reached) if not self._has_merged(peer, table.is_strong)}
         if not unmerged and reached >= views.keys():
             return False
         # These serve writes, which they cannot send here.

@@ -17,7 +17,7 @@ TRACE = """
 from hashlib import blake2b
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 digest = blake2b()
-Scenario({seed}, ScenarioConfig(operations=500), lambda line: digest.update(line.encode())).run()
+Scenario({seed}, ScenarioConfig({options}), lambda line: digest.update(line.encode())).run()
 print(digest.hexdigest())
 """
 
@@ -29,9 +29,9 @@ def hash_trace(seed: int) -> str:
     return digest.hexdigest()
 
 
-def hash_trace_in_subprocess(seed: int, hash_seed: str) -> str:
+def hash_trace_in_subprocess(seed: int, hash_seed: str, options: str = "operations=500") -> str:
     run = subprocess.run(
-        [sys.executable, "-c", TRACE.format(seed=seed)],
+        [sys.executable, "-c", TRACE.format(seed=seed, options=options)],
         env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
@@ -47,6 +47,13 @@ def test_a_seed_repeats_its_run_exactly(seed: int) -> None:
     assert hash_trace(seed) == once
     assert hash_trace_in_subprocess(seed, "1") == once
     assert hash_trace_in_subprocess(seed, "4242") == once
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3, 6))
+def test_a_whole_run_does_not_depend_on_the_order_of_sets(seed: int) -> None:
+    assert hash_trace_in_subprocess(seed, "0", "") == hash_trace_in_subprocess(seed, "2", "")
 
 
 @pytest.mark.slow
