@@ -265,7 +265,7 @@ def list_batch_calls(table: Any, prefix: str) -> dict[str, Call]:
             return random.Random(seed).sample(BATCH_KEYS, size)
 
         drawn = {key: draw(key) for key in KEYS}
-        repeats = 32  # Fewer would include a checkpoint at some cluster sizes only.
+        repeats = len(BATCH_KEYS) // size
         return Call(lambda key: put(drawn[key]), lambda key: send(drawn[key]), repeats)
 
     return {
@@ -281,7 +281,9 @@ def list_batch_calls(table: Any, prefix: str) -> dict[str, Call]:
 def start_cluster(loop: NodesLoop, directory: str, nodes: int | None) -> Iterator[Any]:
     from dynamo.config import PRESETS, builtin
     from dynamo_node.local.cluster import LocalCluster
+    from dynamo_node.runtime import engines
 
+    engines._fit_log = lambda options, table: options  # A small log would force checkpoints.
     config = replace(builtin(nodes or 3), partitions=256 if nodes else 1, timing=PRESETS["wan"])
     cluster = loop.run_until_complete(LocalCluster(path=directory, config=config).__aenter__())
     try:
