@@ -287,6 +287,9 @@ def start_cluster(loop: NodesLoop, directory: str, nodes: int | None) -> Iterato
     config = replace(builtin(nodes or 3), partitions=256 if nodes else 1, timing=PRESETS["wan"])
     cluster = loop.run_until_complete(LocalCluster(path=directory, config=config).__aenter__())
     try:
+        # A write costs less until its partition's Merkle tree is built.
+        while any(cluster.node(name).kernel.status()["trees_growing"] for name in cluster.names):
+            loop.run_until_complete(asyncio.sleep(0.05))
         yield cluster
     finally:
         loop.run_until_complete(cluster.__aexit__(None, None, None))
