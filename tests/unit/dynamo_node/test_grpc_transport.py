@@ -200,6 +200,18 @@ async def open_client(service: Service, **options: int) -> AsyncIterator[FrameCl
 
 
 GZIP = {b"grpc-encoding": b"gzip"}
+OLD_GRPCIO_REFUSALS = [
+    (PREFIX.pack(0, 0xFFFFFFFF), {}, StatusCode.UNIMPLEMENTED),
+    (frame(b""), {b"grpc-timeout": b"soon"}, None),
+    (frame(b"abc", True), {b"grpc-encoding": b"snappy"}, None),
+    (frame(b""), {b":method": b"GET"}, StatusCode.UNKNOWN),
+]
+"""How the lowest supported grpcio refuses these requests. None is a reset stream."""
+
+
+def is_old_refusal(library: str, *exchange: object) -> bool:
+    is_old = library == "grpcio" and grpc.__version__.startswith("1.76.")
+    return is_old and exchange in OLD_GRPCIO_REFUSALS
 
 
 @pytest.mark.parametrize(
@@ -218,10 +230,15 @@ GZIP = {b"grpc-encoding": b"gzip"}
     ],
 )
 async def test_an_unusual_request_leaves_the_connection_usable(
-    service: Service, body: bytes, headers: dict[bytes, bytes], status: StatusCode
+    service: Service,
+    grpc_library: str,
+    body: bytes,
+    headers: dict[bytes, bytes],
+    status: StatusCode,
 ) -> None:
     async with open_client(service, calls_max=1, other_calls_max=0) as client:
-        assert await client.finish(client.start(b"Echo", body, headers)) == status
+        answer = await client.finish(client.start(b"Echo", body, headers))
+        assert answer == status or is_old_refusal(grpc_library, body, headers, answer)
         async with asyncio.timeout(30):  # grpcio sends some statuses before the call has ended
             while (echoed := await client.echo()) == StatusCode.RESOURCE_EXHAUSTED:
                 pass
@@ -253,7 +270,8 @@ async def test_a_malformed_request_that_grpcio_answers_in_its_own_way(
     async with open_client(service) as client:
         status = await client.finish(id := client.start(b"Echo", body, headers))
         answer = f"{int(client.http_statuses[id] or 0)} {status.name}" if status else "reset"
-        assert answer == (of_grpcio if grpc_library == "grpcio" else specified)
+        expected = of_grpcio if grpc_library == "grpcio" else specified
+        assert answer == expected or is_old_refusal(grpc_library, body, headers, status)
         assert service.started == (status == StatusCode.OK)
         assert await client.echo() == StatusCode.OK
 
