@@ -83,7 +83,7 @@ class RangeReader(Component):
         self._store, self._ready, self._owns, self._damaged = store, ready, owns, damaged
         self._strong, self._abstains = strong, abstains
         self._votes, self._epoch, self._find_runs = votes, epoch, find_runs
-        self._has_small_records: dict[TableId, bool] = {}
+        self._rows_at_once: dict[TableId, int] = {}
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {
@@ -156,13 +156,13 @@ class RangeReader(Component):
         items: Items = []
         size = live = 0
         while len(items) < RANGE_ITEMS_MAX:
-            most = 2 * ROWS_AT_ONCE if self._has_small_records.get(table) else ROWS_AT_ONCE
+            most = self._rows_at_once.get(table, ROWS_AT_ONCE)
             batch_size = min(max(limit - live, len(items)), most, RANGE_ITEMS_MAX - len(items))
             rows = self._store.scan(
                 key_range.after, key_range.until, batch_size, reverse=key_range.reverse
             )
             scanned = sum([len(key) + len(record) for key, record in rows])
-            self._has_small_records[table] = scanned < len(rows) * SMALL_RECORD_BYTES
+            self._rows_at_once[table] = _size_next_scan(len(rows), scanned)
             if votes is None and limit >= RANGE_ITEMS_MAX and size + scanned <= RANGE_BYTES_MAX:
                 items += rows  # no row can end the page early
                 size += scanned
@@ -224,6 +224,13 @@ class RangeReader(Component):
         hit = [ItemKey(key) for key in damaged if low <= key <= high]
         self._damaged += hit
         return bool(hit) or len(damaged) >= DAMAGED_KEYS_MAX
+
+
+def _size_next_scan(rows: int, size_bytes: int) -> int:
+    """Return how many records to read after such a scan. Those beyond a page are read in vain."""
+    if size_bytes > RANGE_BYTES_MAX:
+        return min(rows * RANGE_BYTES_MAX // size_bytes + 1, ROWS_AT_ONCE)
+    return 2 * ROWS_AT_ONCE if size_bytes < rows * SMALL_RECORD_BYTES else ROWS_AT_ONCE
 
 
 def _counts_toward_limit(key: ItemKey, entry: bytes, votes: VoteCodec | None, wall_ms: int) -> bool:

@@ -65,6 +65,26 @@ def test_a_replica_response_is_bounded_in_items_and_bytes() -> None:
     assert (len(answer().items), answer().more) == (1, True)
 
 
+def test_a_page_of_large_records_reads_only_one_more_than_it_returns() -> None:
+    store, limits = MemoryEngine(), []
+    keys = [item_key(PartitionId(1), CART, SHELF, b"%03d" % n) for n in range(20)]
+    for key in keys:
+        store.put(key, bytes(RANGE_BYTES_MAX // 3), None)
+
+    class CountingStore:
+        damaged_keys = ()
+
+        def scan(self, after, until, limit, *, reverse):
+            limits.append(limit)
+            return store.scan(after, until, limit, reverse=reverse)
+
+    reader = RangeReader(CountingStore(), {PartitionId(1)}, lambda key: True, [])
+    asked = ReplicaQuery(REPLICA_QUERY, 5, ItemKey(keys[0][:6]), keys[-1], False, 1 << 20, b"")
+    first, second = (reader.answer(NodeId("n2"), asked, Instant(0.0, 0)) for _ in range(2))
+    assert first == second
+    assert limits[1:] == [len(second[0].message.items) + 1]
+
+
 def test_a_page_has_a_bound_in_bytes() -> None:
     big = decode_record(record(1, bytes(PAGE_BYTES_MAX // 2)))
     keys = [item_key(PartitionId(1), CART, SHELF, b"%d" % number) for number in range(4)]
