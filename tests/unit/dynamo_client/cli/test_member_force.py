@@ -24,9 +24,10 @@ class FakeDatabase:
         return SimpleNamespace(ring=None, tables={})
 
     def ring(self):
-        return None
+        return MembershipCluster(4).first.ring
 
-    target = ring
+    def target(self):
+        return None
 
     async def active_protocol(self):
         return PROTOCOL_MAX
