@@ -224,7 +224,7 @@ def test_open_samples_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
                 await db.table("catalog").batch_get(KEYS)
             early = sum_samples(simulation)
             await simulation.passing(1100)
-        assert sum_samples(simulation).samples - early.samples == 2, "one owner serves all batches"
+        assert sum_samples(simulation).samples - early.samples == 2 * 3, "OPEN_MAX for each owner"
         assert early.estimate(early.stale)[0].high > early.unverified / early.reads > 0
 
     build_simulation(CATALOG).run(scenario)

@@ -167,7 +167,9 @@ async def test_each_path_is_really_taken(
 ) -> None:
     method = READ_PATHS[way].strong if name == "ledger" else READ_PATHS[way].plain
     original, calls = getattr(*method), []
-    monkeypatch.setattr(*method, lambda *given: calls.append(None) or original(*given))
+    monkeypatch.setattr(
+        *method, lambda *given, **named: calls.append(None) or original(*given, **named)
+    )
     await test_every_path(tmp_path, name, change_nothing, way)
     assert calls
 
