@@ -67,6 +67,12 @@ async def test_a_certificate_that_expires_within_a_week_is_critical() -> None:
     assert "The certificate of n1 expires in 3 days" in text
 
 
+def are_copies_confirmed(cluster: LocalCluster) -> bool:
+    """Until then, `doctor` rightly says that a loss puts other tables at risk too."""
+    statuses = [cluster.node(name).kernel.status() for name in cluster.names]
+    return not any(group["unconfirmed"] for status in statuses for group in status["copies"])
+
+
 async def test_doctor_and_console_name_what_a_loss_destroys() -> None:
     name = "orders-" + "x" * 60
     async with (
@@ -76,6 +82,7 @@ async def test_doctor_and_console_name_what_a_loss_destroys() -> None:
     ):
         await db.create_table(layout.name_items(name), n=1, conflict_rule="strong")
         await db.transactions.create_table(name)
+        await until(lambda: are_copies_confirmed(cluster), "the owners have compared their copies")
         report = json.loads((await run_doctor(cluster, "--json"))[1])
         _, text = await run_doctor(cluster)
         page = await console.get("/console/failures", lambda page: name in page.text("losses"))
