@@ -25,11 +25,11 @@ class TokenBucket:
         if self._tokens < self._burst:
             self._tokens += self._share
 
-    def spend(self) -> bool:
-        """Take a token for an extra request, if there is one."""
-        if self._tokens < 1:
+    def spend(self, requests: int = 1) -> bool:
+        """Take a token for each of these extra requests, if there are enough."""
+        if self._tokens < requests:
             return False
-        self._tokens -= 1
+        self._tokens -= requests
         return True
 
     def spend_or_probe(self, now_ms: float) -> bool:

@@ -53,11 +53,13 @@ class FailoverTimer:
         allowance_ms: float,
         may_leave_early: bool,
         abandons: bool = False,
+        requests: int = 1,
     ) -> None:
         """`allowance_ms` is the time that the request's size and distance add.
 
         Without `may_leave_early`, the delay is the timeout; see `is_early_retry_safe`.
         `abandons` means that the attempt's response no longer counts after the failover.
+        `requests` is the number of callers' requests that a failover repeats.
         """
         calls, left_ms = router.calls, deadline_ms - sent_ms
         timeout_ms = calls.compute_failover_timeout_ms(left_ms)
@@ -66,6 +68,7 @@ class FailoverTimer:
             timeout_ms = max(timeout_ms, min(left_ms / 2, ABANDON_AFTER_MS))
         self.peer = peer
         self._router = router
+        self._requests = requests
         self.sent_ms = sent_ms
         self._half_time_ms = left_ms / 2
         self._timeout_ms = timeout_ms + allowance_ms
@@ -119,7 +122,8 @@ class FailoverTimer:
     def _charge(self, alternative: Peer, now_ms: float) -> bool:
         peer, calls = self.peer, self._router.calls
         is_down = peer.is_ejected or 0 < peer.waiting_since_ms < now_ms - peer.suspect_after_ms
-        if (is_down and not alternative.is_suspect(now_ms)) or calls.retries.spend():
+        is_free = is_down and not alternative.is_suspect(now_ms)
+        if is_free or calls.retries.spend(self._requests):
             calls.hedging.hedges += 1
             return True
         return False

@@ -21,6 +21,7 @@ from dynamo.testing.cluster.node import Process
 from dynamo.testing.cluster.store import OPTIONS
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, DynamoError, Write, connect
+from dynamo_client._cluster.calls import RETRY_BURST, RETRY_SHARE
 
 pytestmark = pytest.mark.slow
 
@@ -210,6 +211,12 @@ def test_failovers_do_not_lengthen_the_delay() -> None:
     Simulation(0, CONFIG).run(scenario)
 
 
+def list_put_keys(message: Any) -> list[bytes]:
+    if message[0] == STRONG_PUTS:
+        return [row[0] for row in message[5]]
+    return [message[5]] if message[0] in (PUT, STRONG_PUT) else []
+
+
 class LimitedProcessors:
     """Makes each node take REQUEST_MS for each write that it coordinates, in order of arrival."""
 
@@ -233,8 +240,7 @@ class LimitedProcessors:
         patch.setattr(Process, "received", receive)
 
     def _count(self, message: Any) -> float:
-        keys = [message[5]] if message[0] in (PUT, STRONG_PUT) else []
-        keys += [row[0] for row in message[5]] if message[0] == STRONG_PUTS else []
+        keys = list_put_keys(message)
         self.attempts.update(keys)
         return self.PROBE_MS if message[0] == FITNESS_PROBE else self.REQUEST_MS * len(keys)
 
@@ -269,3 +275,27 @@ def test_twice_the_peak_load_repeats_few_requests(
     successes, attempts = Simulation(0, CONFIG).run(count_successes), processors.attempts
     assert attempts.total() - len(attempts) <= 0.05 * len(attempts)
     assert successes >= 0.9 * peak
+
+
+def test_each_of_many_concurrent_strong_puts_counts_against_the_retry_budget(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """They share messages, and the failover of one message repeats all of its puts."""
+    attempts: Counter[bytes] = Counter()
+    deliver = Process.received
+
+    def delay_puts(process: Process, connection: Any, messages: Any, sent_ms: float) -> None:
+        for message in messages:
+            keys = (
+                list_put_keys(message) if isinstance(process.links.source(connection), int) else []
+            )
+            attempts.update(keys)
+            process.world.at(400 if keys else 0, deliver, process, connection, (message,), sent_ms)
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        table = db.strong("strong")
+        await asyncio.gather(*[table.put(str(key), 0, timeout_ms=5000) for key in range(240)])
+
+    monkeypatch.setattr(Process, "received", delay_puts)
+    Simulation(0, CONFIG).run(scenario)
+    assert 0 < attempts.total() - len(attempts) <= RETRY_BURST + RETRY_SHARE * len(attempts)

@@ -113,6 +113,8 @@ class _PutGroup:
     def add(self, write: RegisterWrite, operation: OperationId) -> Future:
         batch, future = self._batch, self._calls.future()
         assert batch is not None, "a group that has ended takes no more puts"
+        if self._futures:  # The group itself earns the first put's share.
+            self._calls.retries.earn()
         batch.add(len(self._futures), write, operation)
         self._futures.append(future)
         return future

@@ -201,6 +201,7 @@ class StrongPutBatch:
             self.deadline_ms,
             allowance_ms=ITEM_ALLOWANCE_MS * self._open + router.allow_for_wan_ms(self._table),
             may_leave_early=is_early_retry_safe(router, router.links.peers.values()),
+            requests=1 if self._waiters is None else self._open,
         )
         if timer.should_fail_over(router.slow_nodes.choose_alternative(self._peer), now_ms):
             self._calls.finish(self, _NO_ANSWER)
