@@ -367,10 +367,12 @@ class ScatteredRead:
         return False
 
     def _is_lost(self, part: _Part, now_ms: float) -> bool:
-        """If every node is silent, single reads and coordinators would only add to their load."""
+        """Return whether the node is silent, while another one may still reach it.
+
+        Repeating the reads of a node that is only slow, or when all are silent, only adds load.
+        """
         peer = part.peer
-        is_cut_off = 0 < peer.waiting_since_ms <= now_ms - SILENT_MS - peer.rtt_ms
-        if not is_cut_off and now_ms < (part.sent_ms + self.deadline_ms) / 2:
+        if not 0 < peer.waiting_since_ms <= now_ms - SILENT_MS - peer.rtt_ms:
             return False
         other = self._router.pick_any()
         return other is not None and not other.is_silent(now_ms)

@@ -8,6 +8,7 @@ import pytest
 from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, noticed, reply, silent
 
 from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
+from dynamo.messages.events import Received
 from dynamo.messages.kv import REPAIR_REQUEST, REPLICA_GET, REPLICA_REFUSED
 from dynamo.model.types import ItemKey
 from dynamo.protocol import PROTOCOL_11
@@ -84,6 +85,45 @@ async def test_an_owner_that_returns_replaces_an_overdue_one(
     await cluster["n2"].start()
     assert await gets == [[key] for key in KEYS]
     assert cluster["n2"].requests(REPLICA_GETS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_batch", [False, True])
+async def test_a_slow_owner_without_a_replacement_has_the_whole_timeout(
+    db: Database, cluster: FakeCluster, is_batch: bool
+) -> None:
+    def answer_late(node: FakeNode, link: Link, message: Raw) -> None:
+        event = Received(node.number(link), (message,))
+        asyncio.get_running_loop().call_later(1.2, node.feed_later, event)
+
+    cluster["n3"].rule(REPLICA_GETS, answer_late)
+    cluster["n3"].rule(REPLICA_GET, answer_late)
+    cart, options = db.table("cart"), {"r": 3, "timeout_ms": 2000}
+    gets = (cart.get(key, **options) for key in KEYS)
+    reads = asyncio.ensure_future(
+        cart.batch_get(KEYS, **options) if is_batch else asyncio.gather(*gets)
+    )
+    while not reads.done():  # Its other responses show that the node is reachable.
+        db._router.slow_nodes.check(db._router.links.peers["n3"])
+        await asyncio.wait([reads], timeout=0.02)
+    assert [item.values for item in await reads] == [[key] for key in KEYS]
+
+
+def cut_short(node: FakeNode, link: Link, message: Raw) -> None:
+    """Answer only the first key, like a node that would have to wait for its disk."""
+    kind, id, digests, keys, *rest = message
+    node.feed_later(Received(node.number(link), ((kind, id, min(digests, 1), keys[:1], *rest),)))
+
+
+async def test_responses_that_are_cut_short_change_no_result_on_five_nodes() -> None:
+    keys = [f"k{number}" for number in range(40)]
+    async with fake_cluster(5) as cluster, connect(cluster.seeds) as db:
+        await db.table("cart").batch_put([(key, key) for key in keys], w=3)
+        for name in cluster.nodes:
+            cluster[name].rule(REPLICA_GETS, cut_short)
+        assert await get_all(db, keys) == [[key] for key in keys]
+        assert [item.value for item in await db.table("cart").batch_get(keys)] == keys
+        assert any(0 < each[2] < len(each[3]) for each in cluster.requests(REPLICA_GETS))
 
 
 def refuse_one(node: FakeNode, link: Link, message: Raw) -> None:
