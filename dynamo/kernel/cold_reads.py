@@ -40,8 +40,8 @@ WARM_KEYS_MAX: Final = 32_768
 """Keys per generation that are assumed to be cached, about 64 bytes each; two are kept."""
 WARM_MS: Final = 30_000.0
 """The lifetime of a generation. Raising it: more of its pages may have been evicted."""
-COALESCED_KEYS: Final = range(3, 33)
-"""The sizes of a client's groups of gets. Larger batches wait as a whole.
+COALESCED_KEYS: Final = range(3, 65)
+"""The usual sizes of a node's share of a client's concurrent gets. Larger batches wait as a whole.
 
 See design/requests.md#concurrent-requests.
 """
@@ -194,15 +194,16 @@ class ColdReadGate:
         if read_set is None or message[0] not in _GROUPS or not isinstance(source, int):
             return ()
         kind, id, digests, keys, *rest = message
-        is_plain = kind == REPLICA_GETS
-        if len(keys) not in COALESCED_KEYS or (is_plain and digests not in (0, len(keys))):
+        if len(keys) not in COALESCED_KEYS:
             return ()
         count = 0
         while count < len(keys) and self._may_pass(source, ReadSet((read_set.keys[count],))):
             count += 1
         if not count:
             return ()
-        return kind, id, min(digests, count) if is_plain else digests, keys[:count], *rest
+        if kind == REPLICA_GETS:
+            digests = min(digests, count)
+        return kind, id, digests, keys[:count], *rest
 
     def _load(self, read_set: ReadSet) -> bool:
         if read_set.scan is not None:

@@ -71,7 +71,7 @@ def test_a_hot_read_overtakes_a_cold_one_which_keeps_its_age(harness: Harness) -
     assert harness.node.metrics.cold_reads == 1
 
 
-@pytest.mark.parametrize(("digests", "digests_left"), [(0, 0), (4, 2)])
+@pytest.mark.parametrize(("digests", "digests_left"), [(0, 0), (1, 1), (3, 2), (4, 2)])
 def test_coalesced_gets_are_answered_up_to_the_first_cold_key(
     harness: Harness, digests: int, digests_left: int
 ) -> None:
