@@ -279,7 +279,9 @@ def _format_success_rate(result: BenchResult) -> str:
 
 
 def _format_share(value: float, _: object = None) -> str:
-    return f"{'≤ ' if value == STALE_MIN else ''}{format_decimal(100 * value, 6)} %"
+    """A share of zero is drawn at STALE_MIN, although a small sample does not prove it so low."""
+    percent = f"{format_decimal(100 * value, 6)} %"
+    return f"≤ {percent}\nor none seen" if value == STALE_MIN else percent
 
 
 def _peak_rate(result: BenchResult) -> float:
