@@ -127,6 +127,8 @@ class ClusterTime:
         """Set when a clock may have jumped ahead, or `hold` or `deletion` changes. The caller
         clears it, saves both and compares clocks with its peers."""
         self._suspended_ms = 0.0
+        self._woke_ms = -inf
+        """The monotonic time of the first event after the machine's latest sleep."""
         self.source: TimeSource = "local"
         self._ttl_margin_ms = 0
         """Added to each TTL while a later clock may be the correct one."""
@@ -195,7 +197,8 @@ class ClusterTime:
 
     def learn(self, node: NodeId, reading: ClockReading, took_ms: float, now_ms: float) -> None:
         """Record a peer's response, which has arrived at the monotonic `now_ms` after `took_ms`."""
-        if now_ms - took_ms >= self._resumed_ms:  # a round trip across a jump would fit any time
+        # A round trip across a jump would fit any time, and one across a sleep is outdated.
+        if now_ms - took_ms >= self._resumed_ms and now_ms - took_ms > self._woke_ms:
             self._add(node, reading, now_ms, took_ms, took_ms / 2)
             if self._is_confirmed and self._is_elsewhere(node):
                 self.contact_ms = int(now_ms - took_ms + self._offset_ms)
@@ -329,6 +332,7 @@ class ClusterTime:
             self._suspended_ms += slept_ms
             self._reference_ms += slept_ms
             self._decided_own_ms += slept_ms
+            self._woke_ms = self._last_ms
             self._samples.clear()
 
     def _decide(self, now_ms: float) -> None:

@@ -104,6 +104,19 @@ def test_a_suspension_is_not_a_step() -> None:
     assert clock.convert(Instant(1.0, START_MS + night_ms)).wall_ms == START_MS + night_ms
 
 
+def test_a_reading_from_before_a_suspension_is_ignored() -> None:
+    """It would show the peer as far behind, and so delay the expiry of strong items."""
+    clock, peer, night_ms = ClusterTime(), NodeId("n2"), 8 * 3_600_000
+    clock.convert(Instant(0.0, START_MS))
+    clock.read_suspended_ms = lambda: night_ms
+    now = clock.convert(Instant(5.0, START_MS + night_ms + 5))
+    reading = ClockReading(START_MS + 2, START_MS + 2, is_confirmed=True)
+    clock.learn(peer, reading, took_ms=4.0, now_ms=5.0)
+    assert clock.earliest_ms(now.wall_ms) == now.wall_ms
+    clock.learn(peer, reading, took_ms=4.0, now_ms=10.0)
+    assert clock.is_behind(peer)
+
+
 @given(
     st.lists(st.tuples(st.integers(0, STEP_HOLD_MS), st.integers(1000, YEAR_MS)), max_size=12),
     st.integers(1000, 2 * STEP_HOLD_MS),
