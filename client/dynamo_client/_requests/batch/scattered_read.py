@@ -26,7 +26,7 @@ from dynamo.ring.quorums import OwnerQuorum
 from dynamo.wire import Message
 from dynamo_client._cluster.calls import ID_BITS, RECHECK_MS
 from dynamo_client._cluster.catching_up import list_avoided
-from dynamo_client._cluster.failover_timer import ITEM_ALLOWANCE_MS, FailoverTimer
+from dynamo_client._cluster.failover_timer import ITEM_ALLOWANCE_MS, SPEEDUP_MIN, FailoverTimer
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
@@ -367,12 +367,14 @@ class ScatteredRead:
         return False
 
     def _is_lost(self, part: _Part, now_ms: float) -> bool:
-        """Return whether the node is silent, while another one may still reach it.
+        """Return whether single reads could succeed where this message has not.
 
-        Repeating the reads of a node that is only slow, or when all are silent, only adds load.
+        They only add load if the node is about as slow for other reads, or if all nodes are silent.
         """
         peer = part.peer
-        if not 0 < peer.waiting_since_ms <= now_ms - SILENT_MS - peer.rtt_ms:
+        is_cut_off = 0 < peer.waiting_since_ms <= now_ms - SILENT_MS - peer.rtt_ms
+        wait_ms = max((self.deadline_ms - part.sent_ms) / 2, SPEEDUP_MIN * peer.latency_ms)
+        if not is_cut_off and now_ms < part.sent_ms + wait_ms:
             return False
         other = self._router.pick_any()
         return other is not None and not other.is_silent(now_ms)

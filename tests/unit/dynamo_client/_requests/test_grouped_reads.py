@@ -99,10 +99,18 @@ async def test_a_slow_owner_without_a_replacement_has_the_whole_timeout(
     cluster["n3"].rule(REPLICA_GETS, answer_late)
     cluster["n3"].rule(REPLICA_GET, answer_late)
     cart, options = db.table("cart"), {"r": 3, "timeout_ms": 2000}
-    gets = (cart.get(key, **options) for key in KEYS)
-    reads = asyncio.ensure_future(
-        cart.batch_get(KEYS, **options) if is_batch else asyncio.gather(*gets)
-    )
+
+    async def read_singly_and_together() -> Any:
+        singles = []
+        for key in KEYS:
+            singles.append(asyncio.create_task(cart.get(key, **options)))
+            await asyncio.sleep(0.01)
+        await asyncio.gather(*singles)
+        if is_batch:
+            return await cart.batch_get(KEYS, **options)
+        return await asyncio.gather(*[cart.get(key, **options) for key in KEYS])
+
+    reads = asyncio.create_task(read_singly_and_together())
     while not reads.done():  # Its other responses show that the node is reachable.
         db._router.slow_nodes.check(db._router.links.peers["n3"])
         await asyncio.wait([reads], timeout=0.02)
