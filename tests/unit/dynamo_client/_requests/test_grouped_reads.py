@@ -92,7 +92,10 @@ async def test_an_owner_that_returns_replaces_an_overdue_one(
 async def test_a_slow_owner_without_a_replacement_has_the_whole_timeout(
     db: Database, cluster: FakeCluster, is_batch: bool
 ) -> None:
+    arrivals: asyncio.Queue[Raw] = asyncio.Queue()
+
     def answer_late(node: FakeNode, link: Link, message: Raw) -> None:
+        arrivals.put_nowait(message)
         event = Received(node.number(link), (message,))
         asyncio.get_running_loop().call_later(1.2, node.feed_later, event)
 
@@ -104,7 +107,7 @@ async def test_a_slow_owner_without_a_replacement_has_the_whole_timeout(
         singles = []
         for key in KEYS:
             singles.append(asyncio.create_task(cart.get(key, **options)))
-            await asyncio.sleep(0.01)
+            await arrivals.get()
         await asyncio.gather(*singles)
         if is_batch:
             return await cart.batch_get(KEYS, **options)
