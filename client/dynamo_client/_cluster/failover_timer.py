@@ -33,7 +33,7 @@ SPEEDUP_MIN: Final = 3.0
 failover on a busy cluster; lowering it moves requests between the queues of an overloaded one."""
 ITEM_ALLOWANCE_MS: Final = 1.0
 BYTE_ALLOWANCE_MS: Final = 1 / (32 << 10)
-"""Added to the delay for each item and byte of a batch, behind which a probe has to wait. Raising
+"""The shortest delay for each item and byte of a batch, behind which a probe has to wait. Raising
 them lets a frozen node delay batches longer; lowering them repeats large batches on a busy node."""
 ABANDON_AFTER_MS = 2000.0
 """The timeout of a batch, which may be queued behind other clients' batches. Raising it lets a lost
@@ -52,11 +52,14 @@ class FailoverTimer:
         *,
         allowance_ms: float,
         may_leave_early: bool,
+        size_ms: float = 0.0,
         abandons: bool = False,
         requests: int = 1,
     ) -> None:
-        """`allowance_ms` is the time that the request's size and distance add.
+        """`allowance_ms` is the time that the request's distance adds.
 
+        `size_ms` is the shortest delay for its size. It is not added, because the measured latency
+        of a client that sends such requests includes their size.
         Without `may_leave_early`, the delay is the timeout; see `is_early_retry_safe`.
         `abandons` means that the attempt's response no longer counts after the failover.
         `requests` is the number of callers' requests that a failover repeats.
@@ -71,8 +74,8 @@ class FailoverTimer:
         self._requests = requests
         self.sent_ms = sent_ms
         self._half_time_ms = left_ms / 2
-        self._timeout_ms = timeout_ms + allowance_ms
-        self._interval_ms = (delay_ms + allowance_ms) / 2
+        self._timeout_ms = timeout_ms + size_ms + allowance_ms
+        self._interval_ms = (max(delay_ms, size_ms) + allowance_ms) / 2
         self._probed_ms = inf
         self.due_ms = sent_ms + self._interval_ms
         """When to call `should_fail_over` next."""

@@ -211,6 +211,24 @@ def test_failovers_do_not_lengthen_the_delay() -> None:
     Simulation(0, CONFIG).run(scenario)
 
 
+def test_a_batch_of_large_values_leaves_a_frozen_node_as_soon_as_a_put() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        table, router = db.table("lww"), db._router
+        writes = [Write("k", LARGE, sort_key=each) for each in KEYS]
+        router.slow_nodes.watch = lambda peer: None
+        longest_ms = 0.0
+        for machine in simulation.cluster.machines.values():
+            machine.pause()
+            began_ms = simulation.world.now
+            assert {type(each) for each in await table.batch_put(writes)} == {bytes}
+            longest_ms = max(longest_ms, simulation.world.now - began_ms)
+            machine.resume()
+            await simulation.passing(2000)
+        assert 25 < longest_ms < 50
+
+    Simulation(0, CONFIG).run(scenario)
+
+
 def list_put_keys(message: Any) -> list[bytes]:
     if message[0] == STRONG_PUTS:
         return [row[0] for row in message[5]]

@@ -352,7 +352,8 @@ class ScatteredRead:
             peer,
             part.sent_ms,
             self.deadline_ms,
-            allowance_ms=ITEM_ALLOWANCE_MS * len(part.items) + 2 * peer.rtt_ms,
+            allowance_ms=2 * peer.rtt_ms,
+            size_ms=ITEM_ALLOWANCE_MS * len(part.items),
             may_leave_early=True,
         )
         return timer.should_fail_over(router.slow_nodes.choose_alternative(peer), now_ms)

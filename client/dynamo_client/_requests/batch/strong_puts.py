@@ -199,7 +199,8 @@ class StrongPutBatch:
             self._peer,
             self._progress_ms,
             self.deadline_ms,
-            allowance_ms=ITEM_ALLOWANCE_MS * self._open + router.allow_for_wan_ms(self._table),
+            allowance_ms=router.allow_for_wan_ms(self._table),
+            size_ms=ITEM_ALLOWANCE_MS * self._open,
             may_leave_early=is_early_retry_safe(router, router.links.peers.values()),
             requests=1 if self._waiters is None else self._open,
         )

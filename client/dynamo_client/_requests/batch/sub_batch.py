@@ -135,18 +135,19 @@ class SubBatch:
     def _start_failover_timer(self) -> FailoverTimer:
         """A node that was chosen despite its ejection has no better replacement."""
         router = self._router
-        allowance_ms = ITEM_ALLOWANCE_MS * len(self.items) + 2 * self._distance_ms
+        size_ms = ITEM_ALLOWANCE_MS * len(self.items)
         is_safe = True
         if self._kind == BATCH_PUT:
             _, _, _, writes, *_ = self.body
-            allowance_ms += BYTE_ALLOWANCE_MS * sum([len(write[3] or b"") for write in writes])
+            size_ms += BYTE_ALLOWANCE_MS * sum([len(write[3] or b"") for write in writes])
             is_safe = self._is_early_retry_safe()
         return FailoverTimer(
             router,
             self.peer,
             max(self._sent_ms, self.peer.answered_batch_ms),
             self.deadline_ms,
-            allowance_ms=allowance_ms,
+            allowance_ms=2 * self._distance_ms,
+            size_ms=size_ms,
             may_leave_early=is_safe and not self._was_ejected,
             abandons=True,
         )
