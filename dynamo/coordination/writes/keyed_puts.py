@@ -80,7 +80,10 @@ class KeyedPuts(Component):
         replica: LocalReplica,
         now: Callable[[], Instant],
     ) -> None:
-        self._state, self._puts, self._replica, self._now = state, puts, replica, now
+        self._state = state
+        self._puts = puts
+        self._replica = replica
+        self._now = now
         self._ids = state.shared_ids
         self._open: dict[int, _Lookup] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
@@ -117,7 +120,8 @@ class KeyedPuts(Component):
             else:
                 read.causes.append((node, UNREACHABLE))
         answers_min = 1 if table.sloppy and not request.strict else min(w, quorum.needed)
-        id, timeout_ms = self._ids.next(), state.timeout_ms(request.deadline_ms)
+        id = self._ids.next()
+        timeout_ms = state.timeout_ms(request.deadline_ms)
         deadline_ms = now.monotonic_ms + timeout_ms
         self._open[id] = _Lookup(source, request, key, read, answers_min, deadline_ms, groups)
         self._timers.add(now.monotonic_ms + timeout_ms / 2, id)
@@ -164,7 +168,8 @@ class KeyedPuts(Component):
         return len(self._open)
 
     def _is_complete(self, lookup: _Lookup) -> bool:
-        read, silent = lookup.read, self._state.peers.silent
+        read = lookup.read
+        silent = self._state.peers.silent
         if read.reached or not read.pending:
             return True
         if lookup.groups and not lookup.lacks_region():
@@ -172,8 +177,12 @@ class KeyedPuts(Component):
         return len(read.answers) >= lookup.answers_min and all(n in silent for n in read.pending)
 
     def _finish(self, id: int) -> list[Decision]:
-        state, lookup, now = self._state, self._close(id), self._now()
-        source, request, read = lookup.source, lookup.request, lookup.read
+        state = self._state
+        lookup = self._close(id)
+        now = self._now()
+        source = lookup.source
+        request = lookup.request
+        read = lookup.read
         left_ms = int(lookup.deadline_ms - now.monotonic_ms)
         if len(read.answers) < lookup.answers_min or left_ms <= 0:
             failure = Failure(
