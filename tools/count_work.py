@@ -244,6 +244,10 @@ def list_calls(db: Any) -> dict[str, Call]:
 
 def list_batch_calls(table: Any, prefix: str) -> dict[str, Call]:
     """Return the calls of many random items by name."""
+    from dynamo_client.backups.restoring.plain_values import _insert_in_batches
+    from dynamo_client.transfer.importer import TableWriter
+    from dynamo_client.transfer.rows import ExactBytes, Row
+
     connection, asyncio_table = table._binding.resolve()
 
     def get(keys: list[str]) -> object:
@@ -260,6 +264,18 @@ def list_batch_calls(table: Any, prefix: str) -> dict[str, Call]:
     async def put_concurrently(keys: list[str]) -> None:
         await asyncio.gather(*[asyncio_table.put(key, VALUE) for key in keys])
 
+    def build_rows(keys: list[str]) -> list[Row]:
+        """The value is new, because an import skips unchanged rows."""
+        payloads = (ExactBytes(random.randbytes(len(VALUE))),)
+        return [Row(key.encode(), b"", payloads) for key in keys]
+
+    def import_rows(keys: list[str]) -> None:
+        connection.run(TableWriter(connection.database, table.name).write(build_rows(keys)))
+
+    def restore_rows(keys: list[str]) -> None:
+        if connection.run(_insert_in_batches(connection.database, table.name, build_rows(keys), 0)):
+            raise RuntimeError("a batch of the restore failed")
+
     def build(size: int, send: Callable[[list[str]], object]) -> Call:
         def draw(seed: str) -> list[str]:
             return random.Random(seed).sample(BATCH_KEYS, size)
@@ -274,6 +290,9 @@ def list_batch_calls(table: Any, prefix: str) -> dict[str, Call]:
         f"{prefix}batch_put of 250": build(250, put),
         f"64 concurrent {prefix}gets": build(64, lambda at: connection.run(get_concurrently(at))),
         f"64 concurrent {prefix}puts": build(64, lambda at: connection.run(put_concurrently(at))),
+        f"{prefix}import of 64 rows": build(64, import_rows),
+        # A strong table is restored as it is imported.
+        **({} if prefix else {"table restore of 500 rows": build(500, restore_rows)}),
     }
 
 
