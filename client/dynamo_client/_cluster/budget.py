@@ -32,6 +32,10 @@ class TokenBucket:
         self._tokens -= requests
         return True
 
+    def borrow(self, requests: int) -> None:
+        """Charge extra requests that are sent regardless. The debt is at most one burst."""
+        self._tokens = max(self._tokens - requests, -self._burst)
+
     def spend_or_probe(self, now_ms: float) -> bool:
         """Return whether a request that is waiting out an overload may be sent again now."""
         if self.spend():

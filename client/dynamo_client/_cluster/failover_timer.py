@@ -13,8 +13,8 @@ those requests would only add work, or start a second Paxos proposer.
 Invariants:
 
 - A request does not leave a responding node for one that has meanwhile been about as slow.
-- A failover spends the client's retry budget, unless it leaves a node that is ejected or has long
-  been silent for one that is not.
+- A failover spends the client's retry budget. It may overdraw it to leave a node that is ejected or
+  has long been silent for one that is not. It is never free, since overloaded nodes look like that.
 
 See design/retries.md#failover.
 """
@@ -74,6 +74,8 @@ class FailoverTimer:
         self._requests = requests
         self.sent_ms = sent_ms
         self._half_time_ms = left_ms / 2
+        self._silence_ms = max(peer.suspect_after_ms, calls.compute_failover_delay_ms(left_ms))
+        """A shorter silence is no sign of a fault: the nodes of a busy cluster pause so long."""
         self._timeout_ms = timeout_ms + size_ms + allowance_ms
         self._interval_ms = (max(delay_ms, size_ms) + allowance_ms) / 2
         self._probed_ms = inf
@@ -124,12 +126,13 @@ class FailoverTimer:
 
     def _charge(self, alternative: Peer, now_ms: float) -> bool:
         peer, calls = self.peer, self._router.calls
-        is_down = peer.is_ejected or 0 < peer.waiting_since_ms < now_ms - peer.suspect_after_ms
-        is_free = is_down and not alternative.is_suspect(now_ms)
-        if is_free or calls.retries.spend(self._requests):
-            calls.hedging.hedges += 1
-            return True
-        return False
+        is_down = peer.is_ejected or 0 < peer.waiting_since_ms < now_ms - self._silence_ms
+        if is_down and not alternative.is_suspect(now_ms):
+            calls.retries.borrow(self._requests)
+        elif not calls.retries.spend(self._requests):
+            return False
+        calls.hedging.hedges += 1
+        return True
 
 
 def could_outlive_ttl(table: TableConfig, ttl_ms: int, left_ms: float) -> bool:

@@ -108,6 +108,15 @@ def test_failed_read_is_never_unknown() -> None:
     assert not attempts.verdict(None).unknown
 
 
+def test_a_debt_of_at_most_one_burst_is_repaid_before_the_next_retry() -> None:
+    budget = TokenBucket(share=1.0, burst=2.0)
+    budget.borrow(100)
+    for _ in range(3):
+        assert not budget.spend()
+        budget.earn()
+    assert budget.spend()
+
+
 def test_budget_accumulates_up_to_its_burst() -> None:
     budget = TokenBucket(share=0.25, burst=2.0)
     assert [budget.spend() for _ in range(3)] == [True, True, False]

@@ -16,6 +16,7 @@ from dynamo.model import outliers
 from dynamo.model.types import Instant, NodeId
 from dynamo.wire import Link
 from dynamo_client import Database, connect
+from dynamo_client._cluster.failover_timer import FailoverTimer
 
 KEYS = [f"k{number}" for number in range(30)]
 
@@ -158,3 +159,20 @@ async def test_a_seed_with_a_wrong_clock_does_not_set_the_clients(
         await put_all(db)
     stamps_ms = [int.from_bytes(put[9][:6]) for put in cluster.requests(PUT)]
     assert all(abs(each - read_clocks(NodeId("n1")).wall_ms) < 10_000 for each in stamps_ms)
+
+
+@pytest.mark.parametrize(("median_ms", "leaves"), [(1.0, True), (100.0, False)])
+async def test_only_a_silence_beyond_the_measured_latency_overdraws_the_budget(
+    db: Database, median_ms: float, leaves: bool
+) -> None:
+    router = db._require_router()
+    calls, peers = router.calls, router.links.peers
+    now_ms, calls.median_ms = calls.now_ms(), median_ms
+    exhaust_retries(db)
+    timer = FailoverTimer(
+        router, peers["n2"], now_ms - 500, now_ms + 500, allowance_ms=0, may_leave_early=True
+    )
+    peers["n2"].waiting_since_ms = now_ms - 200
+    peers["n1"].progress_ms = 0.0
+    assert timer.should_fail_over(peers["n1"], now_ms) == leaves
+    assert (calls.retries._tokens < 0) == leaves

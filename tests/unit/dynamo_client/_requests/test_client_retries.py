@@ -160,7 +160,7 @@ async def test_the_retry_budget_ends_retries_under_overload(
 async def test_no_put_fails_while_one_node_is_full_and_the_budget_is_gone(
     db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A third of all puts reach the full node first, which exceeds the 10 % retry budget."""
+    """A third of all puts reach the full node first, which exceeds the retry budget."""
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 1000.0)  # no failover on a loaded machine
     cluster["n1"].rule(PUT, refuse(FULL))
     router = db._require_router()
