@@ -61,6 +61,7 @@ class Session:
             token,
             router.regions.has_arrived,
             lambda table: router.view.rewinds.find_time_ms(table),
+            lambda table: router.view.tables.get(table.id),
         )
         self._make_table = make_table
         self.operations = SessionOperations(operations, self._state, lambda: router.regions.moves)
@@ -179,9 +180,10 @@ class SessionOperations:
 
         while True:
             await wait_for_writes(_SCHEDULER, have_arrived, left_ms)
-            moves, quorum = self._moves(), overlapping_r(self._find_table(handle), r)
+            moves, table = self._moves(), self._find_table(handle)
+            quorum = overlapping_r(table, r)
             page = await self._operations.page(handle, span, limit, quorum, timeout)
-            if moves == self._moves():
+            if moves == self._moves() and self._state.find_altered(table) is None:
                 return page
 
     async def put(
@@ -196,9 +198,9 @@ class SessionOperations:
     ) -> bytes:
         """Write an item, then record and return its new context."""
         state_key = self._state_key(handle, key, sort_key)
-        before = self._moves(), self._find_table(handle)
+        table = self._find_table(handle)
         new_context = await self._operations.put(handle, key, sort_key, value, context, w, timeout)
-        self._record_write(handle, *before)
+        self._state.used(table, is_write=True)
         self._state.wrote(state_key, new_context, gone=value is REMOVED)
         return new_context
 
@@ -206,9 +208,9 @@ class SessionOperations:
         self, handle: TableHandle, writes: Sequence[Write], w: object, timeout: TimeLimit
     ) -> list[WriteResult]:
         """Write a batch and record each acknowledged item."""
-        before = self._moves(), self._find_table(handle)
+        table = self._find_table(handle)
         results = await self._operations.put_batch(handle, writes, w, timeout)
-        self._record_write(handle, *before)
+        self._state.used(table, is_write=True)
         for write, result in zip(writes, results, strict=True):
             if isinstance(result, bytes):
                 state_key = self._state_key(handle, write.key, write.sort_key)
@@ -219,10 +221,10 @@ class SessionOperations:
         self, handle: TableHandle, key: object, sort_key: object, w: object, timeout: TimeLimit
     ) -> bool:
         """Extend an item's TTL, and record that it is live if it was found."""
-        before = self._moves(), self._find_table(handle)
+        table = self._find_table(handle)
         found = await self._operations.touch(handle, key, sort_key, w, timeout)
         if found:
-            self._record_write(handle, *before)
+            self._state.used(table, is_write=True)
             self._state.touched(self._state_key(handle, key, sort_key))
         return found
 
@@ -243,7 +245,7 @@ class SessionOperations:
             table = self._find_table(handle)
             item = await self._operations.get_and_touch(handle, key, sort_key, r, w, timeout)
             if item.found:
-                self._record_write(handle, moves, table)
+                self._state.used(table, is_write=True)
             if moves != self._moves():
                 raise _RegionChanged
             return item
@@ -272,12 +274,6 @@ class SessionOperations:
 
     def _find_table(self, handle: TableHandle) -> TableConfig:
         return self._operations.place(handle.table, b"-", b"").table
-
-    def _record_write(self, handle: TableHandle, moves: int, table: TableConfig) -> None:
-        """If the client changed its region during the write, either region may have taken it."""
-        self._state.used(table, is_write=True)
-        if moves != self._moves():
-            self._state.used(self._find_table(handle), is_write=True)
 
     def _state_key(self, handle: TableHandle, key: object, sort_key: object) -> Key:
         place = self._operations.place(handle.table, key, sort_key)

@@ -80,11 +80,14 @@ class SessionState:
         token: bytes = b"",
         has_arrived: HasArrived = lambda *_: False,
         rewound_ms: Callable[[int], int] = lambda table: 0,
+        find_table: Callable[[TableConfig], TableConfig | None] = lambda table: table,
     ) -> None:
         """`clock` returns Unix seconds; `token` resumes a session. Raises InvalidRequest.
 
         `rewound_ms` returns the time of a table's latest rewind. What was seen before may be lost.
+        `find_table` returns a table's latest definition, or None if it was dropped.
         """
+        self._find_table = find_table
         self._clock, self._has_arrived, self._rewound_ms = clock, has_arrived, rewound_ms
         self.visits = RegionVisits()
         self._evicted_s = 0.0
@@ -131,9 +134,18 @@ class SessionState:
         return self._seen.get(key, None if self._has_evicted else NEVER)
 
     def used(self, table: TableConfig, *, is_write: bool) -> None:
-        """Record a successful request in the region that serves `table`."""
+        """Record a successful request that began with this definition of its table."""
         if table.regions:
             self.visits.record(table, self._clock(), is_write=is_write)
+        if (altered := self.find_altered(table)) is not None:  # either region may have served it
+            self.visits.record(altered, self._clock(), is_write=is_write)
+
+    def find_altered(self, table: TableConfig) -> TableConfig | None:
+        """Return a regional table's new definition, by which another region may serve it."""
+        if not table.regions:
+            return None
+        latest = self._find_table(table)
+        return None if latest is table or latest == table else latest
 
     def is_item_here(self, table: TableConfig, seen: ObservedItem | None) -> bool:
         """Return whether the region that serves `table` has what `seen` returned for an item."""
@@ -241,14 +253,18 @@ class SessionReadCheck:
     def __init__(self, session: SessionState, key: Key, table: TableConfig, r: Any) -> None:
         """`r` is the caller's quorum, or None for the table's."""
         seen = session.seen(key)
-        self._session, self._key, self._seen, self._default_r = session, key, seen or NEVER, table.r
-        self._overlapping_r, self._all_r = overlapping_r(table, r), table.n_least
-        self._rounds = cycle((self._overlapping_r, self._all_r))
+        self._session, self._key, self._seen, self._requested_r = session, key, seen or NEVER, r
+        self._set_table(table)
         self.r = self._overlapping_r if seen is None else r
         """The quorum for the next attempt."""
-        self._table, self._is_evicted = table, seen is None
+        self._is_evicted = seen is None
         self._trusts_quorum = session.is_item_here(table, seen)
         """Whether, before the latest attempt, this region had all that the session knows."""
+
+    def _set_table(self, table: TableConfig) -> None:
+        self._table = table
+        self._overlapping_r, self._all_r = overlapping_r(table, self._requested_r), table.n_least
+        self._rounds = cycle((self._overlapping_r, self._all_r))
 
     @property
     def failure(self) -> Failure:
@@ -257,8 +273,11 @@ class SessionReadCheck:
 
     def takes(self, context: bytes, *, found: bool) -> bool:
         """Return whether the result is recent enough. If so, record it; otherwise advance `r`."""
+        if (altered := self._session.find_altered(self._table)) is not None:
+            self._set_table(altered)
+            return self._repeat()  # The result may come from the old region or the new one.
         seen, r = self._seen, self.r
-        overlaps_writes = (self._default_r if r is None else r) in (
+        overlaps_writes = (self._table.r if r is None else r) in (
             self._overlapping_r,
             self._all_r,
         )
@@ -276,12 +295,16 @@ class SessionReadCheck:
             # All owners have collected the observed tombstone, so this result is newer.
             self._session.note(self._key, context, gone=not found, replace=True)
         else:
-            self.r = next(self._rounds)
-            observed = None if self._is_evicted else seen
-            self._trusts_quorum = self._session.is_item_here(self._table, observed)
-            return False
+            return self._repeat()
         self._session.used(self._table, is_write=False)
         return True
+
+    def _repeat(self) -> bool:
+        """Prepare the next attempt, and return False."""
+        self.r = next(self._rounds)
+        observed = None if self._is_evicted else self._seen
+        self._trusts_quorum = self._session.is_item_here(self._table, observed)
+        return False
 
     def lower_quorum(self) -> bool:
         """After a missed quorum of N, lower `r` to N-W+1. Return whether it was lowered."""

@@ -207,7 +207,13 @@ class ApiService:
         """Resume a caller's session. Raises InvalidRequest."""
         if (status := self.status) is None:
             return SessionState(self._read_time_s, token)
-        return SessionState(self._read_time_s, token, status.has_arrived, status.get_rewound_ms)
+        return SessionState(
+            self._read_time_s,
+            token,
+            status.has_arrived,
+            status.get_rewound_ms,
+            lambda table: self.node.table_by_name(table.name),
+        )
 
     def _read_time_s(self) -> float:
         return self.ids.wall_ms() / 1000
