@@ -7,10 +7,15 @@ neither a current owner nor all owners. A caller may skip this module for `Calls
 
 from collections.abc import Sequence
 from math import inf
+from typing import Final
 
+from dynamo.limits import Timing
 from dynamo.model.table_config import TableConfig
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
+
+REDIAL_MS: Final = Timing().reconnect_delay_ms_max
+"""How long the peers of a restarted node may take to dial it."""
 
 
 def list_avoided(router: Router, owners: Sequence[Peer], table: TableConfig, r: int) -> list[Peer]:
@@ -54,10 +59,13 @@ def select_current(candidates: list[Peer], avoided: list[Peer], now_ms: float) -
 def put_current_first(router: Router, owners: list[Peer], table: TableConfig, r: int) -> None:
     """Sort the coordinators of a read. One that is catching up may reach no other owner.
 
-    The one that has been catching up longest comes last, because it may lack the most.
+    A node that has just returned comes last, because its peers may not have dialed it yet. Before
+    it comes the one that has been catching up longest, which may lack the most.
     """
     if avoided := list_avoided(router, owners, table, r):
+        recent_s = (router.calls.now_ms() - REDIAL_MS) / 1000
         owners.sort(key=lambda peer: -peer.behind_since if peer in avoided else -inf)
+        owners.sort(key=lambda peer: peer.linked_since_s > recent_s)
 
 
 def _list_responsive(router: Router, peers: Sequence[Peer]) -> list[Peer]:
