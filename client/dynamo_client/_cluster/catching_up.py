@@ -63,9 +63,9 @@ def put_current_first(router: Router, owners: list[Peer], table: TableConfig, r:
     it comes the one that has been catching up longest, which may lack the most.
     """
     if avoided := list_avoided(router, owners, table, r):
-        recent_s = (router.calls.now_ms() - REDIAL_MS) / 1000
         owners.sort(key=lambda peer: -peer.behind_since if peer in avoided else -inf)
-        owners.sort(key=lambda peer: peer.linked_since_s > recent_s)
+    recent_s = (router.calls.now_ms() - REDIAL_MS) / 1000
+    owners.sort(key=lambda peer: peer.linked_since_s > recent_s)
 
 
 def _list_responsive(router: Router, peers: Sequence[Peer]) -> list[Peer]:
