@@ -88,6 +88,23 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         """
         self.set_many(dict(other, **values))
 
+    def pop(self, key: str, default: Any = MISSING) -> V | Any:
+        """Delete a key and return its value.
+
+        If several callers pop the same key at once, only one of them gets the value.
+
+        `key`: the key to delete.
+        `default`: the result for a missing key. Without it, KeyError is raised.
+        """
+        return self._run_for_key(key, lambda mapping: mapping.pop(key, default))
+
+    def expires_at(self, key: str) -> datetime | None:
+        """Return when a key expires, or None if it never does. Raises KeyError.
+
+        `key`: the key to look up.
+        """
+        return self._run_for_key(key, lambda mapping: mapping.expires_at(key))
+
     def popitem(self) -> tuple[str, V]:
         """Scan for any key, and `pop` it. Raises KeyError if there is none."""
         taken = object()
@@ -148,6 +165,24 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
 
     def __repr__(self) -> str:
         return f"TableMapping({self.name!r})"
+
+    def _run_for_key(
+        self, key: str, call: Callable[[asynchronous.TableMapping[V, MaybeV]], Awaitable[T]]
+    ) -> T:
+        """Raise KeyError here: the dispatcher would take it for an interrupt, and reconnect."""
+        connection, mapping = self._binding.resolve()
+
+        async def run() -> tuple[T] | None:
+            try:
+                return (await call(mapping),)
+            except KeyError as error:
+                if error.args != (key,):
+                    raise
+                return None
+
+        if (found := connection.run(run())) is None:
+            raise KeyError(key)
+        return found[0]
 
     def _scan(self) -> Iterator[tuple[str, bytes, Codec]]:
         connection, mapping = self._binding.resolve()
@@ -268,17 +303,6 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
             mapping.increment(key, amount, minimum=minimum, maximum=maximum, ttl=ttl)
         )
 
-    def pop(self, key: str, default: Any = MISSING) -> V | Any:
-        """Delete a key and return its value.
-
-        If several callers pop the same key at once, only one of them gets the value.
-
-        `key`: the key to delete.
-        `default`: the result for a missing key. Without it, KeyError is raised.
-        """
-        connection, mapping = self._binding.resolve()
-        return connection.run(mapping.pop(key, default))
-
     def delete(self, key: str) -> None:
         """Delete a key if it exists.
 
@@ -295,14 +319,6 @@ class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
         """
         connection, mapping = self._binding.resolve()
         return connection.run(mapping.expire(key, ttl))
-
-    def expires_at(self, key: str) -> datetime | None:
-        """Return when a key expires, or None if it never does. Raises KeyError.
-
-        `key`: the key to look up.
-        """
-        connection, mapping = self._binding.resolve()
-        return connection.run(mapping.expires_at(key))
 
     def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """Return the keys that exist, with their values.

@@ -84,6 +84,17 @@ def test_scans_cover_only_the_items_that_have_a_str_key(db, view):
     assert {entry.value for entry in table.scan()} == {3, 4}
 
 
+def test_a_missing_key_leaves_the_links_open(view):
+    view["present"] = 1
+    peers = view._binding.resolve()[0].database._router.links.peers.values()
+    links = {peer: peer.link for peer in peers if peer.link is not None}
+    for call in 20 * [view.pop, view.expires_at, view.__getitem__, view.__delitem__]:
+        with pytest.raises(KeyError, match="missing"):
+            call("missing")
+        assert view["present"] == 1
+    assert links == {peer: peer.link for peer in links}
+
+
 def test_expiries(db, view):
     def hours_left(key):
         now = datetime.fromtimestamp(db.time_ms() / 1000, UTC)
