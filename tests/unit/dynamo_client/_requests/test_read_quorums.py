@@ -238,6 +238,15 @@ async def test_a_change_suspends_direct_strong_reads(change: Situation, way: str
         assert not cluster.requests(REGISTER_GETS)
 
 
+@pytest.fixture
+def restarted_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Restart a first round that a timer or a late response has interrupted.
+
+    It would otherwise continue with its owners, and time out if a mutation has chosen too few.
+    """
+    monkeypatch.setattr(FirstRound, "_continue_read", lambda *_: NOT_SENT)
+
+
 @pytest.mark.rotating(4)
 @pytest.mark.slow
 @pytest.mark.parametrize(
@@ -269,22 +278,17 @@ async def test_a_change_suspends_direct_strong_reads(change: Situation, way: str
         (["caches ignore a new epoch"], "ledger", drop_table, "cached blocking"),
     ],
 )
+@pytest.mark.usefixtures("restarted_rounds")
 @patches_core
 async def test_the_table_detects_a_mutation(
-    tmp_path: Path,
-    mutations: list[str],
-    name: str,
-    situation: Situation,
-    way: str,
-    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path, mutations: list[str], name: str, situation: Situation, way: str
 ) -> None:
-    # A first round that is late continues with its owners. Those of a mutated round are no quorum.
-    monkeypatch.setattr(FirstRound, "_continue_read", lambda *_: NOT_SENT)
     with expect_detection(*mutations):
         await test_every_path(tmp_path, name, situation, way)
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("restarted_rounds")
 @patches_core
 async def test_the_other_tests_detect_their_mutations(tmp_path: Path) -> None:
     with expect_detection("strong reads ignore a change"):
