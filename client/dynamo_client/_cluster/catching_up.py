@@ -24,7 +24,9 @@ def list_avoided(router: Router, owners: Sequence[Peer], table: TableConfig, r: 
     peers = (*owners, *router.links.peers.values()) if needed else ()
     behind = {peer for peer in peers if not peer.check_current(id)}
     if not behind and router.view.tables.get(id) == table:
-        router.calls.unaffected_reads.add((id, r))
+        ages = {_has_new_link(router, peer) for peer in peers if peer.link is not None}
+        if len(ages) < 2:  # otherwise one has just returned, and its notice may be on its way
+            router.calls.unaffected_reads.add((id, r))
     avoided = [peer for peer in owners if peer in behind]
     if needed == r or not avoided:
         return avoided
@@ -64,8 +66,11 @@ def put_current_first(router: Router, owners: list[Peer], table: TableConfig, r:
     """
     if avoided := list_avoided(router, owners, table, r):
         owners.sort(key=lambda peer: -peer.behind_since if peer in avoided else -inf)
-    recent_s = (router.calls.now_ms() - REDIAL_MS) / 1000
-    owners.sort(key=lambda peer: peer.linked_since_s > recent_s)
+    owners.sort(key=lambda peer: _has_new_link(router, peer))
+
+
+def _has_new_link(router: Router, peer: Peer) -> bool:
+    return peer.linked_since_s * 1000 > router.calls.now_ms() - REDIAL_MS
 
 
 def _list_responsive(router: Router, peers: Sequence[Peer]) -> list[Peer]:
