@@ -88,7 +88,11 @@ Change: TypeAlias = Entry | Removal
 
 def address(path: Path, kind: Kind | None = None) -> bytes:
     """Return the byte prefix of a kind at a path or, without a kind, of all at and below it."""
-    names = b"".join(map(_pack, path))
+    try:
+        names = b"".join(map(_pack, path))
+    except (ValueError, TypeError, OverflowError) as error:
+        reraise_interrupt(error)
+        raise InvalidRequest(f"field names must be UTF-8 strings, not {path!r:.100}") from None
     return names if kind is None else names + _PACKED_KINDS[kind]
 
 

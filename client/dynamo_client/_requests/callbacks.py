@@ -24,8 +24,10 @@ async def call_and_await(fn: Callable[[Any], Any], argument: Any) -> Any:
 
 def require_blocking(name: str, fn: F) -> F:
     """Return `fn` for the blocking client. It raises InvalidRequest if it turns out to be async."""
-    if not callable(fn):
+    if fn is None:
         return fn
+    if not callable(fn):
+        raise InvalidRequest(f"{name} must be a function, not {fn!r:.100}")
     if iscoroutinefunction(fn):
         raise _build_refusal(name)
 

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 from fake_cluster import FakeNode, fake_cluster, refuse
@@ -347,3 +348,20 @@ def test_commands_accept_the_quorum_that_is_used(seeds: str, table: str, key: st
         ["get", table, key, "--r", "1", "--strict"],
     ):
         assert CliRunner().invoke(app, ["--seeds", seeds, *words]).exit_code == 0
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda db: db.strong("ledger").put("k", 1, condition=True),
+        lambda db: db.transactions.table("seats").delete("k", condition=False),
+        lambda db: db.table("document").map("k").remove(UUID(int=1)),
+        lambda db: db.table("document").map("k").set("\ud800").clear(),
+    ],
+)
+def test_a_wrong_argument_is_not_taken_for_an_interrupt(
+    db: sync.Database, call: Callable[[Any], Any]
+) -> None:
+    """Any error but a DynamoError would make the blocking client drop its links."""
+    with pytest.raises(InvalidRequest):
+        call(db)
