@@ -52,7 +52,7 @@ BEHIND = Failure(
 BEHIND_REGION = Failure(
     Code.QUORUM_NOT_REACHED,
     "this region has not received all that the session wrote or read in another; "
-    "retry, or start a new session to continue without it",
+    "retry in a region that holds the table, or start a new session to continue without it",
 )
 
 
