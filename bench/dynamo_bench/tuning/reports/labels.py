@@ -1,11 +1,12 @@
 """Places point labels without overlaps.
 
-Candidates are tried in order: right, left, above, below, the corners, then farther away with a
-leader line.
+Candidates are tried in order: right, left, above, below, the corners, then farther away. A label
+that is far from its point, or nearer to another, gets a leader line.
 """
 
 from collections.abc import Sequence
 from itertools import pairwise, product
+from math import hypot
 from typing import Any, NamedTuple, TypeAlias
 
 from matplotlib.axes import Axes
@@ -37,6 +38,10 @@ class Box(NamedTuple):
             and self.low < other.high
             and other.low < self.high
         )
+
+    def measure_gap(self, point: Point) -> float:
+        x, y = point
+        return hypot(max(self.left - x, x - self.right, 0), max(self.low - y, y - self.high, 0))
 
     def is_in(self, other: "Box") -> bool:
         return (
@@ -109,7 +114,7 @@ def draw_labels(
         if box is None:
             continue
         offset = (box.left + box.right) / 2 - pixel[0], (box.low + box.high) / 2 - pixel[1]
-        far = max(abs(offset[0]) - LETTER_PX * len(text) / 2, abs(offset[1])) > 2 * POINT_PX
+        far = box.measure_gap(pixel) > min(POINT_PX, *map(box.measure_gap, pixels))
         axes.annotate(
             text,
             point,

@@ -127,7 +127,7 @@ def plot_marks(
     best = pareto_front(points)
     axes.step(*zip(*best, strict=True), where="post", color=palette.muted, alpha=0.5, zorder=1)
     axes.set_xscale("log")
-    axes.set_xlim(STALE_MIN / 2.5, 2)
+    axes.set_xlim(STALE_MIN / 5, 2)  # leaves room for labels on both sides of the first column
     axes.xaxis.set_major_formatter(FuncFormatter(_format_share))
     axes.xaxis.set_minor_locator(NullLocator())
     _scatter(axes, points, marks, palette, best, stairs=best)

@@ -31,7 +31,7 @@ from dynamo_bench.tuning.reports.drawing import (
 from dynamo_bench.tuning.reports.history import render_history
 from dynamo_bench.tuning.reports.labels import Box, place_labels, step_line_boxes
 from dynamo_bench.tuning.reports.report import render_report
-from dynamo_bench.tuning.reports.sweep import build_charts, pareto_front
+from dynamo_bench.tuning.reports.sweep import Mark, build_charts, pareto_front, plot_marks
 
 BOUNDS = Box(0, 0, 400, 300)
 MACHINE = {"date": "2026-01-02T03:04:05+00:00", "cores": 2, "processor": "<fast>"}
@@ -155,3 +155,16 @@ def test_bad_history_line_is_identified(tmp_path: Path) -> None:
         lines.write('{"machine": {}}\n')
     with pytest.raises(BadResultFile, match=r"history\.jsonl:2 is not a `compare` result"):
         read_runs(file)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("latencies_ms", [(51.7, 46.6, 49.6, 53.0), (50.0, 51.0, 49.0, 48.0, 52.0)])
+def test_close_points_have_unambiguous_labels(latencies_ms: tuple[float, ...]) -> None:
+    points = [(0.0, p99_ms) for p99_ms in latencies_ms]
+    marks = [Mark(f"#{rank} R1 W2", 1, True, is_key=False) for rank in range(len(points))]
+    labels = plot_marks(points, marks, "p99", LIGHT).axes[0].texts
+    assert len(labels) == len(marks)
+    for label in labels:
+        is_level = abs(label.xyann[1]) < 1
+        is_outermost = label.xy[1] == (max if label.xyann[1] > 0 else min)(latencies_ms)
+        assert is_level or is_outermost or label.arrow_patch
