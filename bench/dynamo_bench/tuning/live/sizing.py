@@ -106,8 +106,8 @@ def size_trial(plan: TrialPlan, limit: StalenessLimit | None, tables: int) -> Tr
     elif limit:
         shortfall = (
             f"That is too little to confirm a staleness limit of {format_share(limit.share)}, "
-            f"which needs {needed:,} reads after a write; pass --seconds {needed_s}, or a higher "
-            "--rate."
+            f"which needs {needed:,} reads after a write; pass --seconds {needed_s}, for up to "
+            f"{rate_max:,.0f} requests a second, or a higher --rate."
         )
     probe_rate = min(probes / probes_per_rate, PROBE_SHARE_MAX * rate_max)
     workload_rate = min((1 - PROBE_SHARE_MIN) * plan.rate, rate_max - probe_rate)

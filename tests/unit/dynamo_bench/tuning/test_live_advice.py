@@ -391,6 +391,11 @@ def test_a_default_trial_can_confirm_the_limit_in_two_minutes(rate: int, tables:
     assert 0 < size.workload_rate < rate
 
 
+def test_the_advice_to_lengthen_a_trial_states_its_rate() -> None:
+    size = size_trial(PLAN._replace(rate=100, seconds=8), FRESH.stale, 1)
+    assert "up to 500 requests a second" in size.shortfall
+
+
 def test_a_trial_that_is_too_small_names_a_length_that_suffices() -> None:
     plan = PLAN._replace(is_rate_fixed=True)
     assert "--seconds 175" in size_trial(plan, FRESH.stale, 1).describe()
