@@ -24,7 +24,7 @@ async def call_and_await(fn: Callable[[Any], Any], argument: Any) -> Any:
 
 def require_blocking(name: str, fn: F) -> F:
     """Return `fn` for the blocking client. It raises InvalidRequest if it turns out to be async."""
-    if fn is None:
+    if fn is None or (name == "progress" and not fn):  # backups also take False for "no reports"
         return fn
     if not callable(fn):
         raise InvalidRequest(f"{name} must be a function, not {fn!r:.100}")

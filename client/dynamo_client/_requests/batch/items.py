@@ -4,9 +4,10 @@ A `ItemLocation` is allocated only for an item that falls back to a single opera
 (design/requests.md#batches).
 """
 
+from collections import Counter
 from typing import TypeAlias
 
-from dynamo.errors import DynamoError, ValueTooLarge
+from dynamo.errors import DynamoError, InvalidRequest, ValueTooLarge
 from dynamo.messages.batch import BATCH_BYTES_MAX
 from dynamo.model.keys import item_key
 from dynamo.model.table_config import TableConfig
@@ -42,8 +43,10 @@ class BatchLocations:
             for partition, (key, sort_key) in zip(self.partitions, self.pairs, strict=True)
         ]
 
-    def are_distinct(self) -> bool:
-        return len(set(self.pairs)) == len(self.pairs)
+    def require_distinct(self) -> None:
+        if len(set(self.pairs)) < len(self.pairs):
+            item, _ = Counter(self.pairs).most_common(1)[0]
+            raise InvalidRequest(f"item {item!r} appears twice in the batch; keep one write")
 
 
 class BatchRead:

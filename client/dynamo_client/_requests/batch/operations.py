@@ -306,8 +306,7 @@ class BatchOperations(Operations):
     ) -> _BatchRequest:
         """Validate and encode the writes, and give each an operation id."""
         places = self._locate_all(handle, [(write.key, write.sort_key) for write in writes])
-        if not places.are_distinct():
-            raise InvalidRequest("an item appears twice in the batch; keep one write")
+        places.require_distinct()
         id, codec, clock, now_ms = places.table.id, handle.codec, self._clock, self._calls.now_ms()
         size_max = places.table.value_bytes_max or self.router.view.limits.value_bytes_max
         items: list[BatchWriteFields] = []

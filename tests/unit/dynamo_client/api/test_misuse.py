@@ -29,6 +29,7 @@ from dynamo_client import (
     backups,
     connect,
     sync,
+    sync_backups,
 )
 from dynamo_client.cli import app
 from dynamo_node.api.console.views.values import preview_item
@@ -365,3 +366,14 @@ def test_a_wrong_argument_is_not_taken_for_an_interrupt(
     """Any error but a DynamoError would make the blocking client drop its links."""
     with pytest.raises(InvalidRequest):
         call(db)
+
+
+def test_a_backup_takes_false_for_no_progress_reports(db: sync.Database, tmp_path: Path) -> None:
+    sync_backups.snapshot(db, tmp_path / "snapshot", progress=False)
+    assert any((tmp_path / "snapshot").iterdir())
+
+
+@pytest.mark.parametrize("kind", ["siblings", "lww", *CONDITIONAL])
+def test_a_batch_names_its_repeated_item(db: sync.Database, kind: str) -> None:
+    with pytest.raises(InvalidRequest, match="pears"):
+        OPEN[kind](db).batch_put([("tea", 1), ("pears", 1), (b"pears", 2)])
