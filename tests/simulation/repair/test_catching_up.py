@@ -244,6 +244,7 @@ def test_an_owner_that_is_receiving_partitions(fault: Fault) -> None:
 @LONG
 def test_every_path_is_stale_if_nodes_claim_to_be_current(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(CatchUpMonitor, "find_tables", lambda *_: frozenset())
+    monkeypatch.setattr("dynamo_client._cluster.catching_up.REDIAL_MS", 0)  # new links are trusted
     truth = read_during(restart_all)
     assert list_stale_paths(truth) == list(truth.ages_ms)
 
