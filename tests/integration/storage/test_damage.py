@@ -186,7 +186,7 @@ def flip_bits(file: Path, near: bytes) -> int:
 @pytest.mark.parametrize("how", ["pages", "cut", "header"])
 async def test_corrupt_table_triggers_a_rebuild(nodes: DamagedCluster, how: str) -> None:
     """LMDB detects the damage at startup, and the node quarantines its files."""
-    await nodes.write(20)
+    await nodes.write()
     before = await nodes.actor("n2")
     directory = await nodes.stop("n2", signal.SIGTERM)
     file = directory / "table" / "data.mdb"
