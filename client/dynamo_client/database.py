@@ -962,6 +962,7 @@ class Database:
             timeout_ms,
             strict,
             documents=documents,
+            is_lww=config.conflict_rule == "lww",
             merge=merge,
             has_ttl=lambda: bool(self.view().table_by_id(config.id).ttl_ms),
             renewal=TtlRenewal(self._require_router(), config.id),

@@ -16,6 +16,7 @@ See design/strong-tables.md#expiry-and-locks.
 import asyncio
 import os
 import socket
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
@@ -123,10 +124,9 @@ class Lock:
         """Raises InvalidRequest."""
         if ttl == KEEP or (ttl_ms := parse_ttl_ms(ttl)) < TTL_MS_MIN:
             raise InvalidRequest(f"a lock's ttl must be a duration of at least 1s, not {ttl!r}")
-        if not is_number(wait_ms) or not wait_ms >= 0:
-            raise InvalidRequest(f"wait_ms must be a number of at least 0, not {wait_ms!r}")
+        self._wait_ms = _parse_wait_ms(wait_ms)
         self._table, self._codec = table.with_codec(RAW), table.codec
-        self._key, self._sort_key, self._ttl, self._wait_ms = key, sort_key, ttl, wait_ms
+        self._key, self._sort_key, self._ttl = key, sort_key, ttl
         self._payload = _encode_holder(table.codec, holder)
         self._lease_ms = ttl_ms * (1 - CLOCK_DRIFT) - FUTURE_MS
         self._slack_ms = self._lease_ms * (1 - 1 / RENEWALS_PER_LEASE)
@@ -447,6 +447,12 @@ def report_loss(lost: LeaseLost | None, error: BaseException | None) -> None:
     if error is None:
         raise lost
     error.add_note(str(lost))
+
+
+def _parse_wait_ms(wait_ms: float) -> float:
+    if not is_number(wait_ms) or not wait_ms >= 0:
+        raise InvalidRequest(f"wait_ms must be a number of at least 0, not {wait_ms!r}")
+    return wait_ms if wait_ms <= sys.float_info.max else inf
 
 
 def _read_unseen_ms() -> float:

@@ -265,7 +265,7 @@ class TableMapping(Generic[V, MaybeV]):
     ) -> T | None:
         """Like `_run`, but return None if the table is missing or cannot hold `key`."""
         table = self._table or await self._find()
-        if table is None or not (key is None or _is_storable(table, key)):
+        if table is None or table._operations.is_impossible_key(key):
             return None
         try:
             return await call(table)
@@ -340,16 +340,9 @@ async def start_item_scan(table: StrongTable) -> tuple[Codec, StrongEntries[byte
     return table.codec, await start_scan(table)
 
 
-def _is_storable(table: StrongTable, key: str) -> bool:
-    try:
-        return 0 < len(key.encode()) <= table._operations.router.view.limits.key_bytes_max
-    except UnicodeEncodeError:
-        return False
-
-
 def _split_keys(table: StrongTable, keys: list[str]) -> Iterator[list[str]]:
     """Yield batches of the keys that can exist."""
-    storable = [key for key in keys if _is_storable(table, key)]
+    storable = [key for key in keys if not table._operations.is_impossible_key(key)]
     for start in range(0, len(storable), BATCH_ITEMS):
         yield storable[start : start + BATCH_ITEMS]
 

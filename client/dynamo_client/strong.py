@@ -87,7 +87,7 @@ from dynamo_client.caching.reads import CachedReads, Loaded
 from dynamo_client.codecs import RAW, Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import report_expiry
-from dynamo_client.table import Condition, Key, as_key_pairs, check_watch_cursor
+from dynamo_client.table import Condition, Key, as_key_pairs, parse_watch_cursor
 from dynamo_client.unsupported import STRONG, explain_missing_calls, refuse_options
 
 ANY_VERSION, NO_VALUE, NEVER = -1, 0, -2
@@ -379,8 +379,8 @@ class StrongTable(Generic[V, MaybeV]):
     ) -> StrongItem[V, MaybeV]:
         """Extend an item's expiry like `touch`, and return the item, in one atomic step.
 
-        The result never comes from a cache. After Unavailable, the expiry may or may not have been
-        extended.
+        The result never comes from a cache. An empty or overlong key is reported as missing. After
+        Unavailable, the expiry may or may not have been extended.
 
         `key`: the partition key, as str or bytes.
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
@@ -389,6 +389,9 @@ class StrongTable(Generic[V, MaybeV]):
         """
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
+        if self._operations.is_impossible_key(key):
+            parse_ttl_ms(ttl)  # a wrong one is refused for any key
+            return self._item(None, NO_VALUE)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         response = await self._touch(place, deadline_ms, ttl, None)
         if (response.verdict == APPLIED) == (response.payload is None):
@@ -760,7 +763,7 @@ class StrongTable(Generic[V, MaybeV]):
         `timeout_ms`: the time limit of each read; by default the connection's.
         `patience_ms`: how long to retry while the cluster is unavailable, before raising.
         """
-        check_watch_cursor(cursor, existing)
+        cursor = parse_watch_cursor(cursor, existing)
         operations, handle = self._operations, TableHandle(self._id, self.codec)
         key_scan = operations.build_scan(handle, RangeSelection()) if existing else None
         decode = partial(decode_values, self.codec)

@@ -41,7 +41,7 @@ from dynamo_client._requests.expiry import build_unread_error
 from dynamo_client._requests.handles import REMOVED, RangeSelection, TableHandle, TimeLimit
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
 from dynamo_client._requests.operations import Operations
-from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms
+from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms, parse_ttl_ms
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
@@ -91,12 +91,13 @@ class Table(Generic[V, Current]):
         merge: Merge | None = None,
         renewal: TtlRenewal | None = None,
         cached: CachedReads | None = None,
+        is_lww: bool = False,
     ) -> None:
         """`strict` disables fallback nodes; `documents` marks a CRDT table. `has_ttl` returns
         whether the table has a TTL now."""
         self._has_ttl, self._merge, self._renewal = has_ttl, merge, renewal
         self.name, self.codec, self._documents = name, codec, documents
-        self._operations = operations
+        self._operations, self._is_lww = operations, is_lww
         self._handle = TableHandle(id, codec, strict)
         is_embedded = not documents and getattr(operations, "local_reads", None) is not None
         self._cached, self._has_local_gets = cached, is_embedded or cached is not None
@@ -272,7 +273,7 @@ class Table(Generic[V, Current]):
         """Extend an item's expiry like `touch`, and return the item, in one request.
 
         The result is at least as fresh as that of `get`, and never comes from a cache. An item that
-        cannot be extended is reported as missing.
+        cannot be extended is reported as missing, and so is an empty or overlong key.
 
         `key`: the partition key, as str or bytes.
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
@@ -289,6 +290,9 @@ class Table(Generic[V, Current]):
             refuse_options(self.name, EVENTUAL, unsupported)
         handle, time_limit = self._handle._replace(ttl=ttl), self._time_limit(timeout_ms)
         operations = self._operations if session is None else session.instead_of(self._operations)
+        if operations.is_impossible_key(key):
+            parse_ttl_ms(ttl)  # a wrong one is refused for any key
+            return Item([], b"", NEVER)
         found = operations.get_and_touch(handle, key, sort_key, None, w, time_limit)
         if self._merge is not None:
             return await read_merged(found, self._merge)
@@ -471,7 +475,7 @@ class Table(Generic[V, Current]):
 
         The iterator raises CursorTooOld, Unavailable or CannotDecode.
         """
-        check_watch_cursor(cursor, existing)
+        cursor = parse_watch_cursor(cursor, existing)
         operations, handle = self._operations, self._handle
         time_limit = self._time_limit(timeout_ms)
         key_scan = operations.build_scan(handle, RangeSelection()) if existing else None
@@ -663,7 +667,8 @@ class Table(Generic[V, Current]):
         time_limit: TimeLimit,
     ) -> bytes:
         handle = self._raw_handle
-        if context is None:
+        # Without a context, a delete removes only a last-write-wins value.
+        if context is None or (context == b"" and not self._is_lww):
             found = await operations.get(handle, key, sort_key, None, time_limit)
             context = found.context
             if not self._needs_delete(found):
@@ -852,12 +857,13 @@ class InternalTable(Table):
     put = touch = get_and_touch = delete = update = batch_put = batch_delete = _refuse
 
 
-def check_watch_cursor(cursor: object, existing: bool) -> None:
-    """Raise InvalidRequest unless the arguments give a watch one valid starting point."""
+def parse_watch_cursor(cursor: object, existing: bool) -> bytes | None:
+    """Return the cursor, or None for an empty one. Raises InvalidRequest."""
     if cursor is not None and not isinstance(cursor, bytes):
         raise InvalidRequest(f"cursor must be bytes, not {type(cursor).__name__}")
-    if cursor is not None and existing:
+    if cursor and existing:
         raise InvalidRequest("pass cursor or existing=True, not both")
+    return cursor or None
 
 
 def as_key_pairs(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]:

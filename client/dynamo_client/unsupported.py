@@ -84,7 +84,8 @@ def refuse_options(table: str, kind: TableKind, options: Mapping[str, object]) -
     for name, value in options.items():
         if name not in kind.options:
             raise UnsupportedOption(f"unexpected keyword argument {name!r}; check its spelling")
-        if value is not None and value is not False:
+        is_empty = name in ("context", "index") and value in (b"", "")
+        if value is not None and value is not False and not is_empty:
             raise UnsupportedOption(
                 f"{table} is {kind.description}, which takes no {name}=; {kind.options[name]}"
             )

@@ -10,6 +10,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
+from dynamo.codecs.values import Codec
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable, UnknownTable
 from dynamo.limits import ConfigError
 from dynamo.messages.admin.codec import parse_if_valid
@@ -44,6 +45,7 @@ from dynamo.transactions.errors import TableExists
 from dynamo.util.builtin_types import is_number, to_builtin
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import NO_NODE, Router
+from dynamo_client._requests.codec_checks import name_format
 from dynamo_client._requests.single import DirectCall
 
 MEMBER_ATTEMPT_MS = 1000.0
@@ -223,6 +225,8 @@ async def change_transactional(
 def format_options(options: dict[str, Any]) -> dict[str, Any]:
     """Return a table's settings as the nodes take them."""
     options = {name: to_builtin(value) for name, value in options.items()}
+    if isinstance(codec := options.get("codec"), Codec):
+        options["codec"] = name_format(codec)
     if isinstance(ttl := options.get("ttl"), timedelta):
         ttl = ttl.total_seconds()
     if is_number(ttl):

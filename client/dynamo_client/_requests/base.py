@@ -43,6 +43,15 @@ class Requests:
         partition = partition_of(token_of(table.id, key), view.ring.partitions)
         return new_tuple(ItemLocation, (table, key, sort_key, partition, strict))
 
+    def is_impossible_key(self, key: object) -> bool:
+        """Return whether a str or bytes key is one that no item can have."""
+        try:
+            encoded = key.encode() if isinstance(key, str) else key
+        except UnicodeEncodeError:
+            return True
+        size_max = self.router.view.limits.key_bytes_max
+        return isinstance(encoded, bytes) and not 0 < len(encoded) <= size_max
+
     def check(self, place: ItemLocation, payload: bytes | None) -> None:
         """Raise ValueTooLarge if the payload exceeds the table's limit."""
         if payload is not None:

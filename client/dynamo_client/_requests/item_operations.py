@@ -42,6 +42,9 @@ class ItemOperations(Protocol):
     def check_w(self, id: TableId, w: object) -> None:
         """Raise InvalidQuorum unless the table can be written with this W."""
 
+    def is_impossible_key(self, key: object) -> bool:
+        """Return whether a str or bytes key is one that no item can have."""
+
     def check_keys(
         self, id: TableId, keys: Sequence[tuple[object, object]]
     ) -> list[tuple[bytes, bytes]]:

@@ -52,15 +52,21 @@ def parse_ttl_ms(ttl: object) -> int:
     given: Any = ttl  # mypyc converts the narrowed `ttl` to a float, which a huge int overflows
     if is_number(ttl):
         if not TTL_MS_MIN <= given * 1000 <= TTL_MS_MAX:
-            raise InvalidRequest(
-                f"ttl must be from 1 to {TTL_MS_MAX // 1000:,} seconds or `{NEVER}`, not {given!r}"
-            )
+            raise _build_range_error(repr(given))
         return round(ttl * 1000)
     if isinstance(ttl, timedelta):
-        return max(int(ttl / timedelta(milliseconds=1)), 1)  # nodes enforce the minimum
+        if not TTL_MS_MIN <= (ttl_ms := ttl // timedelta(milliseconds=1)) <= TTL_MS_MAX:
+            raise _build_range_error(f"a timedelta of {ttl.total_seconds():,} seconds")
+        return ttl_ms
     try:
         return duration_ms(ttl)  # type: ignore[arg-type]
     except ValueError as error:
         raise InvalidRequest(
             f"ttl must be seconds, a timedelta, `{NEVER}` or a duration: {error}"
         ) from None
+
+
+def _build_range_error(given: str) -> InvalidRequest:
+    return InvalidRequest(
+        f"ttl must be from 1 to {TTL_MS_MAX // 1000:,} seconds or `{NEVER}`, not {given}"
+    )

@@ -7,8 +7,9 @@ loop's thread holds it except while it sleeps with no request in flight.
     anything else     the loop's thread steps the request, in one batch with other threads'
 
 A borrower hands its request over when it is slow, a link fails or another thread needs the loop.
-A signal handler can raise anywhere in the main thread, so an unexpected exception resets the
-request state and the links. A task could not be reset, so the main thread never runs or wakes one.
+A signal handler can raise anywhere in the main thread, so an interrupt resets the request state
+and the links. A task could not be reset, so the main thread never runs or wakes one. Any other
+exception, such as that of a wrong argument, ends only its own request.
 
 If the program has a signal handler, and the main thread shares a client with a worker thread, all
 calls of the main thread run in the loop's thread. Otherwise the handler could interrupt a call that
@@ -31,9 +32,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from traceback import walk_tb
 from typing import Any, Final, cast
 
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, reraise_interrupt
 from dynamo.toolkit.process.real_time import choose_clock
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._requests.callbacks import is_from_callback
@@ -324,7 +326,8 @@ class Dispatcher:
             try:
                 self.is_stepping = self.has_new_work = True
                 _set_running_loop(self._loop)
-                if not (self._is_polling or self._has_run_tasks or is_from_callback(error)):
+                is_safe = self._is_polling or self._has_run_tasks or is_from_callback(error)
+                if not is_safe and _may_be_interrupt(error):
                     self._reset()
             finally:
                 self._is_polling, self.interrupt = False, None
@@ -431,3 +434,20 @@ class Dispatcher:
 
 def _has_signal_handlers() -> bool:
     return not all(map(_DEFAULT_HANDLERS.__contains__, map(_get_handler, _SIGNALS)))
+
+
+def _may_be_interrupt(error: BaseException) -> bool:
+    """Return whether the error may have been raised at an arbitrary point of a request.
+
+    An exception from `PyThreadState_SetAsyncExc` has no arguments, and nor has a MemoryError.
+    """
+    if not isinstance(error, Exception) or isinstance(error, RecursionError) or not error.args:
+        return True
+    handlers = {getattr(_get_handler(number), "__code__", None) for number in _SIGNALS}
+    if any(frame.f_code in handlers for frame, _ in walk_tb(error.__traceback__)):
+        return True
+    try:
+        reraise_interrupt(error)  # finds a handler that is wrapped, or no longer installed
+    except Exception:
+        return True
+    return False

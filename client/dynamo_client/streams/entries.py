@@ -78,7 +78,7 @@ class Entries(Generic[V]):
         """Buffer the next item; return False at the end. Raises DynamoError."""
         while self._remaining and not self._buffer and self._unread is not None:
             items, self._expiries, self._unread = await read_next(
-                self._read, self._unread, self._remaining, is_wide=self._is_wide
+                self._read, self._unread, min(self._remaining, NO_LIMIT), is_wide=self._is_wide
             )
             self._buffer.extend(items)
         return self.ready

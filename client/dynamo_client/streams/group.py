@@ -153,6 +153,8 @@ class Group(Generic[T]):
         processing_ms: float = PROCESSING_MS,
     ) -> None:
         """Raises InvalidRequest for invalid `leases` or options."""
+        if not name:
+            raise InvalidRequest(f"a group needs a name, not {name!r}")
         check_duration("processing_ms", processing_ms)
         if not is_integer(slices) or not 1 <= slices <= SLICES_MAX:
             raise InvalidRequest(

@@ -259,8 +259,8 @@ class StrongTable(Generic[V, MaybeV]):
     ) -> StrongItem[V, MaybeV]:
         """Extend an item's expiry like `touch`, and return the item, in one atomic step.
 
-        The result never comes from a cache. After Unavailable, the expiry may or may not have been
-        extended.
+        The result never comes from a cache. An empty or overlong key is reported as missing. After
+        Unavailable, the expiry may or may not have been extended.
 
         `key`: the partition key, as str or bytes.
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.

@@ -345,7 +345,7 @@ class Table(Generic[V, Current]):
         """Extend an item's expiry like `touch`, and return the item, in one request.
 
         The result is at least as fresh as that of `get`, and never comes from a cache. An item that
-        cannot be extended is reported as missing.
+        cannot be extended is reported as missing, and so is an empty or overlong key.
 
         `key`: the partition key, as str or bytes.
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.

@@ -152,7 +152,7 @@ class Transactions:
           `TransactionalTable.update`.
         `token`: an idempotency key. For ten minutes after a commit, a call with the same token
           changes nothing and returns None. If a call raises OutcomeUnknown, you can therefore
-          safely call again with the same token.
+          safely call again with the same token. An empty token is no token.
         `fingerprint`: bytes that identify the request's content. Reusing a token with another
           fingerprint raises TokenMismatch.
         `timeout_ms`: the time limit; by default the connection's timeout or 5 s, whichever is

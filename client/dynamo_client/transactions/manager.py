@@ -345,7 +345,7 @@ class Transactions:
           `TransactionalTable.update`.
         `token`: an idempotency key. For ten minutes after a commit, a call with the same token
           changes nothing and returns None. If a call raises OutcomeUnknown, you can therefore
-          safely call again with the same token.
+          safely call again with the same token. An empty token is no token.
         `fingerprint`: bytes that identify the request's content. Reusing a token with another
           fingerprint raises TokenMismatch.
         `timeout_ms`: the time limit; by default the connection's timeout or 5 s, whichever is
@@ -362,7 +362,7 @@ class Transactions:
         request, tables = CommitRequest(targets, updates), None
         for table in {each.name: each for each in opened if each._conversion.hides_fields}.values():
             await table._require_no_fields(deadline_ms)
-        if token is not None:
+        if token:
             digests = map(layout.compute_digest, (as_key(token), fingerprint))
             request = CommitRequest(targets, request.updates, *digests)
             if self._remote is not None and self._remote.has_sent_token:

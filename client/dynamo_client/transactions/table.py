@@ -39,7 +39,7 @@ from dynamo_client.codecs import MSGPACK, Codec, decode_value, encode_value
 from dynamo_client.item import report_expiry
 from dynamo_client.streams.group import Group, GroupOptions, Leases
 from dynamo_client.table import Condition as Condition
-from dynamo_client.table import Key, as_key_pairs, check_watch_cursor
+from dynamo_client.table import Key, as_key_pairs, parse_watch_cursor
 from dynamo_client.transactions.changes import TransactionalChange, TransactionalChanges
 from dynamo_client.transactions.conversion import (
     IDENTITY,
@@ -491,8 +491,8 @@ class TransactionalTable(Generic[V, MaybeV]):
 
         Raises UnknownIndex, or TableNotReady while the index is being built.
         """
-        if index is None:
-            raise InvalidRequest("index must be the name of an index, not None")
+        if not index:
+            raise InvalidRequest(f"index must be the name of an index, not {index!r}")
         merged = self._merge_bounds(start, stop, bounds)
         stored = {name: unwrap_enums(bound) for name, bound in merged.items()}
         query = Query(index, unwrap_enums(key), stored, as_flag("reverse", reverse))
@@ -524,7 +524,8 @@ class TransactionalTable(Generic[V, MaybeV]):
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
         check_segment(segment, segments)
-        return self._iterate(Scan(index, segment, segments), after, limit, timeout_ms)
+        selection = Scan(None if index == "" else index, segment, segments)
+        return self._iterate(selection, after, limit, timeout_ms)
 
     def watch(
         self,
@@ -550,7 +551,7 @@ class TransactionalTable(Generic[V, MaybeV]):
           whichever is longer.
         `patience_ms`: how long to retry while the cluster is unavailable, before raising.
         """
-        check_watch_cursor(cursor, existing)
+        cursor = parse_watch_cursor(cursor, existing)
         self._start(timeout_ms)  # reports a bad timeout at once
         stored: TransactionalTable = TransactionalTable(self._transactions, self._ref)
         return TransactionalChanges(
@@ -595,7 +596,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         if len(fields) == 2:
             return fields[0], fields[1], False, b""
         key, value, expected, sort_key, ttl = Write(*fields)
-        if expected is None and ttl is None:
+        if expected in (None, b"") and ttl is None:
             return key, value, False, sort_key
         if_absent = is_integer(expected) and expected == 0
         name = "context" if isinstance(expected, bytes) else "if_version"

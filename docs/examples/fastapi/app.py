@@ -12,6 +12,7 @@ from typing import Annotated
 from uuid import UUID
 
 from fastapi import Depends, FastAPI, Header, HTTPException, Request, Response
+from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse
 from pydantic import BaseModel, Field
 
@@ -77,3 +78,10 @@ async def report_unavailable(request: Request, error: Unavailable) -> JSONRespon
 @app.exception_handler(InvalidRequest)
 async def report_invalid(request: Request, error: InvalidRequest) -> JSONResponse:
     return JSONResponse({"detail": str(error)}, 400)
+
+
+@app.exception_handler(RequestValidationError)
+async def report_malformed(request: Request, error: RequestValidationError) -> JSONResponse:
+    """FastAPI's own handler quotes the input, and fails if that is not valid Unicode."""
+    problems = [{name: each[name] for name in ("type", "loc", "msg")} for each in error.errors()]
+    return JSONResponse({"detail": problems}, 422)

@@ -296,7 +296,10 @@ def _parse_write(record: Record) -> Write:
     key = _parse_text_key(record, "key")
     if not key:
         raise KeyTooLarge("`key` is empty; give a key of at least one byte")
-    context, version = record.get("context"), record.get("if_version")
+    context, version, ttl = (
+        None if record.get(field) == "" else record.get(field)
+        for field in ("context", "if_version", "ttl")
+    )
     if context is not None and not isinstance(context, str):
         raise InvalidRequest(f"context must be a string that `dynamo` printed, not {context!r}")
     if version is not None and (type(version) is not int or version < 0 or context is not None):
@@ -304,7 +307,6 @@ def _parse_write(record: Record) -> Write:
             "if_version must be an integer from 0, and cannot be used with context"
         )
     condition = version if context is None else parse_context(context)
-    ttl = None if record.get("ttl") == "" else record.get("ttl")
     parse_ttl_ms(ttl)
     return Write(key, record["value"], condition, _parse_text_key(record, "sort_key"), ttl)
 

@@ -345,7 +345,7 @@ def _format_siblings(item: Item) -> list[str]:
 
 
 def _parse_context(text: str | None, blind: bool) -> bytes | None:
-    if text is None:
+    if not text:
         return None
     if blind:
         raise InvalidRequest("pass --blind or --context, not both")

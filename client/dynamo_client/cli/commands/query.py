@@ -52,6 +52,7 @@ def query(
 
     Prints a tab-separated line for each value: sort key, value. With --index, the key comes first.
     """
+    index = index or None
 
     async def action(db: Database) -> CommandResult:
         header = {"table": table, "key": key}
@@ -88,6 +89,7 @@ def scan(
 
     Prints a tab-separated line for each value: key, sort key, value.
     """
+    index = index or None
 
     async def action(db: Database) -> CommandResult:
         options: dict[str, Any] = {"limit": limit, "after": _parse_cursor(after)}
@@ -134,6 +136,6 @@ def _version_or_context(entry: Entry) -> dict[str, Any]:
 
 def _parse_cursor(text: str | None) -> bytes | None:
     try:
-        return None if text is None else parse_context(text)
+        return parse_context(text) if text else None
     except InvalidRequest:
         raise InvalidRequest("invalid cursor; copy it exactly as `dynamo` printed it") from None

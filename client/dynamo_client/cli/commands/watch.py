@@ -70,8 +70,8 @@ def watch(
     async def action(db: Database) -> CommandResult:
         if group is None and leases != LEASES:
             raise InvalidRequest("--leases applies to a consumer group; add --group, or omit it")
-        start = None if cursor is None else parse_context(cursor)
-        if group is not None and cursor is not None:
+        start = parse_context(cursor) if cursor else None
+        if group is not None and start is not None:
             raise InvalidRequest("a group keeps its own cursors; omit --cursor")
         if model := await find_model(db, table):
             if group is None:

@@ -36,3 +36,17 @@ def test_a_session_lasts_until_its_expiry_or_a_logout(monkeypatch):
                 app.process_response(flask.Response())  # a save after the logout
             browser.set_cookie("session", cookie)
             assert browser.get("/").text == "1"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("patient_nodes")
+def test_any_cookie_starts_a_session(monkeypatch):
+    with ThreadedCluster(1) as cluster:
+        monkeypatch.setenv("DYNAMO_URL", f"dynamo://{cluster.seeds}?timeout_ms=20000")
+        example = runpy.run_path(str(EXAMPLE))
+        with example["db"]:
+            browser = example["app"].test_client(use_cookies=False)
+            for cookie in "", "x" * 5000, "caf\xc3\xa9", "\xff\xfe", '"\\377"':
+                headers = {"Cookie": f"session={cookie}"}
+                assert browser.get("/", headers=headers).text == "1"
+                assert browser.post("/logout", headers=headers).text == "logged out"

@@ -1,0 +1,185 @@
+"""Empty, huge and wrong arguments, as applications pass them on from their own users."""
+
+import re
+import signal
+import warnings
+from collections.abc import Iterator
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from dynamo_client import Database, InvalidRequest, KeyTooLarge, sync
+from dynamo_client.cli import app
+from dynamo_node import ThreadedCluster
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
+
+NAMES = ("cart", "session", "ledger", "seats")
+IMPOSSIBLE_KEYS = ("", b"", "x" * 1025, "é" * 513, "\ud800")
+
+
+@pytest.fixture(scope="module")
+def seeds() -> Iterator[str]:
+    with ThreadedCluster(1) as cluster:
+        with sync.connect(cluster.seeds) as db:
+            db.transactions.create_table("seats", change_log=True)
+        yield cluster.seeds
+
+
+@pytest.fixture
+def db(seeds: str) -> Iterator[sync.Database]:
+    with sync.connect(seeds, timeout_ms=20_000) as db:
+        yield db
+
+
+def open_table(db: sync.Database, name: str) -> Any:
+    return {"ledger": db.strong, "seats": db.transactions.table}.get(name, db.table)(name)
+
+
+def test_an_empty_token_is_no_token(db: sync.Database) -> None:
+    seats = db.transactions.table("seats")
+    for _ in range(3):
+        db.transactions.write([sync.Action(seats, "paid", lambda n: (n or 0) + 1)], token="")
+    assert seats.get("paid") == 3
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_an_empty_cursor_context_or_index_is_omitted(db: sync.Database, name: str) -> None:
+    table = open_table(db, name)
+    table.put("empty", 1)
+    assert [each.value for each in table.query("empty", after=b"")] == [1]
+    assert b"empty" in [each.key for each in table.scan(after=b"", index="")]
+    assert any(change.key == b"empty" for change in table.watch(b"", existing=True))
+    table.delete("empty", context=b"")
+    assert "empty" not in table
+    with pytest.raises(InvalidRequest, match="needs a name"):
+        table.group("", db.strong("ledger"))
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_the_command_takes_an_empty_option_as_omitted(seeds: str, name: str) -> None:
+    def run(*arguments: str, input: str | None = None) -> str:
+        result = CliRunner().invoke(app, ["--seeds", seeds, *arguments], input=input)
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+    for value in "old", "new":
+        run("put", name, "typed", value, "--context", "")
+    assert run("query", name, "typed", "--after", "", "--index", "") == "\tnew\n"
+    run("batch-put", name, input="key,value,context,if_version\ntyped,batched,,\n")
+    assert run("get", name, "typed") == "batched\n"
+    run("watch", name, "--cursor", "", "--existing", "--limit", "1")
+    run("delete", name, "typed", "--context", "")
+    assert "typed" not in run("scan", name, "--after", "", "--index", "")
+
+
+@pytest.mark.parametrize("name", ["cart", "session", "document", "ledger"])
+def test_get_and_touch_reports_an_impossible_key_as_missing(db: sync.Database, name: str) -> None:
+    table = open_table(db, name)
+    for key in IMPOSSIBLE_KEYS:
+        assert not table.get_and_touch(key, ttl="30m")
+    assert not db.session().table("session").get_and_touch("", ttl="30m")
+    with pytest.raises(InvalidRequest, match="ttl"):
+        table.get_and_touch("", ttl="soon")
+    with pytest.raises(KeyTooLarge):
+        table.delete("")
+
+
+@pytest.mark.parametrize("cookie", [*IMPOSSIBLE_KEYS, "Zoë"], ids=lambda key: ascii(key)[:9])
+def test_the_session_recipe_survives_any_cookie(seeds: str, cookie: Any, capsys: Any) -> None:
+    page = (Path(__file__).parents[4] / "docs/guide/modelling.md").read_text("utf-8")
+    (recipe,) = [code for code in re.findall(r"(?s)```python(.*?)```", page) if "log in" in code]
+    recipe = recipe.replace("127.0.0.1:7400", seeds).replace("# log in\n", "; token = cookie\n")
+    exec(recipe, {"cookie": cookie})
+    assert capsys.readouterr().out == "please log in\n"
+
+
+@pytest.fixture
+def resets(monkeypatch: pytest.MonkeyPatch) -> list[Database]:
+    found: list[Database] = []
+    monkeypatch.setattr(Database, "_reset_requests", lambda db: found.append(db))
+    return found
+
+
+def test_a_wrong_argument_or_a_warning_resets_nothing(resets: list[Database], db: Any) -> None:
+    db.create_table("brief", conflict_rule="lww", ttl="30d")
+    ledger, brief = db.strong("ledger"), db.table("brief")
+    for _ in range(20):  # a call that finds the connection busy would reset nothing anyway
+        with pytest.raises(TypeError):
+            db.transactions.read([(db.transactions.table("seats"), "k")], timeout_ms=Unordered(1))
+        with pytest.raises(TypeError):
+            ledger.get("k", timeout_ms=Unordered(1))
+        with pytest.raises(ValueError, match="ambiguous"):
+            ledger.put("k", 1, if_absent=Ambiguous())
+    brief.put("k", 1, ttl="1m")
+    with warnings.catch_warnings(action="error"), pytest.raises(sync.ExpiryExtended):
+        brief.update("k", lambda _: 2)
+    assert not resets
+
+
+class Unordered(float):
+    def __gt__(self, other: object) -> bool:
+        raise TypeError("cannot be compared")
+
+
+class Ambiguous:
+    def __bool__(self) -> bool:
+        raise ValueError("the truth value is ambiguous")
+
+
+@pytest.mark.parametrize("forgets_arguments", [False, True])
+def test_a_handlers_error_still_resets(
+    resets: list[Database], db: Any, forgets_arguments: bool
+) -> None:
+    def handle(number: int, frame: object) -> None:
+        if forgets_arguments:
+            del number, frame
+        else:
+            signal.signal(signal.SIGUSR1, before)
+        raise ValueError("out of time")
+
+    class Signalling:
+        def __bool__(self) -> bool:
+            signal.raise_signal(signal.SIGUSR1)
+            return False
+
+    ledger, before = db.strong("ledger"), signal.getsignal(signal.SIGUSR1)
+    try:
+        for _ in range(200):  # until a call finds the connection idle
+            signal.signal(signal.SIGUSR1, handle)
+            with pytest.raises(ValueError, match="out of time"):
+                ledger.put("k", 1, if_absent=Signalling())
+            if resets:
+                break
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert resets
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_huge_limit_is_no_limit(db: sync.Database, name: str) -> None:
+    table = open_table(db, name)
+    table.put("huge", 1)
+    assert b"huge" in [each.key for each in table.scan(limit=2**64)]
+    assert len(list(table.query("huge", limit=10**400))) == 1
+
+
+def test_a_huge_wait_is_endless(db: sync.Database) -> None:
+    with db.strong("ledger").lock("patient", wait_ms=10**400) as lock:
+        assert lock.is_held
+
+
+def test_a_negative_timedelta_is_named(db: sync.Database) -> None:
+    with pytest.raises(InvalidRequest, match=r"-60\.0 seconds"):
+        db.table("session").put("k", 1, ttl=timedelta(minutes=-1))
+
+
+def test_a_table_records_a_codec_object(db: sync.Database) -> None:
+    for _ in range(2):
+        db.create_table("notes", codec=sync.JSON, exist_ok=True)
+    assert db.table("notes").codec is sync.JSON
+    with pytest.raises(InvalidRequest, match="msgpack or json or raw"):
+        db.alter_table("notes", codec=sync.Codec("text", str.encode, bytes.decode))
