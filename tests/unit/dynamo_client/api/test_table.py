@@ -298,7 +298,7 @@ async def test_invalid_ttl_is_rejected(db: Database, ttl: object) -> None:
 
 @pytest.mark.parametrize("ttl", [timedelta(0), timedelta(milliseconds=999), timedelta(-5)])
 async def test_ttl_below_the_minimum_is_rejected(db: Database, ttl: timedelta) -> None:
-    with pytest.raises(InvalidRequest, match="from 1 to .* not a timedelta"):
+    with pytest.raises(InvalidRequest, match=r"from 1 to .* not a timedelta"):
         await db.table("cart").put("alice", 1, ttl=ttl)
 
 
