@@ -96,6 +96,7 @@ MOVED_MODULES = {
     "dynamo_client.transactions.values": "dynamo.transactions.values",
     "dynamo_client.view": "dynamo_client._cluster.view",
     "dynamo_node.certificates": "dynamo.wire.certificates",
+    "dynamo_node.config.yaml_tree": "dynamo.toolkit.cluster_file.yaml_tree",
     "dynamo_node.config_file": "dynamo_node.config.loader",
     "dynamo_node.local_cluster": "dynamo_node.local.cluster",
 }

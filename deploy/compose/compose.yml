@@ -23,6 +23,8 @@ x-node: &node
   <<: *dynamo
   configs: [{source: cluster, target: /etc/dynamo/cluster.yml}]
   environment:
+    # Once the cluster exists, this keeps empty nodes from founding a second one.
+    # DYNAMO_NODE_JOIN: n1:7400,n2:7400,n3:7400
     # Docker restarts a container that exits, but not one that is unhealthy.
     DYNAMO_NODE_WATCHDOG_S: "120"
     OTEL_EXPORTER_OTLP_ENDPOINT: http://collector:4318

@@ -266,6 +266,10 @@ class Handshake:
         moves = self._moves.values()
         return {each.peer: each.text for each in moves if now_ms < each.time_ms + MOVE_REPORTED_MS}
 
+    def list_known_peers(self) -> list[str]:
+        """Return every member that this store has been linked to, including former ones."""
+        return [*self._boots]
+
     def confirm(self, peer: Hello) -> None:
         """Learn from a peer that has accepted this node too."""
         members = self._core.topology.members

@@ -31,6 +31,7 @@ from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.recovery_guard import add_remedy, check_request, downgrade_acks
 from dynamo.kernel.transaction_port import TransactionPort
 from dynamo.kernel.wiring import EpochContext
+from dynamo.membership.former_members import record_departures
 from dynamo.membership.reconfiguration.epochs import (
     EPOCH_STATE,
     EpochState,
@@ -445,6 +446,7 @@ class NodeCore:
         before.components.repair.stable_vectors.regroup(
             {table.id: table.placement for table in tables}, ring.partitions
         )
+        record_departures(self._store, previous, self.topology)
         self._persist_epoch(keep)
         self._identity.renew()
         transfers = self._transfers

@@ -1,29 +1,36 @@
-"""Read the nodes of a cluster.yml."""
+"""Read a cluster.yml: a whole one, or the nodes of a new region from a partial one."""
 
 import re
+import warnings
 from dataclasses import fields
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-from dynamo.config import ConfigError, NodeConfig
+from dynamo.config import ClusterConfig, ConfigError, NodeConfig
 from dynamo.errors import InvalidRequest
 from dynamo.model.types import NodeId
+from dynamo.toolkit.cluster_file.parser import load
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.source import read_text
 from dynamo.toolkit.inputs.yaml_files import parse_yaml
+from dynamo_client.cli.output import print_text
 
 _RING_KEYS = ("port", "address", "host", "zone", "weight", "region", "workers")
 """The settings that the other members need. The nodes themselves check the rest of the file."""
 
 
-class ClusterFile(NamedTuple):
-    identity: dict[str, Any]
-    """The section `cluster`."""
-    nodes: list[NodeConfig]
+def read_cluster_file(file: Path) -> ClusterConfig:
+    """Parse a file as a node does, and print its warnings. Raises InvalidRequest."""
+    try:
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            config = load(file)
+    except ConfigError as error:
+        raise InvalidRequest(str(error)) from error
+    print_text((), [f"warning: {each.message}" for each in caught or ()])
+    return config
 
 
-def read_cluster_file(file: Path) -> ClusterFile:
-    """Raises InvalidRequest."""
+def _read_nodes(file: Path) -> list[NodeConfig]:
     try:
         root = parse_yaml(read_text(file), str(file), lambda path: path.endswith(".weight")).value
     except OSError as error:
@@ -44,12 +51,12 @@ def read_cluster_file(file: Path) -> ClusterFile:
             nodes.append(NodeConfig(NodeId(name), **known))
         except ConfigError as error:
             raise InvalidRequest(f"{file}: {error}") from error
-    return ClusterFile(_find_section(file, root, "cluster"), nodes)
+    return nodes
 
 
 def read_region_nodes(file: Path, region: str) -> list[NodeConfig]:
     """Return the file's nodes of a region; all of them if none names one. Raises InvalidRequest."""
-    nodes = read_cluster_file(file).nodes
+    nodes = _read_nodes(file)
     if any(node.region for node in nodes):
         for node in nodes:  # a slip must not leave a node out
             if node.region != region and _simplify(node.region) in ("", _simplify(region)):

@@ -35,6 +35,7 @@ SILENCE_S = 30.0
 JOIN_PATIENCE_S = 30.0
 """How long a wait continues for nodes that ask to join, while no change adds them."""
 SHRINK_TIMEOUT_MS = 60_000
+COMPLETE = "the change is complete"
 REBALANCING_ACTIONS = {"join", "leave", "replace", "weight", "hosts", "members"}
 
 
@@ -58,7 +59,7 @@ async def commit(
         report["epoch"] = db.ring().epoch
         if note:
             return CommandResult(NOT_APPLIED, report, [response.text], (note,))
-        return CommandResult(DONE, report, [response.text])
+        return CommandResult(DONE, {**report, "complete": True}, [response.text, COMPLETE])
     notes = _format_unreachable(await _fetch_nodes(db))
     if action in REBALANCING_ACTIONS and (response.text != UNCHANGED or db.target()):
         notes.append("data is moving; follow it with `dynamo transfers --wait`")

@@ -318,6 +318,10 @@ class HostFacts(Struct, frozen=True):
     cluster_id_digest: str = ""
     inactive_fast_paths: tuple[str, ...] = ()
     """Keys of `fast_paths.FAST_PATHS`. These three are absent in releases before 0.8.0."""
+    start_settings: dict[str, str] = {}
+    """See `cluster_file.start_settings`."""
+    former_members: tuple[str, ...] | None = None
+    """The nodes that it has seen leave. These two are absent in releases before 0.9.0."""
 
 
 class TrafficSample(Struct, frozen=True, array_like=True):

@@ -85,8 +85,17 @@ JoinSeed = Annotated[
     str | None,
     typer.Option(
         metavar="HOST:PORT[,…]",
+        envvar="DYNAMO_NODE_JOIN",
         help="Members of a running cluster to join; finish with `dynamo member commit join`. "
         "List several, in case one is unavailable.",
+    ),
+]
+WaitForCommit = Annotated[
+    bool,
+    typer.Option(
+        "--wait-for-commit",
+        envvar="DYNAMO_NODE_WAIT_FOR_COMMIT",
+        help="With --join: a new node waits for `dynamo member commit`, even with --auto.",
     ),
 ]
 NodeAddress = Annotated[
@@ -266,6 +275,7 @@ def run(
         ),
     ] = None,
     lifeline_fd: Annotated[int | None, typer.Option(hidden=True)] = None,
+    wait_for_commit: WaitForCommit = False,
 ) -> None:
     """Run one node in the foreground; SIGTERM drains and stops it."""
     formats: dict[str, LogFormat] = {"auto": "auto", "json": "json", "text": "text"}
@@ -280,6 +290,8 @@ def run(
         raise typer.BadParameter("needs --auto", param_hint="--zone" if zone else "--host")
     if region and join is None:
         raise typer.BadParameter("needs --join", param_hint="--region")
+    if wait_for_commit and join is None:
+        raise typer.BadParameter("needs --join or DYNAMO_NODE_JOIN", param_hint="--wait-for-commit")
     if index_of(name):
         raise typer.BadParameter(f"names a worker; run {node_of(name)}", param_hint="--name")
     count = None if workers is None else parse_workers("--workers", workers)
@@ -306,9 +318,9 @@ def run(
         join=None if auto else join,
         workers=count,
     )
-    serve_watched = partial(serve, liveness=find_timer(watchdog_s))
+    serve_watched = partial(serve, liveness=find_timer(watchdog_s), file_config=cluster)
     if auto:
-        how = AutoOptions(join or "", zone, host, region)
+        how = AutoOptions(join or "", zone, host, region, wait_for_commit)
         check_options(how)
         raise typer.Exit(run_node(options, partial(serve_watched, auto=how)))
     raise typer.Exit(run_node(options, partial(serve_watched, join=join)))

@@ -5,23 +5,24 @@ out of date. Only a value that was edited since a node's last start must agree w
 """
 
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from hashlib import sha256
 
 import msgspec
 
-from dynamo.config import ClusterConfig, TableConfig, format_regions
+from dynamo.config import ClusterConfig
 from dynamo.membership.topology import Topology
-from dynamo.model.effective_tables import get_settings
 from dynamo.ring.ring import Member
 from dynamo.ring.workers import merge_workers
-from dynamo.util.durations import duration_ms
+from dynamo.toolkit.cluster_file.tables import (
+    Settings,
+    describe_tables,
+    find_edits,
+    list_table_edits,
+)
 
 UNAPPLIED_EDITS = "the cluster's data overrides edits of cluster.yml"
 """The log event."""
-
-Settings = dict[str, str]
-"""Values by field, as a command takes them."""
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -45,7 +46,7 @@ def describe_layout(config: ClusterConfig) -> Layout:
         at.name: _describe_node(Member(at.name, at.configured_host, at.zone, at.weight), at.region)
         for at in config.nodes
     }
-    return Layout(_describe_tables(config.tables), nodes)
+    return Layout(describe_tables(config.tables), nodes)
 
 
 def list_unapplied_edits(last: Layout, new: Layout, cluster: Topology) -> Iterator[str]:
@@ -53,21 +54,13 @@ def list_unapplied_edits(last: Layout, new: Layout, cluster: Topology) -> Iterat
 
     The file need not list every table and member, so a deleted entry is no edit.
     """
-    tables = _describe_tables(cluster.schema.tables)
-    for name, settings in new.tables.items():
-        edits = _find_edits(last.tables.get(name, {}), settings, tables.get(name, {}))
-        if edits and name not in tables:
-            command = f"dynamo table create {name} {_format_fields(settings, omit='null')}"
-            yield f"tables.{name}: run `{command}`"
-        elif "conflict_rule" in edits:
-            yield f"tables.{name}.conflict_rule: create another table and copy the data"
-        elif edits:
-            paths = ", ".join(f"tables.{name}.{field}" for field in edits)
-            yield f"{paths}: run `dynamo table alter {name} {_format_fields(edits)} --wait`"
+    yield from (
+        line for _, line in list_table_edits(last.tables, new.tables, cluster.schema.tables)
+    )
     for member in merge_workers((cluster.target or cluster.ring).members):
         if member.node in last.nodes and member.node in new.nodes:
             actual = _describe_node(member, cluster.region_of(member.node))
-            edits = _find_edits(last.nodes[member.node], new.nodes[member.node], actual)
+            edits = find_edits(last.nodes[member.node], new.nodes[member.node], actual)
             yield from _explain_node_edits(member.node, edits, actual)
 
 
@@ -91,49 +84,6 @@ def _explain_node_edits(name: str, edits: Settings, actual: Settings) -> Iterato
         yield f"{path}.region: run `dynamo region init {edits['region']}`"
 
 
-def _find_edits(last: Settings, new: Settings, actual: Settings) -> Settings:
-    """An empty value leaves the choice to the cluster."""
-    return {
-        field: value
-        for field, value in new.items()
-        if value and not any(_is_equal(field, value, at.get(field, "")) for at in (last, actual))
-    }
-
-
-def _is_equal(field: str, one: str, other: str) -> bool:
-    if field == "ttl" and not {one, other} & {"", "null"}:
-        return duration_ms(one) == duration_ms(other)
-    return one == other
-
-
 def _describe_node(member: Member, region: str) -> Settings:
     weight = f"{member.weight:.12g}"
     return {"host": member.host, "zone": member.zone, "weight": weight, "region": region}
-
-
-def _describe_tables(tables: Iterable[TableConfig]) -> dict[str, Settings]:
-    return {table.name: _describe_table(table) for table in tables}
-
-
-def _describe_table(table: TableConfig) -> Settings:
-    """Omit what the table ignores, and its id, which by default is its position in the file."""
-    omitted = {"name", "id"}
-    if table.is_global:
-        omitted |= {"r", "w", "sloppy"}
-    if table.is_strong:
-        omitted.add("quorum")
-    values = get_settings(table) | {"regions": format_regions(table.regions)}
-    return {
-        field: value if isinstance(value, str) else msgspec.json.encode(value).decode()
-        for field, value in values.items()
-        if field not in omitted
-    }
-
-
-def _format_fields(settings: Settings, omit: str = "") -> str:
-    derived = "n" if settings.get("regions") else ""
-    return shlex.join(
-        f"{field}={value}"
-        for field, value in settings.items()
-        if value not in ("", omit) and field != derived
-    )

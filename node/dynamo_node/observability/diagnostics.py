@@ -8,7 +8,9 @@ from typing import Any
 import msgspec
 
 from dynamo.config import digest_cluster_id
+from dynamo.membership.former_members import load_former_members
 from dynamo.messages.diagnostics import DiagnosticsRequest
+from dynamo.model.workers import node_of
 from dynamo.toolkit.health.reports import Diagnostics, HostFacts, RingSettings, UpkeepStatus
 from dynamo.toolkit.process import real_time as time
 from dynamo.wire.version import installed_version
@@ -93,10 +95,21 @@ class DiagnosticsSource:
             ring_settings=RingSettings(own.host, own.zone, own.weight, workers),
             cluster_id_digest=digest_cluster_id(node.config.id),
             inactive_fast_paths=tuple(sorted(node.inactive_fast_paths)),
+            start_settings=node.start_settings,
+            former_members=self._list_former_members(),
             machine=self._machine,
             refused_peer=node.handshake.describe_refusal(time.monotonic() * 1000),
             moved_peers=node.handshake.describe_moves(time.monotonic() * 1000),
         )
+
+    def _list_former_members(self) -> tuple[str, ...]:
+        """The known peers include those that left under a release that recorded no departures."""
+        node = self._node
+        names = {
+            *load_former_members(node.engine),
+            *map(node_of, node.handshake.list_known_peers()),
+        }
+        return tuple(sorted(names.difference(node.core.topology.members)))
 
     def _measure_disk(self) -> int:
         try:

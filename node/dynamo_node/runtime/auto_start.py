@@ -54,6 +54,8 @@ class AutoOptions(NamedTuple):
     """Overrides the host in cluster.yml."""
     region: str = ""
     """The region to join, if cluster.yml names none."""
+    waits_for_commit: bool = False
+    """Whether a new node leaves its joining to `dynamo member commit`."""
 
 
 class StoppedWhileWaiting(Exception):

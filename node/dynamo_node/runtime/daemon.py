@@ -13,6 +13,7 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.kernel.node_core import WAS_MEMBER, RejoinRequired
 from dynamo.limits import count_required_clients
 from dynamo.model.workers import index_of
+from dynamo.toolkit.cluster_file.start_settings import digest_settings
 from dynamo.toolkit.process.liveness import LivenessTimer
 from dynamo.toolkit.process.signals import stop_signal
 from dynamo.toolkit.process.workers.pool import HUNG_AFTER_S
@@ -53,13 +54,15 @@ async def serve(
     auto: AutoOptions | None = None,
     parent: Parent | None = None,
     liveness: LivenessTimer | None = None,
+    file_config: ClusterConfig | None = None,
 ) -> None:
     """Serve as node `name` until SIGTERM or Ctrl-C, then drain. Fatal node errors propagate.
 
     `join` lists members of the cluster to join, as HOST:PORT[,…]. Without it, HasLeft is raised at
     startup or shutdown if the node is no longer a member. With `auto` instead, a node without data
     founds the cluster, rebuilds or joins, as needed. With `parent`, `name` is a further worker.
-    `liveness` is reset while the event loop runs and no worker is silent.
+    `liveness` is reset while the event loop runs and no worker is silent. `file_config` is
+    `config` before the command line's overrides.
     """
     if liveness is not None:
         liveness.allow_startup()
@@ -71,6 +74,7 @@ async def serve(
     find_origin = parent.find_origin if parent else find_origin
     if liveness is not None and find_origin is not None:
         find_origin = partial(_find_patiently, liveness, find_origin)
+    joins_by_itself = auto is not None and not auto.waits_for_commit
     must_be_member = join is None and parent is None
     async with AsyncExitStack() as stack:
         last = await stack.enter_async_context(AsyncExitStack())
@@ -81,10 +85,12 @@ async def serve(
         except StoppedWhileWaiting:
             return
         node.serves_only_as_member = starter is not None
+        if file_config is not None:
+            node.start_settings = digest_settings(file_config, name)
         if starter is not None:
             node.ring_settings = starter.describe_settings()
         if parent is None and (starter is not None or join is not None):
-            announcer = Announcer(node, is_automatic=starter is not None)
+            announcer = Announcer(node, is_automatic=joins_by_itself)
             await announcer.announce()  # before /health tells a script that it may commit
             _run_beside(stack, node, announcer.run())
         # Killing one worker is tried first, and must have time to take effect.
@@ -121,7 +127,7 @@ async def serve(
         if more := differences[DIFFERENCES_REPORTED:]:
             differences[DIFFERENCES_REPORTED:] = [f"and {len(more)} more"]
         ready({**ports, "members": members, "differences": differences})
-        if starter is not None:
+        if starter is not None and joins_by_itself:
             _run_beside(stack, node, starter.join(node))
         elif name not in members and parent is None:
             command = _format_join_command(me)

@@ -832,6 +832,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_client.backups.restoring.restorer:PASSES_MAX": "retries",
     "dynamo.model.rewinds:CHANGES_PER_MS_MAX": "an assumed rate",
     "dynamo.model.cursors:NUMBER_MAX": "numeric range",
+    "dynamo.membership.former_members:FORMER_MEMBERS_MAX": "names; the oldest is forgotten",
     "dynamo.config:NODES_MAX": "members of the built-in configuration",
     "dynamo.config:PARTITIONS_MAX": "Q, fixed at creation",
     "dynamo.coordination.writes.record_builder:COUNTER_MAX": "numeric range",

@@ -10,12 +10,23 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from cluster_process import DEADLINE_S, SMALL_NODE, Program, free_port, pause, run, until
+from cluster_process import (
+    DEADLINE_S,
+    ENVIRONMENT,
+    SMALL_NODE,
+    Program,
+    free_port,
+    pause,
+    run,
+    until,
+)
 
 from dynamo.config import SecurityConfig, builtin
 from dynamo.encryption.key_file import create_key_file
 from dynamo_client import Unavailable, connect
+from dynamo_client.cli.member_file import commit_file
 from dynamo_node import LocalCluster
+from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
 from dynamo_node.recovery.quarantine import move_aside
 from dynamo_node.runtime.auto_start import AutoOptions, AutoStart
@@ -185,6 +196,25 @@ async def test_quarantined_data_prevents_founding_and_can_be_recovered(hosts: Ho
     await hosts.check_items()
 
 
+async def test_new_hosts_wait_for_the_commit_of_a_file_that_omits_the_old_ones(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await hosts.found_and_fill()
+    hosts.list_nodes(6)
+    config, new = load(file := hosts.root / "cluster.yml"), ("n4", "n5", "n6")
+    file.write_text(render(replace(config, nodes=config.nodes[3:])))
+    monkeypatch.setitem(ENVIRONMENT, "DYNAMO_NODE_JOIN", hosts.seeds)
+    monkeypatch.setitem(ENVIRONMENT, "DYNAMO_NODE_WAIT_FOR_COMMIT", "1")
+    hosts.start(*new)
+    await hosts.until_logged("not a member yet", *new)
+    async with connect(hosts.seeds, timeout_ms=10_000) as db:
+        assert (await commit_file(db, file, FOUNDERS, epoch=1, wait=True)).status == 0
+    for name in FOUNDERS:
+        hosts.programs[name].signal(signal.SIGTERM)
+        await hosts.programs.pop(name).ended()
+    await hosts.check_items()
+
+
 @pytest.mark.long
 async def test_with_seeds_a_total_loss_founds_nothing(hosts: Hosts) -> None:
     hosts.start("n1", "n2")
@@ -231,6 +261,7 @@ async def test_a_node_that_left_rejoins_only_with_an_empty_directory(hosts: Host
     [
         (("--bootstrap",), "cannot be combined with --auto"),
         (("--join", "nowhere"), "'nowhere' must be HOST:PORT"),
+        (("--wait-for-commit",), "needs --join"),
         (("--zone", "z" * 64), "at most 63"),
     ],
 )

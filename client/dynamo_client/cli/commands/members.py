@@ -40,7 +40,8 @@ plan = typer.Typer(
     no_args_is_help=True,
 )
 commit = typer.Typer(
-    help="Apply a membership change. Exit status: 0 decided (data starts moving), 1 not decided.",
+    help="Apply a membership change. Exit status: 0 decided (data starts moving), 1 not decided, "
+    "or FILE has edits that need other commands.",
     no_args_is_help=True,
 )
 member.add_typer(plan, name="plan")
@@ -314,7 +315,7 @@ def _choose_file(context: typer.Context, config: Path | None, *, has_options: bo
 
 
 def _split_names(values: list[str] | None) -> list[str]:
-    return [name.strip() for value in values or () for name in value.split(",")]
+    return [name.strip() for value in values or () for name in value.split(",") if name.strip()]
 
 
 def _build_node(node: str, host: str, zone: str, weight: float, address: str) -> NewNode:

@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 from dynamo.config import builtin
 from dynamo.errors import InvalidRequest
+from dynamo.kernel import node_core
 from dynamo.membership.reconfiguration import candidates
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.messages.admin.commands import LeaveNode
@@ -18,10 +19,12 @@ from dynamo.messages.membership import ADMIN_RESPONSE, ANNOUNCE_NODE
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo_client import connect
 from dynamo_client.cli import app, member_change
+from dynamo_client.cli.member_change import COMPLETE
 from dynamo_client.cli.member_file import commit_file, plan_file
 from dynamo_client.cli.member_plan import show_plan
 from dynamo_node import LocalCluster
 from dynamo_node.config.loader import render
+from dynamo_node.observability.diagnostics import DiagnosticsSource
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
 
@@ -55,6 +58,75 @@ async def test_a_file_needs_the_clusters_identity_and_consent_to_remove(tmp_path
             status, report = await run(*commit, "--remove", "n4", "--wait")
             assert (status, report["epoch"]) == (0, 3)
         assert (await run(cluster, "member", "plan", "--config", file))[1]["change"] == "no change"
+
+
+async def test_only_a_present_or_former_member_can_be_removed(tmp_path):
+    file, cluster = tmp_path / "cluster.yml", LocalCluster(path=tmp_path / "data", config=CONFIG)
+    async with cluster, connect(cluster.seeds) as db:
+        file.write_text(render(cluster.config))
+        for verb in "plan", "commit":
+            status, report = await run(cluster, "member", verb, "--config", file, "--remove", "n5")
+            assert (status, "second cluster" in report["message"]) == (2, True)
+        # It never runs, so no member has been linked to it.
+        await db.change_members("join", "n5", "h", "a", 1.0, "127.0.0.1", reserve_port())
+        assert (await commit_file(db, file, ["n5"], None, True)).lines[-1] == COMPLETE
+        await db.create_table("later")
+        for node in CONFIG.nodes:
+            await cluster.stop(node.name)
+            await cluster.start(node.name)
+        assert (await commit_file(db, file, ["n5"], None, True)).json["complete"]
+        with pytest.raises(InvalidRequest, match="former member n6;"):
+            await commit_file(db, file, ["n5", "n6"], None, True)
+
+
+async def test_a_removal_under_an_earlier_release_can_be_repeated(tmp_path, monkeypatch):
+    monkeypatch.setattr(node_core, "record_departures", lambda *_: None)
+    file = tmp_path / "cluster.yml"
+    async with LocalCluster(config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        file.write_text(render(replace(cluster.config, nodes=cluster.config.nodes[:3])))
+        for _ in range(2):
+            assert (await commit_file(db, file, ["n4"], None, True)).status == 0
+        monkeypatch.setattr(DiagnosticsSource, "_list_former_members", lambda _: None)
+        assert (await commit_file(db, file, ["n4"], None, True)).status == 0
+
+
+async def test_other_edits_are_listed_with_the_commands_that_apply_them(tmp_path):
+    file = tmp_path / "cluster.yml"
+    async with LocalCluster(config=CONFIG) as cluster:
+        commit = cluster, "member", "commit", "--config", file, "--wait"
+        cart, session, catalog, *others = (config := cluster.config).tables
+        tables = replace(cart, n=4, w=3), replace(session, ttl="1h"), catalog, *others
+        new = replace(others[-1], name="reviews", id=20)
+        file.write_text(render(replace(config, tables=(*tables, new))))
+        status, report = await run(*commit)
+        assert (status, report["verdict"], len(report["unapplied"])) == (1, "won", 3)
+        for command in re.findall("`dynamo ([^`]+)`", str(report["unapplied"])):
+            assert (await run(cluster, *shlex.split(command)))[0] == 0
+        _, plan = await run(cluster, "member", "plan", "--config", file)
+        assert plan["unapplied"] == plan["outdated"] == plan["unchecked"] == []
+
+        # The file with which the nodes started has no edit, even if it differs from the cluster.
+        file.write_text(render(replace(config, tables=(cart, session, *others))))
+        status, report = await run(*commit)
+        paths = [re.match(r"tables\.(\w+)", line)[1] for line in report["outdated"]]
+        assert (status, paths) == (0, ["cart", "session", "catalog"])
+
+        nodes = replace(config.nodes[0], durability="interval"), *config.nodes[1:]
+        timing = replace(config.timing, request_timeout_ms=4321)
+        file.write_text(render(replace(config, tables=tables, nodes=nodes, timing=timing)))
+        await cluster.stop("n4")
+        status, report = await run(*commit[:-1])
+        assert (status, report["unchecked"]) == (1, ["n4"])
+        (line,) = report["unapplied"]
+        assert re.match(r"nodes.n1.durability, timing.request_timeout_ms: .* n1, n2, n3,", line)
+
+
+@pytest.mark.parametrize("slip", ["timming: lan", "tables: {cart: {w: 9}}", "limits: {x: 1}"])
+async def test_a_file_that_a_node_refuses_is_refused(tmp_path, slip):
+    file = tmp_path / "cluster.yml"
+    file.write_text(f"cluster: {{name: a, id: local}}\nnodes: {{n1: {{port: 7400}}}}\n{slip}")
+    with pytest.raises(InvalidRequest, match=r"cluster\.yml:3"):
+        await commit_file(None, file, (), None, False)
 
 
 async def test_an_outdated_file_undoes_nothing_silently(tmp_path, capsys):
