@@ -27,7 +27,7 @@ except ImportError:  # when recording 0.6.0
     ForkedProcess = ChildProcess
 
 TIMEOUT_S = 180
-PORTS = 7
+PORTS = 9
 """A deployment uses this many ports from each of its `port`, `port + 100` and `port + 200`."""
 TABLES = {"cart": "siblings", "session": "lww", "document": "crdt", "ledger": "strong"}
 REGIONS = {"n1": "eu", "n2": "eu", "n3": "us"}
@@ -67,6 +67,7 @@ class Deployment:
         *,
         secure: bool = False,
         regional: bool = False,
+        partitions: int = 16,
     ) -> None:
         """`secure` turns on TLS with new certificates, authorization, and encryption at rest.
 
@@ -90,7 +91,7 @@ class Deployment:
                 node["region"] = REGIONS[name]
         self.seeds = ",".join(f"127.0.0.1:{node['port']}" for node in self.nodes.values())
         config: dict[str, Any] = {
-            "cluster": {"name": "fixture", "id": "f1" * 16, "partitions": 16},
+            "cluster": {"name": "fixture", "id": "f1" * 16, "partitions": partitions},
             "nodes": self.nodes,
             "tables": {
                 name: {"id": number, "conflict_rule": rule, **quorums}
@@ -158,7 +159,18 @@ class Deployment:
             options.append("--bootstrap")
         for name in names or self.nodes:
             self._spawn(name, "dynamo_node", "run", f"--name={name}", *options)
+        self.wait_until_serving()
+
+    def wait_until_serving(self) -> None:
         wait_until(self._nodes_are_ready, "the nodes serve")
+
+    def start_newcomers(self, *names: str) -> None:
+        """Start nodes that did not found the cluster. They wait for `member commit`."""
+        options = ["--config=cluster.yml", "--log-level=warning", f"--join={self.seeds}"]
+        for name in names:
+            self._spawn(name, "dynamo_node", "run", f"--name={name}", *options)
+        ports = [self.nodes[name]["port"] for name in names]
+        wait_until(lambda: all(map(self._is_listening, ports)), "the newcomers listen")
 
     def start_joining_node(self, name: str, region: str, port: int) -> None:
         """Start the only node of a new region, from NAME.yml."""

@@ -19,6 +19,12 @@ vase,Vase,Not for sale yet,Draft,home,15.00,,5,draft,,
 """The SKUs of the pipes give the same id. The vase has only an import record."""
 PROMOTIONS: dict[str, dict[str, Any]] = {
     "SHIP": {"kind": "free_shipping", "max_redemptions": 5},
+    "BASIC": {
+        "kind": "free_shipping",
+        "shipping_options": ["standard"],
+        "up_to_standard_rate": True,
+        "ordered_by_benefit": True,
+    },
     "TENTH": {"kind": "percentage", "percent": "10", "categories": ["clothes"]},
     "FIVE": {"kind": "amount", "amount": dollars("5.00"), "max_per_user": 1},
     "PAIR": {"kind": "buy_x_get_y", "buy_quantity": 1, "free_quantity": 1, "product_ids": ["lamp"]},
@@ -72,4 +78,5 @@ def read_imported(deployment: Deployment, orders: dict[str, str]) -> dict[str, A
     with RestClient(deployment, "staff") as staff:
         staff.log_in()
         found = {key: staff(f"GET /api/orders/{order}") for key, order in orders.items()}
+        found["sales"] = staff("GET /api/admin/sales")
         return found | staff("GET /api/admin/promotions") | {"products": read_products(deployment)}

@@ -14,10 +14,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import changing_sample
+import forced_sample
 import outage_sample
 import rewound_sample
 import shared_sample
 from catalog_sample import read_catalog, write_catalog
+from changing_sample import BEFORE, COPYING, FOUNDERS, NEWCOMERS, PARTITIONS, PENDING
 from deployment import Deployment, extract, wait_for_exit, wait_until
 from describe_commands import describe_commands
 from describe_http import describe_http
@@ -28,6 +31,7 @@ from describe_output import (
     describe_shop_output,
     describe_store_output,
     restore_snapshot,
+    run_dynamo,
 )
 from describe_protos import describe_protos
 from describe_python import describe_names
@@ -321,6 +325,58 @@ def record_imported(work: Path, output: Path) -> None:
     archive(work, output / "imported.tar.xz", "data")
 
 
+def record_changing(work: Path, output: Path) -> None:
+    """Archive six nodes that were killed while copying, and again while the change awaited n6."""
+    with Deployment(work, 6, START_S, PORT, partitions=PARTITIONS) as deployment:
+        changing_sample.found_cluster(deployment)
+        with deployment.connect() as db:
+            rewound_sample.create_accounts(db)
+            changing_sample.write_stage(db, BEFORE)
+            deployment.start_newcomers(*NEWCOMERS)
+            changing_sample.commit_change(deployment)
+            changing_sample.write_stage(db, COPYING)
+            wait_until(lambda: all(changing_sample.count_copied(deployment)), "each has copied")
+            deployment.kill(*deployment.nodes)
+        shutil.copytree(work / "data", work / f"{COPYING}-data")
+        deployment.start_nodes(*FOUNDERS)
+        deployment.start_newcomers(*NEWCOMERS[:-1])
+        wait_until(lambda: "pending: " in str(run_dynamo(deployment, "transfers")), "it is pending")
+        with deployment.connect() as db:
+            changing_sample.write_stage(db, PENDING)
+        state = {"stopped_s": deployment.now_s()}
+    (work / "data").rename(work / f"{PENDING}-data")
+    (output / "changing-state.json").write_text(json.dumps(state, indent=2) + "\n")
+    archive(work, output / "changing.tar.xz", f"{COPYING}-data", f"{PENDING}-data")
+
+
+def record_forced(work: Path, output: Path) -> None:
+    """Archive three killed nodes after the loss of n3's disk. n2 has missed two revocations."""
+    with Deployment(work, 3, START_S, PORT, secure=True) as deployment:
+        deployment.run("-m", "dynamo_node", "keys", "create", "data.key")
+        deployment.start_nodes(bootstrap=True)
+        with deployment.connect() as db:
+            forced_sample.create_tables(deployment, db)
+            assert run_dynamo(deployment, "mark-restored --one-instant")[0] == 0
+        with deployment.connect() as db:
+            state: dict[str, Any] = {"cursors": forced_sample.write_items(db)}
+            state["before"] = forced_sample.read_tables(db)
+        deployment.kill("n3")
+        shutil.rmtree(work / "data" / "n3")
+        force = "member force n3 --yes"
+        wait_until(lambda: run_dynamo(deployment, force)[0] == 0, "n3 is given up")
+        deployment.start_newcomers("n3")
+        deployment.wait_until_serving()
+        with deployment.connect() as db:
+            forced_sample.wait_for_reset(db, state["before"]["drafts"][0])
+            state["after"] = forced_sample.read_tables(db)
+            forced_sample.grant_access(db)
+            deployment.kill("n2")
+            forced_sample.revoke_access(db)
+        state["stopped_s"] = deployment.now_s()
+    (output / "forced-state.json").write_text(json.dumps(state) + "\n")
+    archive(work, output / "forced.tar.xz", "data", "data.key")
+
+
 def archive(work: Path, file: Path, *members: str) -> None:
     for segment in work.glob("*data/**/log-*"):
         subprocess.run(["fallocate", "--dig-holes", segment], check=True)
@@ -349,6 +405,8 @@ PARTS = {
     "outage": record_outage,
     "rewound": record_rewound,
     "imported": record_imported,
+    "changing": record_changing,
+    "forced": record_forced,
     "interface": record_interface,
 }
 

@@ -9,6 +9,7 @@ from dynamo.protocol import (
     PROTOCOL_13,
     PROTOCOL_14,
     PROTOCOL_15,
+    PROTOCOL_16,
     PROTOCOL_MIN,
 )
 from dynamo_bench.harness.releases import build_python_command
@@ -22,6 +23,7 @@ RELEASES = {
     "40745a7": PROTOCOL_13,
     "6d57f05": PROTOCOL_14,
     "9956933": PROTOCOL_15,
+    "c4620ee": PROTOCOL_16,
 }
 """The protocol by commit."""
 ROOT = Path(__file__).parents[2]
