@@ -117,7 +117,10 @@ class Transactions:
 
     @property
     def _engine(self) -> Engine:
-        """The engine. A restore voids all that it remembers, so a new one takes over."""
+        """The engine. A restore voids all that it remembers, so a new one takes over.
+
+        That starts a task. Code that a blocking caller's thread runs must use `_latest_engine`.
+        """
         old = self._latest_engine
         if old.store.is_superseded():
             self._latest_engine = Engine(old.store.renew())
@@ -636,7 +639,7 @@ class Transactions:
         return run_deferred(request, lambda: self._latest_engine.store.now_ms() >= end_ms)
 
     def _begin_attempts(self, timeout_ms: float | None) -> Attempts:
-        return Attempts(self._engine.store, self._contention, self._start(timeout_ms))
+        return Attempts(self._latest_engine.store, self._contention, self._start(timeout_ms))
 
 
 def _covers_log(grants: Iterable[dict[str, Any]], table: str, name: str) -> bool:

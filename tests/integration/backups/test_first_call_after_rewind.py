@@ -1,11 +1,13 @@
 """Every public call works as a client's first one after a rewind.
 
-The calls are found by inspection, and each has a connection of its own, which was in use before.
+The calls are found by inspection, and each has a connection of its own. The connection was in use
+before or not, and learns of the rewind during the call or from an earlier one.
 """
 
 import asyncio
 from collections.abc import AsyncIterable, Iterator
 from contextlib import AsyncExitStack
+from functools import partial
 from inspect import getmembers, isawaitable, isfunction, signature
 
 import pytest
@@ -64,6 +66,11 @@ def create_tables(db):
     )
 
 
+def copy_item(orders, transaction):
+    transaction.put(orders, "copy", VALUE)
+    return transaction.get(orders, "kept")
+
+
 def bind(db, kind, name, log):
     """Return the call with an argument for each required parameter, and the options it needs."""
     subject, orders, table = OPENERS[kind](db), db.transactions.table("orders"), "plain"
@@ -86,7 +93,7 @@ def bind(db, kind, name, log):
         "keys": [name],
         "old": None,
         "ttl": "1h",
-        "fn": lambda it: it.get(orders, "kept") if name == "transact" else VALUE,
+        "fn": partial(copy_item, orders) if name == "transact" else lambda _: VALUE,
         "change": lambda spec: spec._replace(metadata="changed"),
         "index": Index("other", "shelf") if name == "create_index" else "shelf",
         "leases": db.strong("registers"),
@@ -119,11 +126,22 @@ async def complete(call):
         next(result, None)
 
 
+async def complete_without_loop(call):
+    """Hide the test's event loop from a blocking call, which would otherwise find and use it."""
+    loop = asyncio.get_running_loop()
+    asyncio._set_running_loop(None)
+    try:
+        await complete(call)
+    finally:
+        asyncio._set_running_loop(loop)
+
+
 @pytest.mark.rotating(6)
+@pytest.mark.parametrize("history", ["unaware", "aware", "aware and unused"])
 @pytest.mark.parametrize("is_blocking", [True, False], ids=["blocking", "asyncio"])
 @pytest.mark.parametrize("kind", OPENERS)
-async def test_every_call_works_first_after_a_rewind(kind, is_blocking, tmp_path):
-    store, calls = Embedded(tmp_path, initial_partitions=8), {}
+async def test_every_call_works_first_after_a_rewind(kind, is_blocking, history, tmp_path):
+    store, calls, clients = Embedded(tmp_path, initial_partitions=8), {}, []
     async with AsyncExitStack() as stack:
         admin = stack.enter_context(sync.connect(store, timeout_ms=30_000, session=True))
         log = create_tables(admin).log
@@ -138,11 +156,39 @@ async def test_every_call_works_first_after_a_rewind(kind, is_blocking, tmp_path
                 db = await stack.enter_async_context(
                     connect(store, timeout_ms=30_000, session=True)
                 )
-            assert await resolve(db.transactions.table("orders").get("kept")) == VALUE
+            clients.append(db)
+            if "unused" not in history:
+                assert await resolve(db.transactions.table("orders").get("kept")) == VALUE
             if hasattr(OPENERS[kind](db), name):
                 calls[name] = bind(db, kind, name, log)
-        # This blocks the loop, so the asyncio clients learn of the rewind during their calls.
+        # This blocks the loop, so the asyncio clients cannot learn of the rewind meanwhile.
         sync_backups.mark_restored(admin)
-        errors = await asyncio.gather(*map(complete, calls.values()), return_exceptions=True)
+        for db in () if history == "unaware" else clients:
+            await resolve(db.table("plain").get("kept"))
+            await resolve(db.tables())
+        run = complete_without_loop if is_blocking else complete
+        errors = await asyncio.gather(*map(run, calls.values()), return_exceptions=True)
     failed = [f"{name}: {error!r}" for name, error in zip(calls, errors, strict=True) if error]
     assert not failed, "\n".join(failed)
+
+
+def test_a_blocking_transaction_works_after_and_across_a_rewind(tmp_path):
+    """Unlike the other calls, it runs partly in the caller's thread, which has no event loop."""
+    store = Embedded(tmp_path, initial_partitions=8)
+    with sync.connect(store, timeout_ms=30_000) as db:
+        db.transactions.create_table("orders")
+        orders = db.transactions.table("orders")
+        orders.put("count", 0)
+
+        def increment(transaction, rewinds=False):
+            count = transaction.get(orders, "count")
+            if rewinds:
+                sync_backups.mark_restored(db)
+            transaction.put(orders, "count", count + 1)
+
+        with sync.connect(store, timeout_ms=30_000) as admin:
+            sync_backups.mark_restored(admin)
+        db.tables()
+        db.transactions.transact(increment)
+        db.transactions.transact(partial(increment, rewinds=True))
+        assert orders.get("count") == 2
