@@ -31,6 +31,9 @@ from dynamo_client.cli.output import DONE, NOT_APPLIED, print_text
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.database import Database
 
+ATTEMPTS = 3
+"""New nodes that join by themselves can overtake a commit, which then checks the file again."""
+
 
 class _Request(NamedTuple):
     """A file that has passed the checks, and the cluster before the change."""
@@ -64,12 +67,18 @@ async def commit_file(
     db: Database, file: Path, removed: Sequence[str], epoch: int | None, wait: bool
 ) -> CommandResult:
     """Commit the file's members. The result is a failure if the file has other edits."""
-    config, command, view, topology, hosts = await _read_request(db, file, removed)
-    if reversals := [*_find_reversals(command, view)]:
-        raise InvalidRequest(f"{file} may be outdated: {'. '.join(reversals)}")
-    unstarted = describe_unstarted([each.node.name for each in command.nodes], view)
-    print_text((), [f"warning: {line}" for line in unstarted])
-    result = await member_change.commit(db, *encode_command(command), epoch, wait)
+    for _ in range(ATTEMPTS):
+        config, command, view, topology, hosts = await _read_request(db, file, removed)
+        if reversals := [*_find_reversals(command, view)]:
+            raise InvalidRequest(f"{file} may be outdated: {'. '.join(reversals)}")
+        unstarted = describe_unstarted([each.node.name for each in command.nodes], view)
+        print_text((), [f"warning: {line}" for line in unstarted])
+        result = await member_change.commit(db, *encode_command(command), epoch, wait)
+        is_overtaken = result.json["epoch"] > view.rings.ring.epoch
+        if epoch is not None or not (
+            is_overtaken and result.json["verdict"] in ("lost", "refused")
+        ):
+            break
     if result.status != DONE:
         return result
     if wait:

@@ -129,6 +129,21 @@ async def test_a_file_that_a_node_refuses_is_refused(tmp_path, slip):
         await commit_file(None, file, (), None, False)
 
 
+async def test_a_commit_that_another_change_overtakes_starts_again(tmp_path, monkeypatch):
+    async def overtake_and_commit(db, action, fields, epoch, wait, commit=member_change.commit):
+        if db.ring().epoch == 1:
+            await commit(db, "weight", ("n1", 2.0), None, True)
+            epoch = 1
+        return await commit(db, action, fields, epoch, wait)
+
+    monkeypatch.setattr(member_change, "commit", overtake_and_commit)
+    file = tmp_path / "cluster.yml"
+    async with LocalCluster(config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        file.write_text(render(replace(cluster.config, nodes=cluster.config.nodes[:3])))
+        assert (await commit_file(db, file, ["n4"], None, True)).status == 0
+        assert [member.weight for member in db.ring().members] == [1, 1, 1]
+
+
 async def test_an_outdated_file_undoes_nothing_silently(tmp_path, capsys):
     file = tmp_path / "cluster.yml"
     async with LocalCluster(config=CONFIG) as cluster, connect(cluster.seeds) as db:
