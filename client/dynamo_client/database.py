@@ -45,6 +45,7 @@ from dynamo_client._cluster.clock import FUTURE_MS, ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
 from dynamo_client._cluster.discovery import catch_up, fetch_first_view, wait_for_dials
 from dynamo_client._cluster.failover import RegionMonitor
+from dynamo_client._cluster.listed_regions import check_listed_regions
 from dynamo_client._cluster.regions import Regions, parse_regions
 from dynamo_client._cluster.resumption import Resumption
 from dynamo_client._cluster.router import Router
@@ -1027,7 +1028,7 @@ class Database:
         self._stack.push_async_callback(cancel_and_wait, freshness)
         monitor = RegionMonitor(router)
         self._stack.push_async_callback(monitor.close)
-        await monitor.open()
+        await monitor.choose_region()
         vote = None
         if len(self._seeds) > 1 and not self._cluster:
             vote = SeedVote(links)
@@ -1038,7 +1039,12 @@ class Database:
             self._cluster = cluster
             return await self._connect()
         await catch_up(router, self._connect_timeout_ms)
-        if clock.is_in_doubt and len(view.rings.members) > 1:
+        await check_listed_regions(router, self._connect_timeout_ms)
+        if router.view.ring.slots != view.ring.slots:  # the first seed's regions were outdated
+            await monitor.choose_region()
+            await wait_for_dials(router)
+        monitor.start()
+        if clock.is_in_doubt and len(router.view.rings.members) > 1:
             await router.sample_clocks()
         return router
 

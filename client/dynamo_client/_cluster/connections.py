@@ -208,6 +208,11 @@ class ConnectionPool:
         links = {peer: peer.link for peer in self.peers.values() if peer.link is not None}
         return {peer: link.their_hello for peer, link in links.items() if link.their_hello}
 
+    def find_newer(self, epoch: int) -> Peer | None:
+        """Return the linked node whose handshake has the newest epoch after this one."""
+        epochs = {at: it.epoch for at, it in self.collect_hellos().items() if it.epoch > epoch}
+        return max(epochs, key=epochs.__getitem__, default=None)
+
     def is_reconnecting(self) -> bool:
         """Return whether no node is linked, but a dial may succeed at any moment."""
         return not self.has_link() and any(peer.is_undecided for peer in self.peers.values())
@@ -321,9 +326,12 @@ class ConnectionPool:
         self._notify()
 
     def _notify(self) -> None:
-        """Wake whatever waits for a link. Slow dials hold up no request once a node is linked."""
+        """Wake whatever waits for a link. Slow dials hold up no request once a member is linked.
+
+        A seed that has left the cluster does not count, because it cannot serve the request.
+        """
         for peer in self._slow:
-            if peer.is_undecided and self.has_link():
+            if peer.is_undecided and any(self.peers[node].link for node in self._redial_tasks):
                 peer.reason = "no link yet"
         self._changed.set()
         self._changed.clear()

@@ -108,9 +108,9 @@ async def catch_up(router: Router, seed_timeout_ms: int = 0) -> None:
     while True:
         epoch, peers = router.view.ring.epoch, router.list_local_peers()
         has_majority = _is_majority_linked(peers)
-        if seed_timeout_ms and not has_majority and _find_newer(router.links, epoch) is None:
-            await _dial_other_seeds(router.links, epoch, seed_timeout_ms)
-        if (newer := _find_newer(router.links, epoch)) is not None:
+        if seed_timeout_ms and not has_majority and router.links.find_newer(epoch) is None:
+            await dial_other_seeds(router.links, epoch, seed_timeout_ms)
+        if (newer := router.links.find_newer(epoch)) is not None:
             with suppress(DynamoError):
                 router.adopt(
                     await fetch_view(router.calls, router.clock, newer, REFRESH_TIMEOUT_MS)
@@ -120,15 +120,7 @@ async def catch_up(router: Router, seed_timeout_ms: int = 0) -> None:
         await wait_for_dials(router)
 
 
-def _find_newer(links: ConnectionPool, epoch: int) -> Peer | None:
-    """Return the linked node with the newest epoch after this one."""
-    epochs = {
-        at: hello.epoch for at, hello in links.collect_hellos().items() if hello.epoch > epoch
-    }
-    return max(epochs, key=epochs.__getitem__, default=None)
-
-
-async def _dial_other_seeds(links: ConnectionPool, epoch: int, timeout_ms: int) -> None:
+async def dial_other_seeds(links: ConnectionPool, epoch: int, timeout_ms: int) -> None:
     """Dial the seeds that are not known as members, until one has a newer epoch."""
 
     async def dial(seed: Seed) -> None:
@@ -139,7 +131,7 @@ async def _dial_other_seeds(links: ConnectionPool, epoch: int, timeout_ms: int) 
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_ms / 1000), asyncio.TaskGroup() as group:
             dials = {group.create_task(dial(seed)) for seed in links.seeds if seed not in known}
-            while dials and _find_newer(links, epoch) is None:
+            while dials and links.find_newer(epoch) is None:
                 _, dials = await asyncio.wait(dials, return_when=asyncio.FIRST_COMPLETED)
             for task in dials:
                 task.cancel()

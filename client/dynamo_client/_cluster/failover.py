@@ -17,7 +17,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from dynamo.errors import Code, Failure
-from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.messages.region_health import REGION_HEALTH, REGION_PROBE, RegionHealth
 from dynamo.model.effective_tables import NO_SLOT
 from dynamo.ring.ring import Region
@@ -63,18 +62,19 @@ class RegionMonitor:
         self._hold_ms = HOLD_MS_MIN
         self._returned_ms: float | None = None
 
-    async def open(self) -> None:
-        """Choose the first region, and start probing now or when the cluster gains regions.
+    async def choose_region(self) -> None:
+        """Take the best healthy region, without a hold time. Call it only before `start`."""
+        if not (ranked := self._regions.rank(self._router.view)):
+            return
+        if self._regions.current != ranked[0]:
+            self._regions.current = ranked[0]
+            self._router.reroute()
+        self._spawn_survey()
+        if len(ranked) > 1:
+            await self._check(is_first=True)
 
-        Raises InvalidRequest for an unknown region.
-        """
-        view = self._router.view
-        if self._regions.list_absent(view):
-            self._regions.require_known(view, await self._fetch_passing_regions())
-        if self._regions.current:
-            self._spawn_survey()
-            if len(self._regions.rank(self._router.view)) > 1:
-                await self._check(is_first=True)
+    def start(self) -> None:
+        """Start probing, now or when the cluster gains regions."""
         self._router.on_regions = self._start
         if self._regions.current:
             self._start()
@@ -86,28 +86,14 @@ class RegionMonitor:
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    async def _fetch_passing_regions(self) -> set[str]:
-        """Return the regions that are joining or have left. Raises Unavailable."""
-        router, now_ms = self._router, self._calls.now_ms()
-        peer = next((peer for peer in router.links.peers.values() if peer.link), None)
-        if peer is None or not router.view.ring.regions:
-            return set()
-        deadline_ms = now_ms + LOST_AFTER_MS
-        call = DirectCall(self._calls, peer, TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE, deadline_ms)
-        response = await call.fetch()
-        from dynamo.membership.topology import Topology  # imported late: few clients get here
-
-        topology = Topology.decoded(response.topology)
-        return {*topology.former_regions, *dict((topology.target or topology.ring).slots)}
-
     def _start(self) -> None:
         self._router.on_regions = lambda: None
-        if not self._tasks:
-            self._spawn_survey()
+        self._spawn_survey()
         self._tasks.append(asyncio.create_task(self._monitor(), name="region monitor"))
 
     def _spawn_survey(self) -> None:
-        self._tasks.append(asyncio.create_task(self._survey(), name="region survey"))
+        if not self._tasks:
+            self._tasks.append(asyncio.create_task(self._survey(), name="region survey"))
 
     async def _survey(self) -> None:
         while True:

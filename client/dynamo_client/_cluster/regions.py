@@ -46,26 +46,14 @@ class Regions:
         """The slots of the regions whose watermarks a session waits for."""
         self.needs_probe = asyncio.Event()
 
-    def list_absent(self, view: View) -> list[str]:
-        """Return the listed regions that are not in the ring."""
-        return [name for name in self.listed if name not in dict(view.ring.slots)]
-
-    def require_known(self, view: View, passing: Collection[str]) -> None:
-        """Raise InvalidRequest if a listed region is not one of the cluster's.
+    def list_unknown(self, view: View, passing: Collection[str] = ()) -> list[str]:
+        """Return the listed regions that are not the cluster's.
 
         `passing` has regions that are joining or have left. Those are skipped if another is
         listed, so that applications still start after an eviction.
         """
-        names = [region.name for region in view.ring.regions]
-        absent = self.list_absent(view)
-        unknown = [name for name in absent if name not in passing or not self.rank(view)]
-        if unknown and not names:
-            raise InvalidRequest(
-                f"unknown region {unknown[0]!r}: this cluster has no regions; "
-                "connect without `regions`, --region and DYNAMO_REGIONS"
-            )
-        if unknown:
-            raise InvalidRequest(f"unknown region {unknown[0]!r}; use one of {', '.join(names)}")
+        present, skipped = dict(view.ring.slots), passing if self.rank(view) else ()
+        return [name for name in self.listed if name not in present and name not in skipped]
 
     def follow(self, view: View) -> View:
         """Return a new view as the region in use sees it. A region that has left is replaced."""

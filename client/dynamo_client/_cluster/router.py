@@ -283,6 +283,8 @@ class Router:
         if is_suspect or (hello.incarnation and self._incarnations.get(node) != hello.incarnation):
             self._is_doubtful, self._new_disks = True, self._new_disks + 1
             self.refresh()
+        if hello.epoch > self.view.ring.epoch:  # the region in use may be evicted, and not know
+            self._on_epoch_announced(hello.epoch)
 
     def recheck_ring(self) -> None:
         """Refresh the view after a replica's rejection, with a rate limit."""
@@ -375,7 +377,9 @@ class Router:
             new_disks, everyone = self._new_disks, [*self.links.peers.values()]
             if self.pick_any(asked) is None:
                 asked.clear()
-            peer = self.pick_any(asked) or self._pick_among(everyone, ())
+            peer = self.links.find_newer(self.view.ring.epoch)
+            if peer is None or peer.node in asked or peer.is_suspect(self.calls.now_ms()):
+                peer = self.pick_any(asked) or self._pick_among(everyone, ())
             if peer is not None:
                 asked.append(peer.node)
                 timeout_ms = REFRESH_TIMEOUT_MS if is_patient else FIRST_REFRESH_TIMEOUT_MS

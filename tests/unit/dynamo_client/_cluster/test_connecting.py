@@ -162,3 +162,9 @@ async def test_a_closing_client_dials_no_more() -> None:
         await closing
         assert not [task for task in asyncio.all_tasks() if task.get_name() == "link to n1"]
         assert not router.links.has_link()
+
+
+async def test_regions_are_refused_by_a_cluster_without_any() -> None:
+    async with fake_cluster() as cluster:
+        with pytest.raises(InvalidRequest, match="has no regions"):
+            await connect(cluster.seeds, regions=["eu"]).__aenter__()
