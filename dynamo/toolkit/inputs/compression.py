@@ -58,6 +58,8 @@ class Unpacked(NamedTuple):
     kind: Literal["plain", "parquet", "xlsx"]
     head: bytes
     stream: IO[bytes]
+    packed_bytes: int = 0
+    """The size of the compressed file that held a Parquet file; 0 if there was none."""
 
 
 def inflate(data: bytes, size_max: int, form: int = ZLIB) -> bytes:
@@ -92,7 +94,8 @@ def unpack(stream: IO[bytes], name: str, stack: ExitStack) -> Unpacked:
         if layer:
             budget.is_nested = is_compressed(head)
         if head.startswith(b"PAR1\x15"):
-            return Unpacked("parquet", head, _make_seekable(stream, stack))
+            stream = _make_seekable(stream, stack)
+            return Unpacked("parquet", head, stream, budget.packed_bytes)
         if head.startswith(_ZIP):
             stream = _make_seekable(stream, stack)
             archive = stack.enter_context(ZipArchive(stream, name))

@@ -1,14 +1,26 @@
-"""Read Parquet files with pyarrow, an optional dependency."""
+"""Read Parquet files with pyarrow, an optional dependency.
 
+Reading takes memory for a batch of rows, and for the current pages of every column. A page may hold
+a whole column of its row group, so pages have their own budget, which grows with the file's size.
+"""
+
+import os
 from collections.abc import Iterator
+from itertools import repeat
 from typing import Any
 
 from dynamo.toolkit.inputs import sizes
 from dynamo.toolkit.inputs.errors import InputError
-from dynamo.toolkit.inputs.parquet_probe import COPIES, RowProbe
+from dynamo.toolkit.inputs.parquet_probe import BUFFER_BYTES, COPIES, RowProbe
+from dynamo.toolkit.inputs.parquet_values import RowConverter
 from dynamo.toolkit.inputs.source import Source
 from dynamo.toolkit.process.extras import format_install_line
 
+PAGE_EXPANSION_MAX = 100
+"""The memory for pages, for each byte of the file. Snappy, the usual default, expands 22 times at
+most. Raising it admits files that are compressed better, and lets a forged one take more memory."""
+_PAGE_COPIES = 3
+"""A page is in memory as it was read, decompressed, and as a dictionary."""
 _BATCH_ROWS = 1024
 _BATCH_VALUES = 1 << 18
 
@@ -21,13 +33,12 @@ def read_parquet(source: Source) -> Iterator[dict[str, Any]]:
         problem = f"reading Parquet needs pyarrow; {format_install_line('parquet')}"
         raise InputError(source.name, None, problem) from None
     try:
-        with pyarrow.parquet.ParquetFile(
-            source.stream, pre_buffer=False, thrift_container_size_limit=sizes.COLUMNS_MAX
-        ) as file:
+        with _open_file(source) as file:
             names = file.schema_arrow.names
             if len(set(names)) < len(names):
                 raise ValueError(f"column names repeat in {names}")
-            with RowProbe(source.stream, sizes.RECORD_MEMORY_BYTES_MAX) as probe:
+            page_bytes = _choose_page_bytes(source, file)
+            with RowProbe(source.stream, sizes.RECORD_MEMORY_BYTES_MAX, page_bytes) as probe:
                 yield from _read_rows(source, file, probe)
     except InputError:
         raise
@@ -37,29 +48,71 @@ def read_parquet(source: Source) -> Iterator[dict[str, Any]]:
         ) from error
 
 
+def _open_file(source: Source, **options: Any) -> Any:
+    import pyarrow.parquet
+
+    return pyarrow.parquet.ParquetFile(
+        source.stream,
+        pre_buffer=False,
+        buffer_size=BUFFER_BYTES,
+        thrift_container_size_limit=sizes.COLUMNS_MAX,
+        **options,
+    )
+
+
+def _choose_page_bytes(source: Source, file: Any) -> int:
+    """Return the memory for pages: what the metadata asks for, if the file is large enough."""
+    groups = map(file.metadata.row_group, range(file.num_row_groups))
+    declared = max([0, *(group.total_byte_size for group in groups)])
+    file_bytes = source.packed_bytes or source.stream.seek(0, os.SEEK_END)
+    return min(_PAGE_COPIES * declared, PAGE_EXPANSION_MAX * file_bytes)
+
+
 def _read_rows(source: Source, file: Any, probe: RowProbe) -> Iterator[dict[str, Any]]:
     limit, number = sizes.RECORD_MEMORY_BYTES_MAX // sizes.ELEMENT_BYTES, 0
-    bytes_max = sizes.RECORD_MEMORY_BYTES_MAX // COPIES
+    converter = RowConverter(source.name, file)
+    paths = [column.path for column in file.schema if column.physical_type == "INT96"]
+    int96_names = [
+        name for name in file.schema_arrow.names if any(path.startswith(name) for path in paths)
+    ]
+    coarse_file = _open_file(source, coerce_int96_timestamp_unit="ms") if paths else None
     for index in range(file.num_row_groups):
-        group = file.metadata.row_group(index)
-        values = sum(group.column(at).num_values for at in range(group.num_columns))
-        mean, mean_bytes = (
-            each // max(group.num_rows, 1) for each in (values, group.total_byte_size)
-        )
-        if mean > limit or mean_bytes > bytes_max:
-            raise _too_many(source, f"row {number + 1} or one of the next")
-        batch_rows = min(_BATCH_VALUES // max(mean, 1), bytes_max // max(mean_bytes, 1))
-        batch_rows, row = probe.decode(index, min(max(batch_rows, 1), _BATCH_ROWS))
-        if row is not None:
-            problem = f"row {number + row + 1} or one of the next: {sizes.TOO_MANY_ELEMENTS}"
-            raise InputError(source.name, None, f"{problem}, or export a damaged file again")
-        for batch in file.iter_batches(batch_rows, row_groups=[index], use_threads=False):
-            is_small = sum(map(_count_elements, batch.columns)) <= limit
-            for part in [batch] if is_small else [batch.slice(at, 1) for at in range(len(batch))]:
-                if not is_small and sum(map(_count_elements, part.columns)) > limit:
+        batch_rows = _choose_batch_rows(source, file, probe, index, number)
+        options = {"batch_size": batch_rows, "row_groups": [index], "use_threads": False}
+        twins = coarse_file.iter_batches(columns=int96_names, **options) if coarse_file else None
+        for batch, twin in zip(file.iter_batches(**options), twins or repeat(None), strict=False):
+            step = len(batch) if sum(map(_count_elements, batch.columns)) <= limit else 1
+            for start in range(0, len(batch), max(step, 1)):
+                part = batch.slice(start, step)
+                if step == 1 and sum(map(_count_elements, part.columns)) > limit:
                     raise _too_many(source, f"row {number + 1}")
                 number += len(part)
-                yield from part.to_pylist()
+                yield from converter.convert(part, twin and twin.slice(start, step))
+
+
+def _choose_batch_rows(source: Source, file: Any, probe: RowProbe, index: int, before: int) -> int:
+    """Return a safe batch size for a row group, after `before` rows. Raises InputError."""
+    group, memory = file.metadata.row_group(index), sizes.RECORD_MEMORY_BYTES_MAX
+    values = sum(group.column(at).num_values for at in range(group.num_columns))
+    mean, mean_bytes = (each // max(group.num_rows, 1) for each in (values, group.total_byte_size))
+    if mean > memory // sizes.ELEMENT_BYTES or mean_bytes > memory // COPIES:
+        raise _too_many(source, f"row {before + 1} or one of the next")
+    batch_rows = min(_BATCH_VALUES // max(mean, 1), memory // COPIES // max(mean_bytes, 1))
+    batch_rows, row = probe.decode(index, min(max(batch_rows, 1), _BATCH_ROWS))
+    if row is None:
+        return batch_rows
+    if _PAGE_COPIES * group.total_byte_size > memory + probe.page_bytes:
+        problem = (
+            f"rows {before + 1:,} to {before + group.num_rows:,} expand to "
+            f"{group.total_byte_size >> 20:,} MiB, which is too much for so small a file; "
+            "write it with smaller row groups, or with Snappy compression"
+        )
+    else:
+        problem = (
+            f"row {before + row + 1} or one of the next: {sizes.TOO_MANY_ELEMENTS}, "
+            "or export a damaged file again"
+        )
+    raise InputError(source.name, None, problem)
 
 
 def _count_elements(array: Any) -> int:

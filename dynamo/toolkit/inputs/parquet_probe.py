@@ -26,7 +26,11 @@ else:
     import resource
 
 BATCH_CPU_S = 4.0
-"""Decoding a valid batch takes milliseconds."""
+"""Decoding a valid batch takes milliseconds, apart from its pages."""
+PAGE_BYTES_PER_S = 100 << 20
+"""The slowest decompression of pages to allow for."""
+BUFFER_BYTES = 64 << 10
+"""The read buffer of each column. Without one, pyarrow reads a whole row group at once."""
 POLL_S = 0.005
 """How often the limits are checked. Raising it lets the child exceed its memory by more."""
 COPIES = 4
@@ -40,11 +44,11 @@ _INTERPRETER_STATUSES = (0, 1, 2)
 
 
 class RowProbe(ExitStack):
-    """Probes the row groups of one seekable stream, with `memory` bytes."""
+    """Probes the row groups of one seekable stream, with `memory` bytes beside the pages'."""
 
-    def __init__(self, stream: IO[bytes], memory: int) -> None:
+    def __init__(self, stream: IO[bytes], memory: int, page_bytes: int) -> None:
         super().__init__()
-        self._stream, self._memory = stream, memory
+        self._stream, self._memory, self.page_bytes = stream, memory, page_bytes
         self._child: subprocess.Popen[bytes] | None = None
         self.callback(self._stop)
 
@@ -58,7 +62,7 @@ class RowProbe(ExitStack):
         try:
             # A batch of valid rows may be too large as well.
             for size in dict.fromkeys((batch_rows, max(batch_rows // 32, 1), 1)):
-                self._child = self._child or _start_child(file, self._memory)
+                self._child = self._child or _start_child(file, self._memory, self.page_bytes)
                 if (row := _ask_child(self._child, group, size)) == _FITS:
                     return size, None
                 self._stop()
@@ -85,7 +89,7 @@ class RowProbe(ExitStack):
             self._child = None
 
 
-def _start_child(file: int, memory: int) -> "subprocess.Popen[bytes]":
+def _start_child(file: int, memory: int, page_bytes: int) -> "subprocess.Popen[bytes]":
     import pyarrow
 
     needs_numpy = int(pyarrow.__version__.partition(".")[0]) < 18
@@ -101,7 +105,13 @@ def _start_child(file: int, memory: int) -> "subprocess.Popen[bytes]":
         else:
             handle, inheritance = copy, {"pass_fds": [copy]}
         return subprocess.Popen(
-            [sys.executable, "-P", __file__, str(handle), str(memory), *slow_imports],
+            [
+                sys.executable,
+                "-P",
+                __file__,
+                *map(str, (handle, memory, page_bytes)),
+                *slow_imports,
+            ],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -128,17 +138,18 @@ def _ask_child(child: "subprocess.Popen[bytes]", group: int, batch_rows: int) ->
 class _Decoder:
     """The child's side. Its watchdog can run because pyarrow releases the GIL while it decodes."""
 
-    def __init__(self, descriptor: int, memory: int) -> None:
+    def __init__(self, descriptor: int, memory: int, page_bytes: int) -> None:
         import pyarrow.parquet
 
         stream = os.fdopen(descriptor, "rb", buffering=0)
-        self._file = pyarrow.parquet.ParquetFile(stream, pre_buffer=False, buffer_size=1 << 20)
+        self._file = pyarrow.parquet.ParquetFile(stream, pre_buffer=False, buffer_size=BUFFER_BYTES)
         types = self._file.schema_arrow.types
         self._repeats_values = any("dictionary<" in str(each) for each in types)
         if self._repeats_values:
             import pyarrow.compute  # before the memory is limited
         self._pool, self._batch_bytes_max = pyarrow.default_memory_pool(), memory // COPIES
-        self._pool_bytes_max = self._pool.max_memory() + memory
+        self._pool_bytes_max = self._pool.max_memory() + memory + page_bytes
+        self._row_bytes_max, self._cpu_s = memory // 2, BATCH_CPU_S + page_bytes / PAGE_BYTES_PER_S
         self._row, self._deadline_s = 0, 0.0
         self._is_decoding, self._is_idle, self._answering = Event(), Event(), Lock()
         Thread(target=self._watch, daemon=True).start()
@@ -146,14 +157,14 @@ class _Decoder:
     def answer(self, group: int, batch_rows: int) -> None:
         import pyarrow
 
-        self._row, self._deadline_s = 0, time.process_time() + BATCH_CPU_S
+        self._row, self._deadline_s = 0, time.process_time() + self._cpu_s
         self._is_idle.clear()
         self._is_decoding.set()
         try:
             for batch in self._file.iter_batches(batch_rows, row_groups=[group], use_threads=False):
                 self._check_batch(batch)
                 self._row += len(batch)
-                self._deadline_s = time.process_time() + BATCH_CPU_S
+                self._deadline_s = time.process_time() + self._cpu_s
         except MemoryError:
             self._refuse()
         except (OSError, OverflowError, ValueError, pyarrow.ArrowException) as error:
@@ -166,9 +177,14 @@ class _Decoder:
             os.write(sys.stdout.fileno(), b"%d\n" % _FITS)
 
     def _check_batch(self, batch: Any) -> None:
-        size = batch.get_total_buffer_size() if len(batch) > 1 else 0
-        repeated = sum(map(_count_repeated_bytes, batch.columns)) if self._repeats_values else 0
-        if max(size, repeated) > self._batch_bytes_max:
+        encoded = _list_dictionary_arrays(*batch.columns) if self._repeats_values else []
+        # Each batch has the whole dictionaries, which count as pages.
+        shared = sum(array.dictionary.get_total_buffer_size() for array in encoded)
+        size_max = self._batch_bytes_max if len(batch) > 1 else self._row_bytes_max
+        if (
+            batch.get_total_buffer_size() - shared > size_max
+            or sum(map(_count_repeated_bytes, encoded)) > self._batch_bytes_max
+        ):
             self._refuse()
         self._check_memory()
 
@@ -192,19 +208,31 @@ class _Decoder:
             os._exit(0)
 
 
+def _list_dictionary_arrays(*arrays: Any) -> list[Any]:
+    """Return the dictionary-encoded arrays among these, and nested in them."""
+    import pyarrow
+
+    found = []
+    for array in arrays:
+        if isinstance(array, pyarrow.DictionaryArray):
+            found.append(array)
+        elif isinstance(array, pyarrow.ExtensionArray):
+            found += _list_dictionary_arrays(array.storage)
+        elif isinstance(array, pyarrow.StructArray):
+            found += _list_dictionary_arrays(*array.flatten())
+        elif hasattr(array, "values"):
+            found += _list_dictionary_arrays(array.values)
+    return found
+
+
 def _count_repeated_bytes(array: Any) -> int:
-    """Return the bytes of an array's dictionary-encoded strings, counting each use of one."""
+    """Return the bytes of a dictionary-encoded array's strings, counting each use of one."""
     import pyarrow.compute
 
-    if isinstance(array, pyarrow.ExtensionArray):
-        return _count_repeated_bytes(array.storage)
-    if isinstance(array, pyarrow.StructArray):
-        return sum(map(_count_repeated_bytes, array.flatten()))
-    if isinstance(array, pyarrow.DictionaryArray):
-        with suppress(pyarrow.ArrowNotImplementedError):  # Other values have a fixed size.
-            lengths = pyarrow.compute.binary_length(array.dictionary)
-            return lengths.take(array.indices).sum().as_py() or 0
-    return _count_repeated_bytes(array.values) if hasattr(array, "values") else 0
+    with suppress(pyarrow.ArrowNotImplementedError):  # Other values have a fixed size.
+        lengths = pyarrow.compute.binary_length(array.dictionary)
+        return lengths.take(array.indices).sum().as_py() or 0
+    return 0
 
 
 def _add_kernel_limits(memory: int) -> None:
@@ -216,16 +244,16 @@ def _add_kernel_limits(memory: int) -> None:
             resource.setrlimit(resource.RLIMIT_DATA, (used + memory, used + memory))
 
 
-def _serve(handle: int, memory: int, slow_imports: list[str]) -> None:
+def _serve(handle: int, memory: int, page_bytes: int, slow_imports: list[str]) -> None:
     for name in slow_imports:
         sys.modules[name] = None  # type: ignore[assignment]
     if sys.platform == "win32":
         handle = msvcrt.open_osfhandle(handle, os.O_RDONLY)
-    decoder = _Decoder(handle, memory)
-    _add_kernel_limits(memory)
+    decoder = _Decoder(handle, memory, page_bytes)
+    _add_kernel_limits(memory + page_bytes)
     for line in sys.stdin.buffer:
         decoder.answer(*map(int, line.split()))
 
 
 if __name__ == "__main__":
-    _serve(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3:])
+    _serve(int(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), sys.argv[4:])

@@ -60,6 +60,8 @@ class Source:
     """Lowers RECORD_CHARS_MAX."""
     marks_bad_records: bool = False
     """Whether a record with a known end yields a `BadRecord` instead of raising its error."""
+    packed_bytes: int = 0
+    """See `Unpacked`."""
 
     def pieces(self, *, lossy: bool = False) -> Iterator[str]:
         """Yield lines with their endings, splitting those that exceed PIECE_CHARS."""
@@ -121,11 +123,11 @@ def open_source(
     name = str(file) if isinstance(file, Path) else name
     with ExitStack() as stack:
         stream = stack.enter_context(file.open("rb")) if isinstance(file, Path) else file
-        kind, head, stream = unpack(stream, name, stack)
+        kind, head, stream, packed_bytes = unpack(stream, name, stack)
         if kind == "plain":
             yield _build_text_source(head, stream, name, encoding)
         else:
-            yield Source(name, kind, stream)
+            yield Source(name, kind, stream, packed_bytes=packed_bytes)
 
 
 def read_text(file: Path) -> str:

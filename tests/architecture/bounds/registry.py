@@ -748,6 +748,7 @@ CLIENT: tuple[Bound, ...] = (
         (
             "dynamo.toolkit.inputs.compression:EXPANSION_MAX",
             "dynamo.toolkit.inputs.compression:DIRECTORY_BYTES_MAX",
+            "dynamo.toolkit.inputs.parquet_files:PAGE_EXPANSION_MAX",
             "dynamo.toolkit.inputs.sizes:SKIPPED_LINES_MAX",
             "dynamo.toolkit.inputs.sizes:SKIPPED_CHARS_MAX",
         ),
