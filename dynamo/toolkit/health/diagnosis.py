@@ -98,6 +98,13 @@ class Diagnosis(NamedTuple):
         names = self.unexamined.get(check)
         return f"{format_names(names)} not checked" if names else ""
 
+    def group_gaps(self) -> dict[str, list[str]]:
+        """Return the checks that could not look everywhere, by the text of their gap."""
+        groups: dict[str, list[str]] = {}
+        for check in self.unexamined:
+            groups.setdefault(self.describe_gap(check), []).append(check)
+        return groups
+
 
 def diagnose(cluster: ClusterReport) -> Diagnosis:
     """Run the `CHECKS` that apply to the cluster."""

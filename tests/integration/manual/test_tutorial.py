@@ -118,8 +118,8 @@ async def test_the_tour(terminal):
             await terminal.run(command, expected)
 
 
-def add_to_cart(tab, name):
-    tab.open("/search", name)
+def add_to_cart(tab, page, name):
+    tab.open(re.search(r"<http://[^/]*:7910(.*?)>", page)[1], name)
     tab.press(name, "Add to cart")
     tab.press("Add to cart", "Your cart")
 
@@ -149,7 +149,7 @@ async def test_shopping_in_chromium(terminal, monkeypatch):
     await terminal.run(second, "…already has a shop…")
     with open_browser() as browser:
         tab = Tab(browser, f"http://127.0.0.1:{port + 10}")
-        await asyncio.to_thread(add_to_cart, tab, "Sunglasses")
+        await asyncio.to_thread(add_to_cart, tab, page, "Sunglasses")
         key = (await asyncio.to_thread(terminal.dynamo, ["scan", "shop_cart"])).split()[0]
         owners = await asyncio.to_thread(terminal.dynamo, ["ring", "shop_cart", key])
         victim = "n3" if "n3" in owners else "n4"
@@ -158,7 +158,7 @@ async def test_shopping_in_chromium(terminal, monkeypatch):
             for command, expected in STEP.findall(text):
                 await terminal.run(command, expected)
             if "kill" in text:
-                await asyncio.to_thread(add_to_cart, tab, "Mug")
+                await asyncio.to_thread(add_to_cart, tab, page, "Mug")
                 await wait_for_output(f"…{owners}…hint current…", read_page, url)
         await wait_for_output(f"…{victim} current…", read_page, url)
         await asyncio.to_thread(buy_three_mugs, tab)

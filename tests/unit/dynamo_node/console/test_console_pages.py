@@ -163,6 +163,8 @@ async def test_a_stopped_node_shows_on_every_page() -> None:
             "/console", lambda page: "1 hint for n3" in page.text("health")
         )
         assert "dynamo member commit replace n3 NEW" in overview.text("health")
+        assert overview.text("health").count("n3 not checked") == 1
+        assert "n3 not checked for pauses" in overview.text("health")
         for name, section, expected in (
             ("ring", "coverage", "2 of 3 owners 192 partitions"),
             ("replication", "hints", "n3"),
