@@ -69,12 +69,14 @@ ITERATORS = (
     "Group",
     "Records",
     "Lock",
+    "BatchWriter",
 )
 LATE_IMPORTS = {
     **dict.fromkeys(("Entries", "Changes", "StrongEntries", "StrongChanges"), "iterators"),
     **dict.fromkeys(("Counter", "Set", "Map"), "documents"),
     "Group": "group",
     "Lock": "locks",
+    "BatchWriter": "batch_writer",
 }
 """The classes that a table's methods import from `sync` when called, with their modules."""
 CACHED_GET = """\

@@ -82,6 +82,7 @@ if TYPE_CHECKING:
         encode_number,
     )
     from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
+    from dynamo_client.batch_writer import BatchWriter, WritesFailed
     from dynamo_client.lazy.client import Client
     from dynamo_client.locks import LeaseLost, Lock, LockHeld
     from dynamo_client.mapping import TableMapping
@@ -105,6 +106,7 @@ export_lazily(
             "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number"
         ),
         "dynamo.transactions.values": "KEEP LogPage LogRecord Record Written",
+        "dynamo_client.batch_writer": "BatchWriter WritesFailed",
         "dynamo_client.lazy.client": "Client",
         "dynamo_client.locks": "LeaseLost Lock LockHeld",
         "dynamo_client.mapping": "TableMapping",
@@ -131,6 +133,7 @@ __all__ = [
     "AccessDenied",
     "AccessKey",
     "Action",
+    "BatchWriter",
     "CannotDecode",
     "CannotEncode",
     "Change",
@@ -215,6 +218,7 @@ __all__ = [
     "UnknownTable",
     "ValueTooLarge",
     "Write",
+    "WritesFailed",
     "Written",
     "WrongCluster",
     "connect",

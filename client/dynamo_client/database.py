@@ -495,6 +495,35 @@ class Database:
             return await strong_outcome(self._operations, place, operation, deadline_ms)
         return await self._operations.outcome(place, operation, deadline_ms)
 
+    async def ping(self, *tables: str, timeout_ms: float | None = None) -> bool:
+        """Return True if the cluster can serve now, and otherwise raise Unavailable.
+
+        The nodes that respond and are serving must make a read and a write quorum for every key.
+        A node that is full, rebuilding or restoring does not count. No item is read or written.
+
+        `tables`: the names of the tables to check; by default all.
+        `timeout_ms`: how long to wait for the nodes; by default the connection's timeout.
+        """
+        from dynamo_client._requests.ping import require_quorums
+
+        router, timeout_ms = self._router_for_request(), self._choose_timeout_ms(timeout_ms)
+        await router.calls.wait_until_resumed(timeout_ms)
+
+        def find_name(name: str) -> str:
+            if not isinstance(name, str):
+                raise InvalidRequest(f"a table name must be str, not {type(name).__name__}")
+            return find_store_name(self._find_strong_name(name), router.view.by_name)
+
+        if not all(find_name(name) in router.view.by_name for name in tables):
+            await self._lookup.refresh()
+        view = router.view
+        named = [view.table(find_name(name)) for name in tables]
+        if closed := [table.name for table in named if table.id in view.restoring]:
+            raise Failure(Code.NOT_SERVING, f"{closed[0]} is being restored").error()
+        fetch = partial(self._node_status, kind=STATUS_REQUEST, timeout_ms=timeout_ms, body=())
+        await require_quorums(view.rings, named or [*view.tables.values()], fetch)
+        return True
+
     async def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
         """Return the state of the ring, the tables and each node.
 

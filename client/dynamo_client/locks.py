@@ -40,6 +40,7 @@ from dynamo.util.durations import TTL_MS_MIN
 from dynamo_client._cluster.clock import FUTURE_MS
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._cluster.system_clocks import read_suspended_s, read_wall_offset_ms
+from dynamo_client._requests.arguments import as_flag
 from dynamo_client._requests.contention.contender import Contender
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
 from dynamo_client._runtime.delayed_start import DELAY_MS, DelayedStarts, open_delayed_starts
@@ -64,7 +65,7 @@ WAKE_CHECK_MS = 1000.0
 """How often a holder checks whether its machine was paused. Raising it lets a block run longer
 without its lock after a pause."""
 
-_NOT_ACQUIRED = "it was not acquired; use it in a `with` statement"
+_NOT_ACQUIRED = "it was not acquired; use it in a `with` statement, or call acquire"
 _CLOSED = "its connection was closed"
 _STEPPED = "the system clock jumped past its lease, so this machine may have been paused"
 _REPLACED = "its item expired, or was replaced or deleted; store no data under a lock's key"
@@ -111,11 +112,11 @@ class LockTable(Protocol):
 
 
 class Lock:
-    """A lock that is held within one `async with`, and renewed in the background.
+    """A lock that is held within one `async with`, or from `acquire` to `release`.
 
-    Entering the block raises LockHeld or Unavailable if the lock is not acquired within `wait_ms`.
-    If the lock's lease is lost while the block runs, the code in the block is cancelled, as by
-    `asyncio.timeout`, and the `async with` statement raises LeaseLost.
+    It is renewed in the background. Entering the block raises LockHeld or Unavailable if the lock
+    is not acquired within `wait_ms`. If the lock's lease is lost while the block runs, the code in
+    the block is cancelled, as by `asyncio.timeout`, and the statement raises LeaseLost.
     """
 
     def __init__(
@@ -131,6 +132,12 @@ class Lock:
         self._lease_ms = ttl_ms * (1 - CLOCK_DRIFT) - FUTURE_MS
         self._slack_ms = self._lease_ms * (1 - 1 / RENEWALS_PER_LEASE)
         """What is left of the lease when a renewal is due."""
+        self._is_claiming = self._is_claimed = False
+        """Whether `acquire` is running; whether it has taken the lock, until that is released."""
+        self._reset()
+
+    def _reset(self) -> None:
+        """Set the state of one acquisition."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._token = 0
         self._is_put_unknown = False
@@ -159,7 +166,7 @@ class Lock:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lease is still valid. This makes no request, and never turns true again."""
+        """Whether the lease is still valid. This makes no request; a lost lease stays lost."""
         if self._may_renew() and self._left_ms() <= self._measure_step_ms():
             self._loss = _STEPPED
         return self._loss is None
@@ -168,6 +175,33 @@ class Lock:
         """Raise LeaseLost unless the lock is held."""
         if not self.is_held:
             raise self._build_loss()
+
+    async def acquire(self, blocking: bool = True, *, wait_ms: float | None = None) -> bool:
+        """Take the lock until `release`. Return False if another holder kept it for the wait.
+
+        A lost lease cancels nothing: call `check`. Raises Unavailable.
+
+        `blocking`: False to try only once.
+        `wait_ms`: how long to wait; by default the lock's `wait_ms`.
+        """
+        return await self._claim(blocking, wait_ms, bool)
+
+    async def release(self) -> None:
+        """Free a lock that `acquire` took. Raises LeaseLost if the lease had ended before."""
+        if not self._is_claimed:
+            raise InvalidRequest(f"the lock {self._key!r} was not taken with this object's acquire")
+        try:
+            lost = await self._release()
+        except asyncio.CancelledError:
+            self._start_undo()
+            raise
+        finally:
+            self._is_claimed = False
+        report_loss(lost, None)
+
+    async def locked(self) -> bool:
+        """Return whether anyone holds the lock. This reads its item."""
+        return bool(await self._table.get(self._key, sort_key=self._sort_key))
 
     async def __aenter__(self) -> Self:
         has_block_ended, stack = watch_block(self)
@@ -198,8 +232,47 @@ class Lock:
         lost = await self._release()
         report_loss(lost, None if is_own and kind is asyncio.CancelledError else error)
 
+    async def _claim(
+        self,
+        blocking: bool,
+        wait_ms: float | None,
+        has_ended: Callable[[], bool],
+        is_blocking: bool = False,
+    ) -> bool:
+        if not as_flag("blocking", blocking) and wait_ms is not None:
+            raise InvalidRequest("pass blocking=False or wait_ms, not both")
+        wait_ms = _parse_wait_ms(self._wait_ms if wait_ms is None else wait_ms) if blocking else 0
+        if self._is_in_use():
+            raise InvalidRequest(
+                f"this object holds or awaits the lock {self._key!r}; call `lock` for each holder"
+            )
+        try:
+            self._is_claiming = True
+            await self._end_tasks()
+            self._reset()
+            await self._acquire(has_ended, is_blocking, wait_ms)
+            self._is_claimed = True
+        except LockHeld:
+            return False
+        finally:
+            self._is_claiming = False
+        return True
+
+    def _is_in_use(self) -> bool:
+        return self._is_claiming or self._is_claimed or self._contender is not None
+
+    async def _end_tasks(self) -> None:
+        """Wait until nothing of the previous acquisition can touch the next one's state."""
+        if self._starts is not None:
+            self._starts.discard(self._start_renewer)
+        if tasks := [task for task in (self._renewer, self._cleanup) if task and not task.done()]:
+            await asyncio.wait(tasks)
+
     async def _acquire(
-        self, has_block_ended: Callable[[], bool], is_blocking: bool = False
+        self,
+        has_block_ended: Callable[[], bool],
+        is_blocking: bool = False,
+        wait_ms: float | None = None,
     ) -> None:
         if self._loop is not None:
             raise InvalidRequest("this lock was used already; call `lock` for each `with`")
@@ -207,7 +280,9 @@ class Lock:
         self._loop = loop = asyncio.get_running_loop()
         self._contender = self._table._contend(self._key, self._sort_key)
         try:
-            await self._wait_and_take(self._contender)
+            await self._wait_and_take(
+                self._contender, self._wait_ms if wait_ms is None else wait_ms
+            )
         except (DynamoError, asyncio.CancelledError):
             await self._undo()
             raise
@@ -225,12 +300,12 @@ class Lock:
         elif self._loss is None:
             self._renewer = asyncio.create_task(self._keep_renewing(), name="dynamo-lock")
 
-    async def _wait_and_take(self, contender: Contender) -> None:
+    async def _wait_and_take(self, contender: Contender, wait_ms: float) -> None:
         """Only the first waiter in the queue polls. Without a queue, all do."""
         is_contended, polling_since_ms = False, self._now_ms()
-        deadline_ms, backoff = polling_since_ms + self._wait_ms, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        deadline_ms, backoff = polling_since_ms + wait_ms, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
         if contender.should_queue:
-            await contender.wait_for_turn(self._wait_ms)
+            await contender.wait_for_turn(wait_ms)
             polling_since_ms = self._now_ms()
         while True:
             try:
@@ -309,6 +384,7 @@ class Lock:
             await self._delete()
 
     def _start_undo(self) -> None:
+        self._is_claimed = False
         self._block, self._cleanup = None, asyncio.create_task(self._undo(), name="dynamo-lock")
 
     async def _renew(self, timeout_ms: float) -> bool:

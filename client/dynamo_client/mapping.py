@@ -7,7 +7,6 @@ See design/clients.md#mappings-and-the-django-cache.
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import asynccontextmanager
 from datetime import datetime
 from typing import Any, Generic, TypeVar, overload
 
@@ -18,10 +17,12 @@ from dynamo.model.keep import KEEP
 from dynamo.model.keys import partition_of_key
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
-from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import Entry
+from dynamo_client.lazy.locks import LazyLock
+from dynamo_client.locks import Lock
+from dynamo_client.memoizing import Memoizing
 from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.strong import Conflict, StrongTable, StrongWrite
 
@@ -39,7 +40,7 @@ MISSING: Any = object()
 """Stands for no value, because None can be one."""
 
 
-class TableMapping(Generic[V, MaybeV]):
+class TableMapping(Memoizing, Generic[V, MaybeV]):
     """Plain values under str keys in a strong table. A write creates a missing table.
 
     Reads and deletes do not create the table, and treat a missing table as empty. They treat an
@@ -51,6 +52,8 @@ class TableMapping(Generic[V, MaybeV]):
 
     In the blocking client it is also a `MutableMapping`.
     """
+
+    _is_mapping = True
 
     def __init__(
         self,
@@ -219,10 +222,9 @@ class TableMapping(Generic[V, MaybeV]):
                 keys.clear()
         await self.delete_many(keys)
 
-    @asynccontextmanager
-    async def lock(
+    def lock(
         self, key: str, *, ttl: Duration = "30s", wait_ms: float = 60_000, holder: V | None = None
-    ) -> AsyncIterator["lazy.Lock"]:
+    ) -> LazyLock:
         """Return a lock on a key, like `StrongTable.lock`. It creates a missing table.
 
         `key`: the key that serves as the lock. It is in the mapping while the lock is held.
@@ -231,8 +233,11 @@ class TableMapping(Generic[V, MaybeV]):
         `holder`: the key's value, which tells others who holds the lock; by default `HOST:PID`.
         """
         check_key(key)
-        async with (await self._open()).lock(key, ttl=ttl, wait_ms=wait_ms, holder=holder) as lock:
-            yield lock
+
+        async def build() -> Lock:
+            return (await self._open()).lock(key, ttl=ttl, wait_ms=wait_ms, holder=holder)
+
+        return LazyLock(build)
 
     async def keys(self) -> AsyncIterator[str]:
         """Scan the table for its keys, in no particular order."""

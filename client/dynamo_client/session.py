@@ -126,6 +126,7 @@ class SessionOperations:
         # These involve no session state; a change stream's reads are not recorded.
         self.left_ms, self.deadline_ms = operations.left_ms, operations.deadline_ms
         self.check_w, self.check_keys = operations.check_w, operations.check_keys
+        self.place, self.check = operations.place, operations.check
         self.is_impossible_key = operations.is_impossible_key
         self.build_scan, self.is_wide = operations.build_scan, operations.is_wide
         self.poll_changes, self.current = operations.poll_changes, operations.current

@@ -45,11 +45,11 @@ from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.calls import SHED
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_key, as_timeout_ms
-from dynamo_client._requests.batch.deletes import delete_in_parts
+from dynamo_client._requests.batch.deletes import delete_in_parts, put_and_delete
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.batch.strong_puts import FirstOutcome, RegisterWrite, put_in_batches
-from dynamo_client._requests.batch.write import WriteTuple
+from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
 from dynamo_client._requests.codec_checks import begin_update
 from dynamo_client._requests.contention.contender import Contender
@@ -59,7 +59,7 @@ from dynamo_client._requests.expiry import (
     read_register_expiry,
     read_register_stamp,
 )
-from dynamo_client._requests.handles import ItemLocation, RangeSelection, TableHandle
+from dynamo_client._requests.handles import REMOVED, ItemLocation, RangeSelection, TableHandle
 from dynamo_client._requests.increment_fallback import IncrementStep
 from dynamo_client._requests.increments import (
     BY_CODEC,
@@ -87,6 +87,7 @@ from dynamo_client.caching.reads import CachedReads, Loaded
 from dynamo_client.codecs import RAW, Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import report_expiry
+from dynamo_client.memoizing import Memoizing
 from dynamo_client.table import Condition, Key, as_key_pairs, parse_watch_cursor
 from dynamo_client.unsupported import STRONG, explain_missing_calls, refuse_options
 
@@ -182,7 +183,7 @@ class Conflict(PreconditionFailed):
 
 
 @explain_missing_calls(STRONG)
-class StrongTable(Generic[V, MaybeV]):
+class StrongTable(Memoizing, Generic[V, MaybeV]):
     """A strong table on one connection. `timeout_ms` defaults to the connection's.
 
     All methods may raise Unavailable and InvalidRequest; writes may raise OutcomeUnknown.
@@ -690,6 +691,15 @@ class StrongTable(Generic[V, MaybeV]):
 
         return await delete_in_parts(operations.check_keys(self._id, as_key_pairs(keys)), delete)
 
+    def batch_writer(self, *, timeout_ms: float = 30_000) -> "lazy.BatchWriter[V]":
+        """Return a context manager that writes any number of items, in batches.
+
+        `timeout_ms`: how long each batch is retried.
+        """
+        from dynamo_client.batch_writer import BatchWriter
+
+        return BatchWriter(self, timeout_ms)
+
     def query(
         self,
         /,
@@ -787,12 +797,7 @@ class StrongTable(Generic[V, MaybeV]):
 
         `name`: the group's name. Consumers with the same name divide the table's changes.
         `leases`: the strong table that stores the group's assignments and cursors.
-        `options`: with `existing=True`, the group first delivers all current items, and does so
-          again if it falls so far behind that changes were discarded. `slices` (default 4) is the
-          number of parts into which the changes are divided, and so the most consumers that can be
-          active; the group's first consumer sets it. If a consumer does not renew its lease for
-          `lease_ms` (default 10,000), another takes over. While your code processes one change, the
-          lease is renewed for at most `processing_ms` (default 300,000).
+        `options`: as for `Table.group`.
         """
         from dynamo_client.streams.group import Group
 
@@ -836,6 +841,15 @@ class StrongTable(Generic[V, MaybeV]):
         `codec`: converts values to and from bytes.
         """
         return StrongTable(self._operations, self._id, self.name, codec, self._timeout_ms)
+
+    def _encode_write(self, write: Write[Any]) -> Write[Any]:
+        place = self._operations.place(self._id, write.key, write.sort_key)
+        if (value := write.value) is not REMOVED:
+            self._operations.check(place, value := encode_value(self.codec, value))
+        return Write(place.key, value, None, place.sort_key, write.ttl)
+
+    async def _replace_batch(self, writes: list[Write[Any]], timeout_ms: float) -> list[object]:
+        return await put_and_delete(self.with_codec(RAW), writes, timeout_ms)
 
     def _entries(
         self, selection: RangeSelection, limit: int | None, timeout_ms: float | None

@@ -47,9 +47,10 @@ from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
 from dynamo_client.caching.read_cache import EncodedItem
 from dynamo_client.caching.reads import CachedReads, Loaded
-from dynamo_client.codecs import RAW, Codec, decode_values
+from dynamo_client.codecs import RAW, Codec, decode_values, encode_value
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
+from dynamo_client.memoizing import Memoizing
 from dynamo_client.merging import Merge, MergingDecoder, merge_siblings, read_merged
 from dynamo_client.unsupported import EVENTUAL, explain_missing_calls, refuse_options
 
@@ -71,7 +72,7 @@ _WRITE_DEFAULTS = tuple(Write(None, None))
 
 
 @explain_missing_calls(EVENTUAL)
-class Table(Generic[V, Current]):
+class Table(Memoizing, Generic[V, Current]):
     """An open table. `timeout_ms` defaults to the connection's, R and W to the table's.
 
     `Table[Cart]` has values of that type. With a merge function it is `Table[Cart, Cart | None]`.
@@ -657,6 +658,54 @@ class Table(Generic[V, Current]):
         items = self._operations.check_keys(self._handle.table, as_key_pairs(keys))
         return await delete_in_parts(items, partial(self._delete_batch, w, timeout_ms))
 
+    def batch_writer(self, *, timeout_ms: float = 30_000) -> "lazy.BatchWriter[V]":
+        """Return a context manager that writes any number of items, in batches.
+
+        `timeout_ms`: how long each batch is retried.
+        """
+        from dynamo_client.batch_writer import BatchWriter
+
+        return BatchWriter(self, timeout_ms)
+
+    def _encode_write(self, write: Write[Any]) -> Write[Any]:
+        place = self._operations.place(self._handle.table, write.key, write.sort_key)
+        if (value := write.value) is not REMOVED:
+            if self._documents:
+                raise InvalidRequest(
+                    f"{self.name} is a CRDT table; use counter, set or map instead of put"
+                )
+            self._operations.check(place, value := encode_value(self.codec, value))
+        return Write(place.key, value, None, place.sort_key, write.ttl)
+
+    async def _replace_batch(self, writes: list[Write[Any]], timeout_ms: float) -> list[object]:
+        """Read each item's context first. With siblings, it must cover every earlier write."""
+        operations, handle = self._operations, self._raw_handle
+        items = [(write.key, write.sort_key) for write in writes]
+        table = operations.place(handle.table, *items[0]).table
+        r = table.r_overlapping if table.r_overlapping > table.r and not self._is_lww else None
+        found = await operations.get_batch(handle, items, r, TimeLimit(timeout_ms))
+
+        async def read_again(item: tuple[bytes, bytes], error: DynamoError) -> Item:
+            if not isinstance(error, ValueTooLarge):  # the size limit of a batch read
+                raise error
+            read = await operations.get(handle, *item, r, TimeLimit(timeout_ms))
+            read.values = [b""] * len(read.values)  # only the context is kept in memory
+            return read
+
+        results: dict[tuple[bytes, bytes], object] = dict(zip(items, found, strict=True))
+        unread = {item: each for item, each in results.items() if isinstance(each, DynamoError)}
+        reads = [partial(read_again, *each) for each in unread.items()]
+        results.update(zip(unread, await gather_results(reads, _LARGE_DELETES), strict=True))
+        needed = {
+            item: write._replace(context=each.context)
+            for write, (item, each) in zip(writes, results.items(), strict=True)
+            if isinstance(each, Item)
+            and (write.value is not REMOVED or self._is_lww or self._needs_delete(each))
+        }
+        written = await self._write_batch([*needed.values()], None, TimeLimit(timeout_ms), handle)
+        results.update(zip(needed, written, strict=True))
+        return [*results.values()]
+
     async def _delete(
         self,
         operations: ItemOperations,
@@ -705,10 +754,14 @@ class Table(Generic[V, Current]):
         return [*results.values()]
 
     async def _write_batch(
-        self, batch: list[Write], w: int | None, time_limit: TimeLimit
+        self,
+        batch: list[Write],
+        w: int | None,
+        time_limit: TimeLimit,
+        handle: TableHandle | None = None,
     ) -> list[bytes | DynamoError]:
         try:
-            return await self._operations.put_batch(self._handle, batch, w, time_limit)
+            return await self._operations.put_batch(handle or self._handle, batch, w, time_limit)
         finally:
             for write in batch if self.name in CACHED_SINCE_S else ():
                 with suppress(InvalidRequest):
@@ -855,6 +908,9 @@ class InternalTable(Table):
         raise InvalidRequest(describe_direct_write(self.name))
 
     put = touch = get_and_touch = delete = update = batch_put = batch_delete = _refuse
+
+    def _encode_write(self, write: Write[Any]) -> Write[Any]:
+        raise InvalidRequest(describe_direct_write(self.name))
 
 
 def parse_watch_cursor(cursor: object, existing: bool) -> bytes | None:

@@ -70,7 +70,11 @@ STRONG = TableKind(
 )
 TRANSACTIONAL = TableKind(
     "a transactional table",
-    {**_COMMON_CALLS, **_for_each("touch get_and_touch", _BY_FIELD)},
+    {
+        **_COMMON_CALLS,
+        **_for_each("touch get_and_touch", _BY_FIELD),
+        "memoize": "use a mapping from db.mapping",
+    },
     {
         **_LINEARIZABLE,
         **_for_each("context if_version", _BY_VALUE),

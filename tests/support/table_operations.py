@@ -9,11 +9,12 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from inspect import isawaitable
+from itertools import count
 from typing import Any, NamedTuple
 
 import pytest
 
-from dynamo_client import KEEP, NotFound, PreconditionFailed, Write
+from dynamo_client import KEEP, InvalidRequest, NotFound, PreconditionFailed, Write
 
 COLUMNS = {
     "`siblings`, `lww`": ("siblings", "lww"),
@@ -93,6 +94,7 @@ RESULTS: dict[str, Callable[[Any], bool]] = {
     "context": lambda result: type(result) is bytes,
     "version": lambda result: type(result) is int and 0 < result < VALUE,
     "yes": lambda result: result is True,
+    "deletes": lambda result: result is True,
 }
 """The results that are not named by their type."""
 
@@ -214,6 +216,33 @@ async def _batch_delete(case: Case) -> Any:
     assert ([*map(type, results)], await case.read()) == ([type(results[0])] * 5, [4])
     assert await settle(case.table.batch_delete([])) == []
     return results[0]
+
+
+@operation("batch_writer()", "yes", "deletes", "yes", "yes")
+async def _batch_writer(case: Case) -> Any:
+    for sort_key in "replaced", "deleted", "deleted", "kept":
+        await case.seed(1, sort_key)
+    async with enter(case.table.batch_writer()) as writer:
+        await settle(writer.delete(case.key, sort_key="deleted"))
+        await settle(writer.delete(case.key, sort_key="replaced"))
+        if case.kind == "crdt":
+            with pytest.raises(InvalidRequest, match="counter"):
+                await settle(writer.put(case.key, VALUE))
+        else:
+            await settle(writer.put(case.key, VALUE, sort_key="replaced"))
+    return await case.read() == [1, VALUE][: 1 if case.kind == "crdt" else 2]
+
+
+@operation("memoize(ttl)", "yes", _COUNTER, "yes", Use("db.mapping"))
+async def _memoize(case: Case) -> Any:
+    numbers, decorate = count(), case.table.memoize("1h")
+
+    async def draw(_: str) -> int:
+        return next(numbers)
+
+    is_async = hasattr(case.db, "__aenter__")
+    function = decorate(draw if is_async else lambda _: next(numbers))
+    return [await settle(function(each)) for each in "aba"] == [0, 1, 0]
 
 
 @operation("query(key)", "Entry", "Entry", "StrongEntry", "Record")

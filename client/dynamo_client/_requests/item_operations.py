@@ -9,7 +9,7 @@ from dynamo.model.ranges import KeyRange, RangeScan
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo_client._requests.batch.items import ReadResult
 from dynamo_client._requests.batch.operations import Write, WriteResult
-from dynamo_client._requests.handles import RangeSelection, TableHandle, TimeLimit
+from dynamo_client._requests.handles import ItemLocation, RangeSelection, TableHandle, TimeLimit
 from dynamo_client.item import Item
 
 
@@ -41,6 +41,12 @@ class ItemOperations(Protocol):
 
     def check_w(self, id: TableId, w: object) -> None:
         """Raise InvalidQuorum unless the table can be written with this W."""
+
+    def place(self, id: TableId, raw_key: object, raw_sort_key: object) -> ItemLocation:
+        """Validate an item's keys and find its table."""
+
+    def check(self, place: ItemLocation, payload: bytes | None) -> None:
+        """Raise ValueTooLarge if the payload exceeds the table's limit."""
 
     def is_impossible_key(self, key: object) -> bool:
         """Return whether a str or bytes key is one that no item can have."""

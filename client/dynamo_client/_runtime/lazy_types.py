@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from dynamo.config import NodeConfig
     from dynamo.operations.load.summary import LoadReport
     from dynamo_client._requests.document import Document, Options
+    from dynamo_client.batch_writer import BatchWriter
     from dynamo_client.documents import Counter, Map, Set
     from dynamo_client.lazy.transactions import LazyTransactions
     from dynamo_client.locks import Lock
@@ -32,6 +33,7 @@ export_lazily(
         "dynamo.config": "NodeConfig",
         "dynamo.operations.load.summary": "LoadReport",
         "dynamo_client._requests.document": "Document Options",
+        "dynamo_client.batch_writer": "BatchWriter",
         "dynamo_client.documents": "Counter Map Set",
         "dynamo_client.lazy.transactions": "LazyTransactions",
         "dynamo_client.locks": "Lock",
@@ -49,6 +51,7 @@ export_lazily(
 )
 
 __all__ = [
+    "BatchWriter",
     "Change",
     "Changes",
     "Counter",

@@ -178,6 +178,7 @@ class Client:
     drop_table = forward(Database.drop_table)
     tables = forward(Database.tables)
     outcome = forward(Database.outcome)
+    ping = forward(Database.ping)
     status = forward(Database.status)
     load_report = forward(Database.load_report)
     configure_log = forward(Database.configure_log)

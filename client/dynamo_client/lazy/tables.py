@@ -11,6 +11,9 @@ from dynamo.crdt.entries import Change
 from dynamo_client._requests.document import Document, DocumentAccess, Options
 from dynamo_client.codecs import Codec
 from dynamo_client.documents import Counter, Map, Set
+from dynamo_client.lazy.locks import LazyLock
+from dynamo_client.locks import Lock
+from dynamo_client.memoizing import Memoizing
 from dynamo_client.streams import changes
 from dynamo_client.streams.group import Group, GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange
@@ -93,7 +96,7 @@ def forward_iterator(
     return call
 
 
-def _forward_context(
+def forward_context(
     method: Callable[Concatenate[Owner, P], AbstractAsyncContextManager[T]],
 ) -> Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]]:
     @asynccontextmanager
@@ -103,6 +106,19 @@ def _forward_context(
             yield entered
 
     return enter
+
+
+def _forward_lock(
+    method: Callable[Concatenate[Owner, P], Lock],
+) -> Callable[Concatenate[Any, P], LazyLock]:
+    @wraps(method)
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> LazyLock:
+        async def build() -> Lock:
+            return method(await self._resolve(), *args, **kwargs)
+
+        return LazyLock(build)
+
+    return call
 
 
 class LazyGroups(Generic[T]):
@@ -121,7 +137,7 @@ class LazyGroups(Generic[T]):
             yield consumer
 
 
-class _LazyTableBase(LazyGroups[T], Generic[TableT, T]):
+class _LazyTableBase(LazyGroups[T], Memoizing, Generic[TableT, T]):
     def __init__(self, name: str, codec: Codec, resolve: Callable[[], Awaitable[TableT]]) -> None:
         self.name, self.codec = name, codec
         self._resolve: Callable[[], Awaitable[TableT]] = resolve
@@ -141,6 +157,7 @@ class LazyTable(_LazyTableBase[Table[V, Current], changes.Change[V]], Generic[V,
     batch_get = forward(Table[V, Current].batch_get)
     batch_put = forward(Table[V, Current].batch_put)
     batch_delete = forward(Table[V, Current].batch_delete)
+    batch_writer = forward_context(Table[V, Current].batch_writer)
     query = forward_iterator(Table[V, Current].query)
     scan = forward_iterator(Table[V, Current].scan)
     watch = forward_iterator(Table[V, Current].watch)
@@ -175,10 +192,11 @@ class LazyStrongTable(_LazyTableBase[StrongTable[V, MaybeV], StrongChange[V]], G
     batch_get = forward(StrongTable[V, MaybeV].batch_get)
     batch_put = forward(StrongTable[V, MaybeV].batch_put)
     batch_delete = forward(StrongTable[V, MaybeV].batch_delete)
+    batch_writer = forward_context(StrongTable[V, MaybeV].batch_writer)
     query = forward_iterator(StrongTable[V, MaybeV].query)
     scan = forward_iterator(StrongTable[V, MaybeV].scan)
     watch = forward_iterator(StrongTable[V, MaybeV].watch)
-    lock = _forward_context(StrongTable[V, MaybeV].lock)
+    lock = _forward_lock(StrongTable[V, MaybeV].lock)
 
     def with_codec(self, codec: Codec[W, MaybeW]) -> "LazyStrongTable[W, MaybeW]":
         """Return the same table with another codec."""
@@ -194,17 +212,13 @@ class LazyStrongTable(_LazyTableBase[StrongTable[V, MaybeV], StrongChange[V]], G
 class DeferredStrongTable(LazyStrongTable[Any, Any]):
     """Stands in for the `StrongTable` of a new mapping, which its first request creates."""
 
-    def lock(self, *args: Any, **kwargs: Any) -> Any:
-        """Return a lock, like `StrongTable.lock`."""
-        return _DeferredContext(self._resolve, lambda table: table.lock(*args, **kwargs))
-
     def group(self, *args: Any, **kwargs: Any) -> Any:
         """Return a member of a consumer group, like `StrongTable.group`."""
         return _DeferredContext(self._resolve, lambda table: table.group(*args, **kwargs))
 
 
 class _DeferredContext:
-    """A lock or group that is built when first entered, and has its attributes from then on."""
+    """A group that is built when first entered, and has its attributes from then on."""
 
     _inner: Any = None
 

@@ -8,7 +8,7 @@ from dynamo.transactions.schema import TableInfo
 from dynamo_client.caching.read_cache import ReadCache, check_cache
 from dynamo_client.codecs import Codec
 from dynamo_client.database import Database
-from dynamo_client.lazy.tables import LazyGroups, forward, forward_iterator
+from dynamo_client.lazy.tables import LazyGroups, forward, forward_context, forward_iterator
 from dynamo_client.transactions.changes import TransactionalChange
 from dynamo_client.transactions.manager import Transactions
 from dynamo_client.transactions.optimistic import UnboundTable
@@ -91,6 +91,7 @@ class LazyTransactionalTable(UnboundTable[V, MaybeV], LazyGroups[TransactionalCh
     batch_get = forward(TransactionalTable[V, MaybeV].batch_get)
     batch_put = forward(TransactionalTable[V, MaybeV].batch_put)
     batch_delete = forward(TransactionalTable[V, MaybeV].batch_delete)
+    batch_writer = forward_context(TransactionalTable[V, MaybeV].batch_writer)
     expires_at = forward(TransactionalTable[V, MaybeV].expires_at)
     watch = forward_iterator(TransactionalTable[V, MaybeV].watch)
     query = forward_iterator(TransactionalTable[V, MaybeV].query)

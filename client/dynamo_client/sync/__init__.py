@@ -100,10 +100,12 @@ if TYPE_CHECKING:
         encode_number,
     )
     from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
+    from dynamo_client.batch_writer import WritesFailed
     from dynamo_client.locks import LeaseLost, LockHeld
     from dynamo_client.streams.changes import Change
     from dynamo_client.streams.strong_changes import StrongChange
     from dynamo_client.streams.strong_entries import StrongEntry
+    from dynamo_client.sync.batch_writer import BatchWriter
     from dynamo_client.sync.group import Group
     from dynamo_client.sync.iterators import Changes, Entries
     from dynamo_client.sync.locks import Lock
@@ -121,10 +123,12 @@ export_lazily(
             "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number"
         ),
         "dynamo.transactions.values": "KEEP LogPage LogRecord Record Written",
+        "dynamo_client.batch_writer": "WritesFailed",
         "dynamo_client.locks": "LeaseLost LockHeld",
         "dynamo_client.streams.changes": "Change",
         "dynamo_client.streams.strong_changes": "StrongChange",
         "dynamo_client.streams.strong_entries": "StrongEntry",
+        "dynamo_client.sync.batch_writer": "BatchWriter",
         "dynamo_client.sync.group": "Group",
         "dynamo_client.sync.iterators": "Changes Entries",
         "dynamo_client.sync.locks": "Lock",
@@ -145,6 +149,7 @@ __all__ = [
     "AccessDenied",
     "AccessKey",
     "Action",
+    "BatchWriter",
     "CannotDecode",
     "CannotEncode",
     "Change",
@@ -229,6 +234,7 @@ __all__ = [
     "UnknownTable",
     "ValueTooLarge",
     "Write",
+    "WritesFailed",
     "Written",
     "WrongCluster",
     "connect",
@@ -498,6 +504,17 @@ class Database:
         return self._connector.wait(
             lambda: self._database.outcome(operation_id, timeout_ms=timeout_ms)
         )
+
+    def ping(self, *tables: str, timeout_ms: float | None = None) -> bool:
+        """Return True if the cluster can serve now, and otherwise raise Unavailable.
+
+        The nodes that respond and are serving must make a read and a write quorum for every key.
+        A node that is full, rebuilding or restoring does not count. No item is read or written.
+
+        `tables`: the names of the tables to check; by default all.
+        `timeout_ms`: how long to wait for the nodes; by default the connection's timeout.
+        """
+        return self._connector.wait(lambda: self._database.ping(*tables, timeout_ms=timeout_ms))
 
     def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
         """Return the state of the ring, the tables and each node.

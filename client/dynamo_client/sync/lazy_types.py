@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from dynamo_client.streams.changes import Change
     from dynamo_client.streams.group import GroupOptions
     from dynamo_client.streams.strong_changes import StrongChange
+    from dynamo_client.sync.batch_writer import BatchWriter
     from dynamo_client.sync.documents import Counter, Map, Set
     from dynamo_client.sync.group import Group
     from dynamo_client.sync.iterators import Changes, Entries, StrongChanges, StrongEntries
@@ -31,6 +32,7 @@ export_lazily(
         "dynamo_client.streams.changes": "Change",
         "dynamo_client.streams.group": "GroupOptions",
         "dynamo_client.streams.strong_changes": "StrongChange",
+        "dynamo_client.sync.batch_writer": "BatchWriter",
         "dynamo_client.sync.documents": "Counter Map Set",
         "dynamo_client.sync.group": "Group",
         "dynamo_client.sync.iterators": "Changes Entries StrongChanges StrongEntries",
@@ -43,6 +45,7 @@ export_lazily(
 )
 
 __all__ = [
+    "BatchWriter",
     "Change",
     "Changes",
     "ClientOptions",

@@ -13,9 +13,10 @@ from dynamo_client.errors import Closed
 
 
 class Lock:
-    """A lock that is held within one `with`, and renewed by the client's thread.
+    """A lock that is held within one `with`, or from `acquire` to `release`.
 
-    A lost lease cannot interrupt the block: call `check`. Leaving the block raises LeaseLost.
+    The client's thread renews it. A lost lease cannot interrupt your code: call `check`. Leaving
+    the block, or `release`, raises LeaseLost.
     """
 
     def __init__(self, caller: LoopThread, lock: locks.Lock) -> None:
@@ -36,6 +37,39 @@ class Lock:
         if self._pid != os.getpid():
             raise locks.LeaseLost("the lock is held by the parent process; take one here")
         self._lock.check()
+
+    def acquire(self, blocking: bool = True, *, wait_ms: float | None = None) -> bool:
+        """Take the lock until `release`. Return False if another holder kept it for the wait.
+
+        `blocking`: False to try only once.
+        `wait_ms`: how long to wait; by default the lock's `wait_ms`.
+
+        Raises Unavailable.
+        """
+        try:
+            # The function keeps the connection open for a lock that is held without a reference.
+            return self._caller.call(
+                lambda: self._lock._claim(blocking, wait_ms, lambda: not self, is_blocking=True)
+            )
+        except DynamoError:
+            raise
+        except BaseException:  # an interrupt may arrive just after the lock was taken
+            self._undo()
+            raise
+
+    def release(self) -> None:
+        """Free a lock that `acquire` took. Raises LeaseLost if the lease had ended before."""
+        try:
+            self._caller.call(self._lock.release)
+        except DynamoError:
+            raise
+        except BaseException:
+            self._undo()
+            raise
+
+    def locked(self) -> bool:
+        """Return whether anyone holds the lock. This reads its item."""
+        return self._caller.call(self._lock.locked)
 
     def __enter__(self) -> Self:
         has_ended, stack = watch_block(self)

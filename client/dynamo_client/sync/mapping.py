@@ -23,6 +23,7 @@ from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.codecs import RAW, Codec, decode_value
 from dynamo_client.mapping import MISSING, check_key, copy_values, find_key, start_item_scan
+from dynamo_client.memoizing import BlockingMemoizing
 from dynamo_client.strong import Conflict, StrongTable
 from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update_in_steps
@@ -34,11 +35,13 @@ CONDITIONAL_DELETES = 3
 """After so many conflicts a delete has no condition, so that a busy counter cannot starve it."""
 
 
-class TableMapping(MutableMapping[str, V], Generic[V, MaybeV]):
+class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]):
     """Plain values under str keys. It is the blocking form of `dynamo_client.TableMapping`.
 
     Iteration, `len`, `bool`, `==`, `keys`, `values`, `items`, `popitem` and `clear` scan the table.
     """
+
+    _is_mapping = True
 
     def __init__(self, connector: Connector, name: str, codec: Codec[V, MaybeV] | None) -> None:
         def create(connection: LoopThread) -> asynchronous.TableMapping[V, MaybeV]:

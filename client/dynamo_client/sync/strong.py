@@ -14,6 +14,7 @@ from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.ttl import Duration, Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client.codecs import Codec
+from dynamo_client.memoizing import BlockingMemoizing
 from dynamo_client.strong import StrongItem, StrongWrite
 from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update_in_steps
@@ -22,7 +23,7 @@ from dynamo_client.unsupported import STRONG, explain_missing_calls
 
 
 @explain_missing_calls(STRONG)
-class StrongTable(Generic[V, MaybeV]):
+class StrongTable(BlockingMemoizing, Generic[V, MaybeV]):
     """A strong table. It is the blocking form of `dynamo_client.StrongTable`."""
 
     def __init__(
@@ -430,6 +431,17 @@ class StrongTable(Generic[V, MaybeV]):
             table.batch_delete(as_list("keys", keys), timeout_ms=timeout_ms, **unsupported)
         )
 
+    def batch_writer(self, *, timeout_ms: float = 30000) -> "lazy.BatchWriter[V]":
+        """Return a context manager that writes any number of items, in batches.
+
+        `timeout_ms`: how long each batch is retried.
+        """
+        from dynamo_client.sync.batch_writer import BatchWriter
+
+        return BatchWriter(
+            self._connector.connection(), self._table.batch_writer(timeout_ms=timeout_ms)
+        )
+
     def query(
         self,
         /,
@@ -537,12 +549,7 @@ class StrongTable(Generic[V, MaybeV]):
 
         `name`: the group's name. Consumers with the same name divide the table's changes.
         `leases`: the strong table that stores the group's assignments and cursors.
-        `options`: with `existing=True`, the group first delivers all current items, and does so
-          again if it falls so far behind that changes were discarded. `slices` (default 4) is the
-          number of parts into which the changes are divided, and so the most consumers that can be
-          active; the group's first consumer sets it. If a consumer does not renew its lease for
-          `lease_ms` (default 10,000), another takes over. While your code processes one change, the
-          lease is renewed for at most `processing_ms` (default 300,000).
+        `options`: as for `Table.group`.
         """
         from dynamo_client.sync.group import Group, unwrap_leases
 

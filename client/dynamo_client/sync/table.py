@@ -16,6 +16,7 @@ from dynamo_client._runtime.connector import Connector, PerConnection, bind_tabl
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
+from dynamo_client.memoizing import BlockingMemoizing
 from dynamo_client.merging import BlockingMerge
 from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update_in_steps
@@ -99,7 +100,7 @@ class Session:
 
 
 @explain_missing_calls(EVENTUAL)
-class Table(Generic[V, Current]):
+class Table(BlockingMemoizing, Generic[V, Current]):
     """An eventually consistent table. It is the blocking form of `dynamo_client.Table`."""
 
     def __init__(
@@ -655,4 +656,15 @@ class Table(Generic[V, Current]):
         connection, table = self._binding.resolve()
         return connection.run(
             table.batch_delete(as_list("keys", keys), w=w, timeout_ms=timeout_ms, **unsupported)
+        )
+
+    def batch_writer(self, *, timeout_ms: float = 30000) -> "lazy.BatchWriter[V]":
+        """Return a context manager that writes any number of items, in batches.
+
+        `timeout_ms`: how long each batch is retried.
+        """
+        from dynamo_client.sync.batch_writer import BatchWriter
+
+        return BatchWriter(
+            self._connector.connection(), self._table.batch_writer(timeout_ms=timeout_ms)
         )

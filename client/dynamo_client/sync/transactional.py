@@ -17,6 +17,8 @@ from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.streams.group import GroupOptions
+from dynamo_client.sync import lazy_types as lazy
+from dynamo_client.sync.batch_writer import BatchWriter
 from dynamo_client.sync.group import Group, unwrap_leases
 from dynamo_client.sync.iterators import TransactionalChanges
 from dynamo_client.sync.strong import StrongTable
@@ -208,6 +210,15 @@ class TransactionalTable(Generic[V, MaybeV]):
             lambda: self._items.batch_delete(
                 as_list("keys", keys), timeout_ms=timeout_ms, **unsupported
             )
+        )
+
+    def batch_writer(self, *, timeout_ms: float = 30000) -> "lazy.BatchWriter[V]":
+        """Return a context manager that writes any number of items, in batches.
+
+        `timeout_ms`: how long each batch is retried.
+        """
+        return BatchWriter(
+            self._connector.connection(), self._items.batch_writer(timeout_ms=timeout_ms)
         )
 
     def expires_at(
@@ -485,12 +496,7 @@ class TransactionalTable(Generic[V, MaybeV]):
 
         `name`: the group's name. Consumers with the same name divide the table's changes.
         `leases`: the strong table that stores the group's assignments and cursors.
-        `options`: with `existing=True`, the group first delivers all current items, and does so
-          again if it falls so far behind that changes were discarded. `slices` (default 4) is the
-          number of parts into which the changes are divided, and so the most consumers that can be
-          active; the group's first consumer sets it. If a consumer does not renew its lease for
-          `lease_ms` (default 10,000), another takes over. While your code processes one change, the
-          lease is renewed for at most `processing_ms` (default 300,000).
+        `options`: as for `Table.group`.
         """
         return Group(
             self._connector.connection(), self._items.group(name, unwrap_leases(leases), **options)

@@ -25,12 +25,13 @@ from dynamo.transactions.values import Record, Replace, Update, Updated, Written
 from dynamo.util.builtin_types import is_integer
 from dynamo.util.tuples import new_tuple
 from dynamo_client._requests.arguments import as_flag, as_key, as_list
-from dynamo_client._requests.batch.deletes import delete_in_parts
+from dynamo_client._requests.batch.deletes import delete_in_parts, put_and_delete
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
 from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.bounds import Bounds as Bounds
 from dynamo_client._requests.bounds import merge_bounds
 from dynamo_client._requests.callbacks import Deferred
+from dynamo_client._requests.handles import REMOVED
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
 from dynamo_client.caching.read_cache import EncodedItem
@@ -314,6 +315,15 @@ class TransactionalTable(Generic[V, MaybeV]):
 
         return await delete_in_parts([parse_keys(*pair) for pair in as_key_pairs(keys)], delete)
 
+    def batch_writer(self, *, timeout_ms: float = 30_000) -> "lazy.BatchWriter[V]":
+        """Return a context manager that writes any number of items, in batches.
+
+        `timeout_ms`: how long each batch is retried.
+        """
+        from dynamo_client.batch_writer import BatchWriter
+
+        return BatchWriter(self, timeout_ms)
+
     async def expires_at(
         self,
         /,
@@ -572,12 +582,7 @@ class TransactionalTable(Generic[V, MaybeV]):
 
         `name`: the group's name. Consumers with the same name divide the table's changes.
         `leases`: the strong table that stores the group's assignments and cursors.
-        `options`: with `existing=True`, the group first delivers all current items, and does so
-          again if it falls so far behind that changes were discarded. `slices` (default 4) is the
-          number of parts into which the changes are divided, and so the most consumers that can be
-          active; the group's first consumer sets it. If a consumer does not renew its lease for
-          `lease_ms` (default 10,000), another takes over. While your code processes one change, the
-          lease is renewed for at most `processing_ms` (default 300,000).
+        `options`: as for `Table.group`.
         """
         return Group(QUALIFIER + self.name, name, leases, self.watch, **options)
 
@@ -588,6 +593,27 @@ class TransactionalTable(Generic[V, MaybeV]):
         """
         ref = self._ref._replace(shows_expired=True)
         return TransactionalTable(self._transactions, ref, self.codec)
+
+    def _encode_write(self, write: Write[Any]) -> Write[Any]:
+        refuse_options(self.name, TRANSACTIONAL, {"ttl": write.ttl})
+        key, sort_key = parse_keys(write.key, write.sort_key)
+        if (value := write.value) is not REMOVED:
+            value = encode_value(MSGPACK, self._conversion.store(require_value(value)))
+            check_size(len(value))
+        return Write(key, value, None, sort_key)
+
+    async def _replace_batch(self, writes: list[Write[Any]], timeout_ms: float) -> list[object]:
+        if self._conversion.hides_fields:
+            await self._require_no_fields(self._start(timeout_ms))
+        stored = [
+            each
+            if each.value is REMOVED
+            else each._replace(value=decode_value(MSGPACK, each.value))
+            for each in writes
+        ]
+        return await put_and_delete(
+            TransactionalTable(self._transactions, self._ref), stored, timeout_ms
+        )
 
     def _parse_write(self, fields: object) -> tuple[Any, Any, bool, Any]:
         """Return a batch write's key, value, `if_absent` and sort key. Raises InvalidRequest."""

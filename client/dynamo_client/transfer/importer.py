@@ -22,12 +22,8 @@ from dynamo_client.database import Database
 from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.dynamodb_reader import DynamoDBReader
 from dynamo_client.transfer.import_report import ImportReport
-from dynamo_client.transfer.progress import (
-    CONCURRENT_ROWS,
-    TRANSFER_TIMEOUT_MS,
-    Progress,
-    run_concurrently,
-)
+from dynamo_client.transfer.latest_writes import write_each
+from dynamo_client.transfer.progress import CONCURRENT_ROWS, TRANSFER_TIMEOUT_MS, Progress
 from dynamo_client.transfer.reader import ImportOptions, RowReader
 from dynamo_client.transfer.rows import ExactBytes, Row, format_line
 from dynamo_client.transfer.transactional import ItemWriter, format_item
@@ -144,9 +140,9 @@ class TableWriter:
 
     async def write(self, rows: list[Row]) -> None:
         live = map(self._encode, self.drop_expired(rows))
-        latest = {(row.key, row.sort_key): row for row in live}
-        write = self._write_strong if self._config.is_strong else self._write_siblings
-        await run_concurrently(map(write, latest.values()))
+        await write_each(
+            live, self._write_strong if self._config.is_strong else self._write_siblings
+        )
 
     async def _write_siblings(self, row: Row) -> None:
         table = self._db.table(self._config.name, RAW)

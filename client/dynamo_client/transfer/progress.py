@@ -17,6 +17,7 @@ TRANSFER_TIMEOUT_MS = 30_000.0
 """How long one page or row is retried; long enough for a node to restart."""
 REPORT_INTERVAL_S = 5.0
 RETRY_PAUSE_S = 0.1
+TRANSIENT = TransactionConflict, Unavailable
 
 
 class Progress:
@@ -45,14 +46,14 @@ class Progress:
             self._reporting = asyncio.ensure_future(result)
 
 
-async def retry_transient(call: Callable[[], Awaitable[T]]) -> T:
-    """Repeat an idempotent call on a transactional table across a node restart."""
+async def retry_transient(call: Callable[[], Awaitable[T]], timeout_ms: float | None = None) -> T:
+    """Repeat an idempotent call across a node restart, by default for TRANSFER_TIMEOUT_MS."""
     loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + TRANSFER_TIMEOUT_MS / 1000
+    deadline_s = loop.time() + (timeout_ms or TRANSFER_TIMEOUT_MS) / 1000
     while True:
         try:
             return await call()
-        except (TransactionConflict, Unavailable):
+        except TRANSIENT:
             if loop.time() >= deadline_s:
                 raise
             await asyncio.sleep(RETRY_PAUSE_S)

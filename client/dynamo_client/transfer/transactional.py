@@ -4,7 +4,6 @@ Items are read and written one at a time like any client's, so indexes and the s
 """
 
 import json
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +28,8 @@ from dynamo_client.transfer.export_files import (
 )
 from dynamo_client.transfer.formats import choose_format
 from dynamo_client.transfer.import_report import ImportReport
-from dynamo_client.transfer.progress import Progress, retry_transient, run_concurrently
+from dynamo_client.transfer.latest_writes import write_each
+from dynamo_client.transfer.progress import Progress, retry_transient
 from dynamo_client.transfer.rows import Row, format_line, parse_line
 
 MALFORMED_SHOWN = 10
@@ -88,8 +88,7 @@ class ItemWriter:
         return rows
 
     async def write(self, rows: list[Row]) -> None:
-        latest = {(row.key, row.sort_key): row for row in rows}
-        await run_concurrently(map(self._put, latest.values()))
+        await write_each(rows, self._put)
 
     async def _put(self, row: Row) -> None:
         """An unchanged item is kept, so that a repeated import adds nothing to the stream."""
@@ -104,7 +103,7 @@ class ItemWriter:
             existed = old is not None
             return new
 
-        await retry_transient(partial(self._table.update, row.key, replace, sort_key=row.sort_key))
+        await self._table.update(row.key, replace, sort_key=row.sort_key)
         if existed is None:
             self._report.unchanged += 1
         else:

@@ -63,7 +63,7 @@ def _open_file(source: Source, **options: Any) -> Any:
 def _choose_page_bytes(source: Source, file: Any) -> int:
     """Return the memory for pages: what the metadata asks for, if the file is large enough."""
     groups = map(file.metadata.row_group, range(file.num_row_groups))
-    declared = max([0, *(group.total_byte_size for group in groups)])
+    declared: int = max([0, *(group.total_byte_size for group in groups)])
     file_bytes = source.packed_bytes or source.stream.seek(0, os.SEEK_END)
     return min(_PAGE_COPIES * declared, PAGE_EXPANSION_MAX * file_bytes)
 

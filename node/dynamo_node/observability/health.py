@@ -6,11 +6,9 @@ See design/security.md#health-checks.
 from collections.abc import Set
 
 from dynamo.config import TableConfig
-from dynamo.model.types import NodeId, PartitionId
-from dynamo.model.workers import count_nodes
+from dynamo.model.types import NodeId
 from dynamo.ring.joint import Rings
-from dynamo.ring.quorums import count_needed
-from dynamo.toolkit.health.losses import list_candidates
+from dynamo.toolkit.health.serving import count_served_partitions
 from dynamo_node.runtime.node import Node
 
 
@@ -40,15 +38,6 @@ def is_table_available(table: TableConfig, rings: Rings, up: Set[NodeId]) -> boo
 
     Demanding all keys would take every node out of service for the loss of one partition.
     """
-    # While N changes, a strong table needs majorities, which are smaller than a plain quorum.
-    quorum = table.n // 2 + 1 - table.extra if table.is_strong else max(table.r, table.w)
-    if table.sloppy and not table.is_strong:
-        members = {node for ring in rings.both for node in list_candidates(ring, table.serving)}
-        return count_nodes(members & up) >= count_needed(table, quorum)
-    available = sum(
-        rings.quorum(partition, table, table.serving, quorum).is_met(
-            [owner for owner in rings.owners(partition, table.serving) if owner in up]
-        )
-        for partition in map(PartitionId, range(rings.ring.partitions))
-    )
-    return 2 * available >= rings.ring.partitions
+    size = max(table.r, table.w)
+    served = count_served_partitions(table, rings, up, size, counts_fallbacks=True)
+    return 2 * served >= rings.ring.partitions

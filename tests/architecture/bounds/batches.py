@@ -99,6 +99,16 @@ BATCHES: tuple[Bound, ...] = (
         "::test_a_full_queue_rejects_and_a_disconnect_empties_it",
     ),
     Bound(
+        "writes that a batch writer buffers",
+        (
+            "dynamo_client.batch_writer:BUFFERED_WRITES_MAX",
+            "dynamo_client.batch_writer:BUFFERED_BYTES_MAX",
+        ),
+        "the call waits until they are written",
+        "",
+        "unit/dynamo_client/api/test_batch_writer.py::test_a_full_buffer_is_sent",
+    ),
+    Bound(
         "items of a session's batch that are reread concurrently",
         ("dynamo.operations.session_reads:REREADS_MAX",),
         "the rest wait until the deadline",

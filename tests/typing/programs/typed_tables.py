@@ -48,6 +48,17 @@ def restock(product: Product | None) -> Product:
     return Product(stock=product.stock + 1 if product else 1)
 
 
+async def conveniences(db: Database) -> None:
+    table = db.strong("t", typed(Product))
+    async with table.batch_writer() as writer:
+        await writer.put("k", TEA)
+        await writer.put("k", 1)  # wrong
+    cached = table.memoize("1m")(pick_later)
+    print((await cached([TEA])).stock)
+    print((await cached([TEA])).stok)  # wrong
+    await cached(1)  # wrong
+
+
 async def eventual(db: Database) -> None:
     table = db.table("t", typed(Product))
     await table.put("k", TEA)

@@ -51,14 +51,27 @@ def write_with_duckdb(query: str, file: Path) -> Path:
 def test_sparks_types(name: str) -> None:
     assert read(SAMPLES / f"{name}.parquet") == [
         {
-            "id": "a", "b": b"\xff", "i8": 1, "f": pytest.approx(1.1),
-            "lo": FIRST, "hi": LAST, "old": datetime(1500, 6, 1),
-            "t": datetime(2024, 5, 1, 12, 0, 0, 123456), "ntz": datetime(2024, 5, 1, 12),
-            "d": date.min, "d2": date.max, "iv": 86_400_000_000, "ym": 12,
-            "d5": Decimal("1.5"), "d38": Decimal("-1.5"),
-            "m": {"k": 1}, "m2": [[1, [datetime(9999, 12, 31)]]],
-            "m3": [[[1], 2]], "m4": [[{"a": 1}, 2]],
-            "l": [{"x": 1, "t": FIRST}], "ll": [[1, None], None],
+            "id": "a",
+            "b": b"\xff",
+            "i8": 1,
+            "f": pytest.approx(1.1),
+            "lo": FIRST,
+            "hi": LAST,
+            "old": datetime(1500, 6, 1),
+            "t": datetime(2024, 5, 1, 12, 0, 0, 123456),
+            "ntz": datetime(2024, 5, 1, 12),
+            "d": date.min,
+            "d2": date.max,
+            "iv": 86_400_000_000,
+            "ym": 12,
+            "d5": Decimal("1.5"),
+            "d38": Decimal("-1.5"),
+            "m": {"k": 1},
+            "m2": [[1, [datetime(9999, 12, 31)]]],
+            "m3": [[[1], 2]],
+            "m4": [[{"a": 1}, 2]],
+            "l": [{"x": 1, "t": FIRST}],
+            "ll": [[1, None], None],
         }
     ]
 
@@ -66,9 +79,17 @@ def test_sparks_types(name: str) -> None:
 def test_the_types_of_polars_and_fastparquet() -> None:
     assert read(SAMPLES / "polars.parquet") == [
         {
-            "id": "a", "c": "x", "e": "x", "a": [1, 2], "s": {"a": [1]}, "n": None,
-            "t": "2023-11-14T22:13:20.123456789+00:00", "tm": time(1, 2, 3),
-            "du": timedelta(1), "dec": Decimal("1.5"), "u": 2**64 - 1,
+            "id": "a",
+            "c": "x",
+            "e": "x",
+            "a": [1, 2],
+            "s": {"a": [1]},
+            "n": None,
+            "t": "2023-11-14T22:13:20.123456789+00:00",
+            "tm": time(1, 2, 3),
+            "du": timedelta(1),
+            "dec": Decimal("1.5"),
+            "u": 2**64 - 1,
         }
     ]
     (row,) = read(SAMPLES / "fastparquet.parquet")

@@ -1,10 +1,12 @@
-"""Delete any number of items as consecutive batches, for every kind of table."""
+"""Delete any number of items as consecutive batches, or beside the puts of a batch."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from dynamo.errors import Code, DynamoError, Failure, Unavailable
 from dynamo.messages.batch import BATCH_ITEMS_MAX
+from dynamo_client._requests.batch.write import Write
+from dynamo_client._requests.handles import REMOVED
 
 T = TypeVar("T")
 
@@ -38,3 +40,12 @@ async def delete_in_parts(
         return results
     by_item = dict(zip(distinct, results, strict=True))
     return [by_item[item] for item in items]
+
+
+async def put_and_delete(table: Any, writes: list[Write[Any]], timeout_ms: float) -> list[object]:
+    """Apply puts and deletes (REMOVED) of distinct items to a strong or transactional table."""
+    puts = [each for each in writes if each.value is not REMOVED]
+    keys = [(each.key, each.sort_key) for each in writes if each.value is REMOVED]
+    written = iter(await table.batch_put(puts, timeout_ms=timeout_ms) if puts else ())
+    deleted = iter(await table.batch_delete(keys, timeout_ms=timeout_ms) if keys else ())
+    return [next(deleted if each.value is REMOVED else written) for each in writes]

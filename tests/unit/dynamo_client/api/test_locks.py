@@ -9,7 +9,9 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from cluster_process import pause
 from cluster_thread import cluster_thread
+from table_operations import enter, settle
 
 from dynamo_client import (
     JSON,
@@ -142,3 +144,52 @@ def test_a_lock_outside_a_with_statement_is_not_held(db: sync.Database) -> None:
         lock.check()
     with pytest.raises(InvalidRequest, match="`with`"):
         print(lock.token)
+
+
+@pytest.mark.parametrize("client", [connect, Client, sync.connect, sync.Client])
+@pytest.mark.parametrize("opener", ["strong", "mapping"])
+async def test_acquire_release_and_locked(seeds: str, client: Any, opener: str) -> None:
+    async with enter(client(seeds, timeout_ms=20_000)) as db:
+        table = getattr(db, opener)("ledger")
+        lock, rival, tokens = table.lock("explicit"), table.lock("explicit"), []
+        with pytest.raises(InvalidRequest, match="acquire"):
+            await settle(lock.release())
+        for _ in range(2):
+            assert await settle(rival.locked()) is False
+            assert await settle(lock.acquire()) is True
+            assert await settle(rival.locked()) is True
+            assert await settle(rival.acquire(blocking=False)) is False
+            assert await settle(rival.acquire(wait_ms=20)) is False
+            with pytest.raises(InvalidRequest, match="for each holder"):
+                await settle(lock.acquire())
+            with pytest.raises(InvalidRequest, match="acquire"):
+                await settle(rival.release())
+            assert (lock.is_held, rival.is_held) == (True, False)
+            tokens.append(lock.token)
+            await settle(lock.release())
+        assert tokens[0] < tokens[1]
+        assert await settle(rival.acquire())
+        await settle(table.delete("explicit"))
+        with pytest.raises(LeaseLost):
+            await settle(rival.release())
+        async with enter(table.lock("explicit")) as held:
+            with pytest.raises(InvalidRequest, match="acquire"):
+                await settle(held.release())
+
+
+@pytest.mark.slow
+async def test_a_lock_that_is_acquired_again_is_renewed(seeds: str) -> None:
+    async with connect(seeds, timeout_ms=20_000) as db:
+        table = db.strong("ledger")
+        lock = table.lock("again", ttl="6s")
+        await lock.acquire()
+        await lock.release()
+        await lock.acquire()
+        first = await table.expires_at("again")
+        while await table.expires_at("again") == first:
+            await pause()
+            lock.check()
+        waiter = asyncio.create_task((rival := table.lock("again")).acquire())
+        await lock.release()
+        assert await waiter
+        await rival.release()

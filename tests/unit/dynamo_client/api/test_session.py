@@ -54,7 +54,7 @@ def build_token(*fields: Any) -> bytes:
 class Replicas:
     """Client operations that return scripted contexts or errors in order."""
 
-    check_w = check_keys = is_impossible_key = None
+    check = check_w = check_keys = is_impossible_key = None
     build_scan = is_wide = poll_changes = current = None
 
     def __init__(self, *script: Any) -> None:

@@ -200,6 +200,7 @@ def test_exports_match_the_asyncio_client() -> None:
         transactional = ("Action", "Records", "Transaction", "TransactionalTable", "Transactions")
         if name not in (
             "connect",
+            "BatchWriter",
             "Client",
             "Lock",
             "Security",
