@@ -14,16 +14,20 @@ class TokenBucket:
     This keeps a client's retries and hedges from amplifying an overload.
     """
 
-    __slots__ = ("_burst", "_next_probe_ms", "_share", "_tokens")
+    __slots__ = ("_burst", "_next_probe_ms", "_overflow", "_share", "_tokens")
 
-    def __init__(self, share: float, burst: float) -> None:
+    def __init__(self, share: float, burst: float, overflow: "TokenBucket | None" = None) -> None:
+        """`overflow` earns in place of this bucket while this one is full."""
         self._share, self._burst, self._tokens = share, burst, burst
+        self._overflow = overflow
         self._next_probe_ms = 0.0
 
     def earn(self) -> None:
         """Credit one ordinary request."""
         if self._tokens < self._burst:
             self._tokens += self._share
+        elif self._overflow is not None:
+            self._overflow.earn()
 
     def spend(self, requests: int = 1) -> bool:
         """Take a token for each of these extra requests, if there are enough."""

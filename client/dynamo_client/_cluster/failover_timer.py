@@ -13,8 +13,8 @@ those requests would only add work, or start a second Paxos proposer.
 Invariants:
 
 - A request does not leave a responding node for one that has meanwhile been about as slow.
-- A failover spends the client's retry budget. It may overdraw it to leave a node that is ejected or
-  has long been silent for one that is not. It is never free, since overloaded nodes look like that.
+- A failover spends `Calls.failovers`. It may overdraw it to leave a node that is ejected or has
+  long been silent for one that is not. It is never free, since overloaded nodes look like that.
 
 See design/retries.md#failover.
 """
@@ -128,8 +128,8 @@ class FailoverTimer:
         peer, calls = self.peer, self._router.calls
         is_down = peer.is_ejected or 0 < peer.waiting_since_ms < now_ms - self._silence_ms
         if is_down and not alternative.is_suspect(now_ms):
-            calls.retries.borrow(self._requests)
-        elif not calls.retries.spend(self._requests):
+            calls.failovers.borrow(self._requests)
+        elif not calls.failovers.spend(self._requests):
             return False
         calls.hedging.hedges += 1
         return True

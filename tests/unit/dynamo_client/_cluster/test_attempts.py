@@ -117,6 +117,16 @@ def test_a_debt_of_at_most_one_burst_is_repaid_before_the_next_retry() -> None:
     assert budget.spend()
 
 
+def test_only_a_full_budget_passes_its_earnings_on() -> None:
+    second = TokenBucket(share=0.5, burst=1.0)
+    first = TokenBucket(share=0.5, burst=1.0, overflow=second)
+    assert [first.spend(), second.spend()] == [True, True]
+    for is_refilled in (False, True):
+        first.earn()
+        first.earn()
+        assert second.spend() == is_refilled
+
+
 def test_budget_accumulates_up_to_its_burst() -> None:
     budget = TokenBucket(share=0.25, burst=2.0)
     assert [budget.spend() for _ in range(3)] == [True, True, False]

@@ -53,7 +53,8 @@ def is_ejected(db: Database, node: str = "n2") -> bool:
 
 
 def exhaust_retries(db: Database) -> None:
-    while db._require_router().calls.retries.spend():
+    calls = db._require_router().calls
+    while calls.retries.spend() or calls.failovers.spend():
         """Spend every token."""
 
 
@@ -175,4 +176,4 @@ async def test_only_a_silence_beyond_the_measured_latency_overdraws_the_budget(
     peers["n2"].waiting_since_ms = now_ms - 200
     peers["n1"].progress_ms = 0.0
     assert timer.should_fail_over(peers["n1"], now_ms) == leaves
-    assert (calls.retries._tokens < 0) == leaves
+    assert (calls.failovers._tokens < 0) == leaves

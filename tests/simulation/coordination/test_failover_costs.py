@@ -1,0 +1,85 @@
+"""A failover leaves no cost that makes a later request fail."""
+
+import asyncio
+
+import pytest
+from simulated_loop import Simulation
+
+from dynamo.config import TableConfig
+from dynamo.limits import Limits, Timing
+from dynamo.model.types import NodeId, TableId
+from dynamo.testing.cluster.store import OPTIONS
+from dynamo.testing.runner.scenario import ScenarioConfig
+from dynamo_client import Database, connect
+from dynamo_client._cluster.calls import RETRY_BURST
+
+pytestmark = pytest.mark.slow
+
+RULES = ("siblings", "lww", "crdt", "strong")
+CONFIG = ScenarioConfig(
+    nodes=3,
+    spares=0,
+    partitions=8,
+    tables=tuple(
+        TableConfig(rule, TableId(id), conflict_rule=rule) for id, rule in enumerate(RULES, 1)
+    ),
+    timing=Timing(),
+    limits=Limits(),
+    options=OPTIONS._replace(segment_bytes=1 << 20, log_bytes_max=16 << 20),
+)
+
+
+def open_client(simulation: Simulation) -> Database:
+    return connect(*[node.seed for node in simulation.cluster.config.nodes], timeout_ms=5000)
+
+
+def list_owners(db: Database, table: str) -> list[NodeId]:
+    partition = db._operations.place(db.view().by_name[table].id, b"k", b"").partition
+    return [peer.node for peer in db._router.owners(partition, 3)]
+
+
+def count_failovers(db: Database) -> int:
+    return db._router.calls.hedging.hedges
+
+
+def pause(simulation: Simulation, node: NodeId, duration_ms: float) -> None:
+    machine = simulation.cluster.machines[node]
+    machine.pause()
+    simulation.world.at(duration_ms, machine.resume)
+
+
+@pytest.mark.parametrize("node", ["n1", "n2", "n3"])
+def test_leaving_a_stopping_node_needs_no_budget(node: str) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        table = db.table("lww")
+
+        async def browse(key: str) -> None:
+            assert (await table.get_and_touch(key, ttl="1h")).value == key
+            assert [item.value async for item in table.query(key)] == [key]
+
+        keys = [str(number) for number in range(16)]
+        await table.batch_put([(key, key, None, b"", "1h") for key in keys])
+        while db._router.calls.retries.spend():
+            pass
+        simulation.cluster.machines[node].process.kernel.state.admission.shut()
+        await asyncio.gather(*map(browse, keys))
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_failovers_leave_the_budget_for_retries() -> None:
+    """Afterwards a change has to wait for the expiry of its document, which takes a retry."""
+
+    async def scenario(simulation: Simulation, _: Database) -> None:
+        async with open_client(simulation) as db:
+            table, members = db.table("lww"), db.table("crdt").set("k", ttl="2s")
+            await members.add("old")
+            about_to_expire_ms = simulation.world.now + 1300
+            pause(simulation, list_owners(db, "lww")[0], 600)
+            await asyncio.gather(*[table.put("k", 1, sort_key=str(at)) for at in range(120)])
+            assert count_failovers(db) > RETRY_BURST
+            await simulation.passing(about_to_expire_ms - simulation.world.now)
+            await members.add("new")
+            assert set(await members.get()) == {"new"}
+
+    Simulation(0, CONFIG).run(scenario)
