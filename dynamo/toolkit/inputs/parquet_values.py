@@ -82,6 +82,8 @@ class RowConverter:
             return _apply(float, array.to_pylist())
         if column.logical_type.type == "UUID":
             return _apply(lambda raw: UUID(bytes=raw), getattr(array, "storage", array).to_pylist())
+        if column.converted_type in ("JSON", "ENUM") and types.is_binary(kind):
+            return _apply(bytes.decode, array.to_pylist())
         if column.converted_type == "INTERVAL":
             return _apply(_build_interval, array.to_pylist())
         if types.is_temporal(kind):
