@@ -103,7 +103,8 @@ def bind(db, kind, name, log):
         "shard": 0,
     }
     _, *parameters = signature(getattr(kind, name)).parameters.values()
-    required = [it for it in parameters if it.default is it.empty and it.kind != it.VAR_KEYWORD]
+    named = [it for it in parameters if it.kind not in (it.VAR_KEYWORD, it.VAR_POSITIONAL)]
+    required = [it for it in named if it.default is it.empty]
     options = {"ttl": "1h"} if "touch" in name or table == "plain_alter_table" else {}
     options |= {"slow_ms": 1000} if name == "configure_log" else {}
     return lambda: getattr(subject, name)(*(arguments[it.name] for it in required), **options)

@@ -86,6 +86,7 @@ DOCUMENT_CALLS: dict[str, Callable[[Any], object]] = {
     "atomic": lambda it: hasattr(it, "flag") and change_in_a_batch(it),
 }
 NO_REQUEST = {"counter", "set", "map", "register", "flag", "maximum", "minimum", "table", "lock"}
+NO_REQUEST |= {"batch_writer", "memoize"}
 STREAMS = {"watch", "group", "read_log", "log_position", "list_logs"}
 ADMINISTRATION = {
     *("create_table", "describe_table", "list_tables", "drop_table", "move_table", "use_nodes"),
