@@ -859,7 +859,7 @@ class SearchOrdersRequest(_message.Message):
     """
     status: Global___OrderFilter.ValueType
     from_date: _builtins.str
-    """The first and last day, as YYYY-MM-DD in UTC. Optional."""
+    """The first and last day, as YYYY-MM-DD in the shop's time zone. Optional."""
     to_date: _builtins.str
     limit: _builtins.int
     """1 to 100; 0 means 20."""
@@ -936,8 +936,11 @@ class DailySales(_message.Message):
     DAYS_FIELD_NUMBER: _builtins.int
     TOTALS_FIELD_NUMBER: _builtins.int
     IS_COUNTING_FIELD_NUMBER: _builtins.int
+    TIME_ZONE_FIELD_NUMBER: _builtins.int
     is_counting: _builtins.bool
     """The stored orders are still being counted after an upgrade or a restore, so some may be missing."""
+    time_zone: _builtins.str
+    """The IANA name of the shop's time zone (ShippingRates.time_zone), in which the days are."""
     @_builtins.property
     def days(self) -> _containers.RepeatedCompositeFieldContainer[Global___SalesDay]:
         """Oldest first, ending today. Includes days without orders."""
@@ -952,10 +955,11 @@ class DailySales(_message.Message):
         days: _abc.Iterable[Global___SalesDay] | None = ...,
         totals: _abc.Iterable[Global___Sales] | None = ...,
         is_counting: _builtins.bool = ...,
+        time_zone: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["days", b"days", "is_counting", b"is_counting", "totals", b"totals"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["days", b"days", "is_counting", b"is_counting", "time_zone", b"time_zone", "totals", b"totals"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -968,7 +972,7 @@ class SalesDay(_message.Message):
     DATE_FIELD_NUMBER: _builtins.int
     SALES_FIELD_NUMBER: _builtins.int
     date: _builtins.str
-    """YYYY-MM-DD in UTC. An order and its refunds belong to the day on which it was placed."""
+    """YYYY-MM-DD. An order and its refunds belong to the day on which it was placed."""
     @_builtins.property
     def sales(self) -> _containers.RepeatedCompositeFieldContainer[Global___Sales]:
         """One for each currency that has orders."""

@@ -447,6 +447,7 @@ class Promotion(_message.Message):
     UP_TO_STANDARD_RATE_FIELD_NUMBER: _builtins.int
     ORDERED_BY_BENEFIT_FIELD_NUMBER: _builtins.int
     EXPECTED_SHA256_FIELD_NUMBER: _builtins.int
+    CATEGORIES_CONFIRMED_FIELD_NUMBER: _builtins.int
     promotion_id: _builtins.str
     name: _builtins.str
     code: _builtins.str
@@ -466,7 +467,9 @@ class Promotion(_message.Message):
     """Up to 10,000; 0 means no limit."""
     max_per_user: _builtins.int
     redemptions: _builtins.int
-    """Output only; counted while max_redemptions is set."""
+    """Output only: the orders that used it and are not cancelled, up to 10,000. Uses without a cap
+    are counted seconds after the order.
+    """
     up_to_standard_rate: _builtins.bool
     """For FREE_SHIPPING: waive at most what standard shipping would cost, and nothing if that is not
     offered. Otherwise the whole cost of any option is waived.
@@ -479,13 +482,19 @@ class Promotion(_message.Message):
     """Optional, input only: fail with FAILED_PRECONDITION (VERSION_CHANGED) unless the stored
     promotion, serialized without `redemptions`, has this SHA-256 in hexadecimal.
     """
+    categories_confirmed: _builtins.bool
+    """Staff have confirmed that `categories` are alternatives. The form of earlier releases split a
+    path into its levels, so the promotions page points out other lists that may have been one.
+    """
     @_builtins.property
     def amount(self) -> _common_pb2.Money:
         """Converted to the basket's currency, as is `min_subtotal`."""
 
     @_builtins.property
     def product_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """A line is eligible if it matches either list, or both are empty."""
+        """A line is eligible if it matches either list, or both are empty. A category may be a path such
+        as `Clothing > Hoodies`, which requires all of its levels.
+        """
 
     @_builtins.property
     def categories(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
@@ -494,7 +503,9 @@ class Promotion(_message.Message):
         """Of the eligible lines, before discounts."""
 
     @_builtins.property
-    def countries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def countries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names or ISO 3166 codes. `EU` stands for the member states."""
+
     @_builtins.property
     def shipping_options(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The promotion applies only with one of these options. Empty means any."""
@@ -525,10 +536,11 @@ class Promotion(_message.Message):
         up_to_standard_rate: _builtins.bool = ...,
         ordered_by_benefit: _builtins.bool = ...,
         expected_sha256: _builtins.str = ...,
+        categories_confirmed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "min_subtotal", b"min_subtotal"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "buy_quantity", b"buy_quantity", "categories", b"categories", "code", b"code", "countries", b"countries", "ends_ms", b"ends_ms", "exclusive", b"exclusive", "expected_sha256", b"expected_sha256", "free_quantity", b"free_quantity", "kind", b"kind", "max_per_user", b"max_per_user", "max_redemptions", b"max_redemptions", "min_subtotal", b"min_subtotal", "name", b"name", "ordered_by_benefit", b"ordered_by_benefit", "percent", b"percent", "priority", b"priority", "product_ids", b"product_ids", "promotion_id", b"promotion_id", "redemptions", b"redemptions", "shipping_options", b"shipping_options", "starts_ms", b"starts_ms", "up_to_standard_rate", b"up_to_standard_rate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "buy_quantity", b"buy_quantity", "categories", b"categories", "categories_confirmed", b"categories_confirmed", "code", b"code", "countries", b"countries", "ends_ms", b"ends_ms", "exclusive", b"exclusive", "expected_sha256", b"expected_sha256", "free_quantity", b"free_quantity", "kind", b"kind", "max_per_user", b"max_per_user", "max_redemptions", b"max_redemptions", "min_subtotal", b"min_subtotal", "name", b"name", "ordered_by_benefit", b"ordered_by_benefit", "percent", b"percent", "priority", b"priority", "product_ids", b"product_ids", "promotion_id", b"promotion_id", "redemptions", b"redemptions", "shipping_options", b"shipping_options", "starts_ms", b"starts_ms", "up_to_standard_rate", b"up_to_standard_rate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -646,7 +658,9 @@ Global___TaxTable: _TypeAlias = TaxTable  # noqa: Y015
 
 @_typing.final
 class TaxRate(_message.Message):
-    """A line gets its most specific rate: a category counts most, then a postal prefix, then a state."""
+    """A line gets its most specific rate: a category path counts most, then a category, then a postal
+    prefix, then a state.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

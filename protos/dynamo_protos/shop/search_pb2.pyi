@@ -85,7 +85,9 @@ class SearchRequest(_message.Message):
     """Return a hit for every matching variant, so that `total` counts the hits."""
     @_builtins.property
     def categories(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Values of one filter are alternatives; all filters must match. Use values as facets spell them."""
+        """Values of one filter are alternatives; all filters must match. Use values as facets spell them.
+        A category may be a path such as `Clothing > Hoodies`, which requires all of its levels.
+        """
 
     @_builtins.property
     def brands(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...

@@ -152,7 +152,7 @@ class ShippingRates(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     EXPECTED_SHA256_FIELD_NUMBER: _builtins.int
     time_zone: _builtins.str
-    """IANA name, for cut-offs and estimates. Empty means UTC."""
+    """IANA name, for cut-offs, estimates and the days of sales. Empty means UTC."""
     expected_sha256: _builtins.str
     """Optional, input only: fail with FAILED_PRECONDITION (VERSION_CHANGED) unless the current table,
     serialized, has this SHA-256 in hexadecimal.

@@ -114,6 +114,17 @@ def as_message(money: Money) -> common_pb2.Money:
     )
 
 
+def is_rounded(proto: common_pb2.Money) -> bool:
+    """Return whether an amount is in whole minor units of its currency."""
+    return not proto.nanos % _minor_unit_nanos(Money(proto.currency_code, 0))
+
+
+def round_message(proto: common_pb2.Money) -> None:
+    """Round an amount in place, as checkout does."""
+    if not is_rounded(proto):
+        proto.CopyFrom(as_message(from_message("price", proto).rounded()))
+
+
 def format_money(proto: common_pb2.Money) -> str:
     """Format as `1,200.00 USD`. Raises InvalidArgument."""
     money = from_message("money", proto)

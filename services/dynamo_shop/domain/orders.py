@@ -9,6 +9,9 @@ from dynamo_protos.shop.pricing_pb2 import Charge
 from dynamo_protos.shop.warehouse_pb2 import JOB_STATE_PACKED, Pick
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 
+REDEMPTIONS_MAX = 10_000
+"""A promotion's highest cap and count of uses. Each use adds 10 bytes to a record that every use
+rewrites."""
 STANDARD_SHIPPING = "standard"
 """The default shipping option, which every rate table has."""
 

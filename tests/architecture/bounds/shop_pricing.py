@@ -22,7 +22,7 @@ SHOP_PRICING: tuple[Bound, ...] = (
     Bound(
         "a promotion's cap and name, and codes per order",
         (
-            f"{_PRICING}.promotions:REDEMPTIONS_MAX",
+            "dynamo_shop.domain.orders:REDEMPTIONS_MAX",
             f"{_PRICING}.promotions:NAME_CHARS_MAX",
             f"{_PRICING}.promotions:CODES_MAX",
         ),

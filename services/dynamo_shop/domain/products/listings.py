@@ -2,8 +2,9 @@
 
 import re
 
-from dynamo_protos.shop import catalog_pb2
+from dynamo_protos.shop import catalog_pb2, common_pb2
 from dynamo_shop.domain.errors import InvalidArgument
+from dynamo_shop.domain.money import is_rounded, round_message
 
 NOT_FOR_SALE = "not for sale"
 """The category of imported fees and adjustments, which are never searchable or recommended."""
@@ -23,16 +24,26 @@ def parse_market(market: str) -> str:
 
 
 def apply_listing(product: catalog_pb2.Product, market: str) -> catalog_pb2.Product:
-    """Return the product as it is sold in a market, without modifying the argument."""
-    for listing in product.listings:
-        if listing.market == market:
-            listed = catalog_pb2.Product()
-            listed.CopyFrom(product)
-            listed.name = listing.name or product.name
-            listed.description = listing.description or product.description
-            listed.removed = product.removed or listing.unavailable
-            if listing.HasField("price"):
-                listed.price.CopyFrom(listing.price)
-                listed.ClearField("regular_price")
-            return listed
-    return product
+    """Return the product as it is sold in a market, without modifying the argument.
+
+    Its prices are rounded as they are charged. The stored ones may have more decimals.
+    """
+    listing = next((each for each in product.listings if each.market == market), None)
+    if listing is None and all(map(is_rounded, _list_prices(product))):
+        return product
+    listed = catalog_pb2.Product()
+    listed.CopyFrom(product)
+    if listing is not None:
+        listed.name = listing.name or product.name
+        listed.description = listing.description or product.description
+        listed.removed = product.removed or listing.unavailable
+        if listing.HasField("price"):
+            listed.price.CopyFrom(listing.price)
+            listed.ClearField("regular_price")
+    for price in _list_prices(listed):
+        round_message(price)
+    return listed
+
+
+def _list_prices(product: catalog_pb2.Product) -> list[common_pb2.Money]:
+    return [product.price, product.regular_price, *(each.price for each in product.listings)]

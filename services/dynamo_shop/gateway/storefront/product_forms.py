@@ -4,7 +4,7 @@ import hashlib
 import re
 import unicodedata
 from collections.abc import Collection
-from datetime import UTC, datetime
+from datetime import tzinfo
 from functools import partial
 from typing import Any
 
@@ -15,6 +15,7 @@ from dynamo_shop.domain.products.categories import join_categories, split_catego
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.storefront.editing import Values, parse_fields, require_money
 from dynamo_shop.gateway.storefront.forms import Form
+from dynamo_shop.gateway.storefront.moments import format_moment, parse_moment
 from dynamo_shop.gateway.storefront.tiles import is_below
 
 PRICE_FIELDS = ("currency_code", "price", "sale_price", "sale_start", "sale_end")
@@ -28,7 +29,7 @@ LIST_LENGTH = 32
 """The catalog's limit for categories and for attributes."""
 
 
-def read_values(stored: StoredProduct, on_hand: int | None) -> Values:
+def read_values(stored: StoredProduct, on_hand: int | None, zone: tzinfo) -> Values:
     product = stored.product
     attributes = (f"{name}: {text}" for name, text in sorted(product.attributes.items()))
     return Values(
@@ -44,12 +45,12 @@ def read_values(stored: StoredProduct, on_hand: int | None) -> Values:
             "media": " ".join(each.media_id for each in product.media),
             "stock": "" if on_hand is None else str(on_hand),
         }
-        | _read_prices(stored)
+        | _read_prices(stored, zone)
     )
 
 
 def parse_changes(
-    form: Form, names: Collection[str], base: Product, now_ms: int
+    form: Form, names: Collection[str], base: Product, now_ms: int, zone: tzinfo
 ) -> tuple[dict[str, Any], list[dict[str, Any]]]:
     """Return the product fields that `names` change, and the scheduled prices, as JSON values.
 
@@ -63,7 +64,7 @@ def parse_changes(
         "stock": partial(_parse_count, form),
         "featured": lambda name: bool(form[name]),
         "media": partial(_parse_media, form, base),
-        "price": lambda _: _parse_prices(form, now_ms),
+        "price": lambda _: _parse_prices(form, now_ms, zone),
     }
     wanted = {"price" if name in PRICE_FIELDS else name for name in names}
     changes = parse_fields({name: parsers.get(name, form.__getitem__) for name in sorted(wanted)})
@@ -78,7 +79,7 @@ def derive_id(name: str, key: str) -> str:
     return f"{words}-{hashlib.sha256(key.encode(errors='replace')).hexdigest()[:5]}"
 
 
-def _read_prices(stored: StoredProduct) -> dict[str, str]:
+def _read_prices(stored: StoredProduct, zone: tzinfo) -> dict[str, str]:
     product, pending = stored.product, list(stored.scheduled_prices)
     regular = product.price
     for price in (product.regular_price, *(each.price for each in pending)):
@@ -92,19 +93,21 @@ def _read_prices(stored: StoredProduct) -> dict[str, str]:
         "currency_code": regular.currency_code,
         "price": format_amount(regular) if regular.currency_code else "",
         "sale_price": format_amount(sale) if is_sale else "",
-        "sale_start": format_moment(start_ms if is_sale else 0),
-        "sale_end": format_moment(pending[0].at_ms if is_sale and pending else 0),
+        "sale_start": format_moment(start_ms if is_sale else 0, zone),
+        "sale_end": format_moment(pending[0].at_ms if is_sale and pending else 0, zone),
     }
 
 
-def _parse_prices(form: Form, now_ms: int) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+def _parse_prices(
+    form: Form, now_ms: int, zone: tzinfo
+) -> tuple[dict[str, Any], list[dict[str, Any]]]:
     code = form["currency_code"]
     regular, sale, start_ms, end_ms = parse_fields(
         {
             "price": partial(require_money, form, code),
             "sale_price": partial(form.parse_money, currency_code=code),
-            "sale_start": partial(parse_moment, form),
-            "sale_end": partial(parse_moment, form),
+            "sale_start": partial(parse_moment, form, zone),
+            "sale_end": partial(parse_moment, form, zone),
         }
     ).values()
     regular, sale = _pad(regular), sale and _pad(sale)
@@ -125,23 +128,6 @@ def _parse_prices(form: Form, now_ms: int) -> tuple[dict[str, Any], list[dict[st
 def _pad(money: dict[str, str]) -> dict[str, str]:
     """Give the amount the decimals of a stored one, so that the two compare equal."""
     return to_json(as_message(Money.of(money["currency_code"], money["amount"])))
-
-
-def parse_moment(form: Form, name: str) -> int | None:
-    if not form[name]:
-        return None
-    try:
-        moment = datetime.strptime(form[name].replace(" ", "T"), "%Y-%m-%dT%H:%M")
-    except ValueError:
-        raise invalid({name: "enter a date and time such as 2030-01-31 18:00"}) from None
-    return round(moment.replace(tzinfo=UTC).timestamp() * 1000)
-
-
-def format_moment(at_ms: int) -> str:
-    last = datetime.max.replace(microsecond=0, tzinfo=UTC).timestamp()
-    return (
-        f"{datetime.fromtimestamp(min(at_ms // 1000, last), UTC):%Y-%m-%dT%H:%M}" if at_ms else ""
-    )
 
 
 def _parse_name(form: Form, name: str) -> str:

@@ -2,17 +2,18 @@
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
+from datetime import tzinfo
 from functools import partial
 from typing import Any
 
 from dynamo_protos.shop.pricing_pb2 import Promotion
 from dynamo_shop.domain.json_messages import format_amount, to_json
-from dynamo_shop.domain.places import find_country, name_country
-from dynamo_shop.domain.products.categories import join_categories, split_categories
+from dynamo_shop.domain.places import find_country, name_place
+from dynamo_shop.domain.products.categories import join_conditions
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.storefront.editing import Values, parse_fields, split_list
 from dynamo_shop.gateway.storefront.forms import Form
-from dynamo_shop.gateway.storefront.product_forms import format_moment, parse_moment
+from dynamo_shop.gateway.storefront.moments import format_moment, parse_moment
 
 LABELS = {
     "name": "Name",
@@ -49,10 +50,9 @@ _AMOUNTS, _MOMENTS = ("amount", "min_subtotal"), ("starts_ms", "ends_ms")
 _ANY_RATE = "any"
 
 
-def describe_promotion(promotion: Promotion) -> Values:
+def describe_promotion(promotion: Promotion, zone: tzinfo) -> Values:
     kind = to_json(promotion)["kind"] if promotion.kind else "percentage"
     covers_any = kind == "free_shipping" and not promotion.up_to_standard_rate
-    countries = (name_country(find_country(each) or "ZZ") for each in promotion.countries)
     amounts = {name: getattr(promotion, name) for name in _AMOUNTS}
     return Values(
         {
@@ -61,34 +61,40 @@ def describe_promotion(promotion: Promotion) -> Values:
             "kind": kind,
             "percent": promotion.percent,
             "covers": _ANY_RATE if covers_any else "",
-            "categories": join_categories(promotion.categories),
-            "countries": ", ".join(countries),
+            "categories": join_conditions(promotion.categories),
+            "countries": ", ".join(map(name_place, promotion.countries)),
             "shipping_options": ", ".join(promotion.shipping_options),
             **{name: format_amount(v) if v.currency_code else "" for name, v in amounts.items()},
             **{name: str(getattr(promotion, name) or "") for name in _COUNTS},
-            **{name: format_moment(max(0, getattr(promotion, name))) for name in _MOMENTS},
+            **{name: format_moment(getattr(promotion, name), zone) for name in _MOMENTS},
         }
     )
 
 
 def parse_promotion(
-    form: Form, changed: Collection[str], currencies: Mapping[str, str], options: Sequence[str]
+    form: Form,
+    changed: Collection[str],
+    currencies: Mapping[str, str],
+    options: Sequence[str],
+    zone: tzinfo,
 ) -> dict[str, Any]:
-    """Return the changed fields as JSON; the others keep their exact values. Raises HttpError."""
+    """Return the changed fields as JSON, except the categories. Raises HttpError.
+
+    The other fields keep their exact values.
+    """
     _check_benefit(form)
     parsers: dict[str, Callable[[str], Any]] = {
         **dict.fromkeys(("name", "code", "kind"), form.__getitem__),
         **dict.fromkeys(_AMOUNTS, lambda name: form.parse_money(name, currencies[name])),
         **dict.fromkeys(_COUNTS, partial(_parse_count, form)),
-        **dict.fromkeys(_MOMENTS, lambda name: parse_moment(form, name) or 0),
+        **dict.fromkeys(_MOMENTS, lambda name: parse_moment(form, zone, name) or 0),
         "percent": form.read_percent,
-        "categories": lambda name: split_categories(form[name]),
         "countries": lambda name: [find_country(each) or each for each in split_list(form[name])],
         "shipping_options": partial(_parse_options, form, options),
     }
     fields = parse_fields({name: parse for name, parse in parsers.items() if name in changed})
-    start_ms, end_ms = (parse_moment(form, name) for name in _MOMENTS)
-    if end_ms is not None and end_ms <= (start_ms or 0):
+    start_ms, end_ms = (parse_moment(form, zone, name) for name in _MOMENTS)
+    if fields.keys() & _MOMENTS and end_ms is not None and end_ms <= (start_ms or 0):
         raise invalid({"ends_ms": "the promotion must end after it starts"})
     is_limited = form["kind"] == "free_shipping" and form["covers"] != _ANY_RATE
     return fields | {"up_to_standard_rate": is_limited}

@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import jinja2
-from babel import Locale
 from babel.numbers import format_currency
 from markupsafe import Markup
 
@@ -20,6 +19,7 @@ from dynamo_shop.domain.json_messages import format_amount, get_enum_names
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 from dynamo_shop.domain.order_accounts import find_hold, owed_total
 from dynamo_shop.domain.orders import items_total, owed_for
+from dynamo_shop.domain.places import list_country_names, name_country
 from dynamo_shop.gateway.storefront.artwork import (
     Artwork,
     choose_artwork,
@@ -32,7 +32,6 @@ from dynamo_shop.gateway.storefront.wording import explain
 LOCALE = "en_US"
 
 _MEDIA_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
-_NOT_COUNTRIES = ("EU", "EZ", "QO", "UN", "XA", "XB", "ZZ")
 
 
 class StaticFile(NamedTuple):
@@ -65,12 +64,14 @@ def load_templates() -> jinja2.Environment:
     environment.filters |= {
         "address_lines": format_address,
         "amount": format_amount,
+        "country": name_country,
         "day": lambda text: f"{date.fromisoformat(text):%a %-d %b}",
         "drawing": lambda name, categories: _render_drawing(choose_artwork(name, categories)),
         "enum": _get_enum_name,
         "explain": explain,
         "group_name": name_group,
         "label": _format_label,
+        "local": lambda at_ms, zone: datetime.fromtimestamp(at_ms // 1000, zone),
         "money": format_money,
         "number": "{:,}".format,
         "options": _render_options,
@@ -84,11 +85,8 @@ def load_templates() -> jinja2.Environment:
         "times": lambda money, count: as_message(from_message("price", money).times(count)),
         "utc": lambda at_ms: datetime.fromtimestamp(at_ms // 1000, UTC),
     }
-    territories = Locale.parse(LOCALE).territories.items()
     environment.globals |= {
-        "countries": sorted(
-            name for code, name in territories if code.isalpha() and code not in _NOT_COUNTRIES
-        ),
+        "countries": list_country_names(),
         "static": {
             name: f"/static/{name}?v={file.version}" for name, file in load_static_files().items()
         },

@@ -12,7 +12,7 @@ import re
 import unicodedata
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
-from datetime import date
+from datetime import UTC, date, timedelta, tzinfo
 from itertools import filterfalse
 
 from dynamo_client import DynamoError, Write
@@ -21,6 +21,8 @@ from dynamo_protos.shop.order_pb2 import Order, SearchOrdersRequest, SearchOrder
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.order_numbers import derive_order_number, parse_order_number
 from dynamo_shop.domain.orders import is_cancelled, is_shipped
+from dynamo_shop.domain.time_zones import find_day_start_ms
+from dynamo_shop.runtime.clients.time_zone import load_time_zone
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.order.records import (
     OrderRecords,
@@ -45,7 +47,7 @@ RESPONSE_BYTES = 2 << 20
 """A page ends once it is this large."""
 BATCH_ORDERS, BACKFILL_RETRY_S, BACKFILL_TIMEOUT_MS = 100, 30.0, 10_000
 
-_ALL, _DAY_MS = "all", 86_400_000
+_ALL, _FIRST_DAY, _LAST_DAY = "all", date(1970, 1, 1), date.max - timedelta(days=1)
 _BACKFILLED = "orders are indexed"
 """A sort key beside the order timers: the index itself may hold only derived rows."""
 _FILTERS: Mapping[int, Callable[[Order], object]] = {
@@ -65,7 +67,7 @@ _FILTERS: Mapping[int, Callable[[Order], object]] = {
 
 class OrderDirectory:
     def __init__(self, host: ServiceHost, records: OrderRecords) -> None:
-        self._tables, self._records = host.tables, records
+        self._tables, self._peers, self._records = host.tables, host.peers, records
         self._index = host.tables.table(ORDER_INDEX.name)
         self._marks, self._is_complete = host.tables.table(TIMERS.name), False
 
@@ -104,7 +106,9 @@ class OrderDirectory:
             raise InvalidArgument("query", f"query must have at most {QUERY_CHARS_MAX} characters")
         if (has_status := _FILTERS.get(request.status)) is None:
             raise InvalidArgument("status", f"unknown status {request.status}")
-        start, stop = _parse_range(request)
+        has_dates = request.from_date or request.to_date
+        zone = await load_time_zone(self._peers, deadline.left_ms()) if has_dates else UTC
+        start, stop = _parse_range(request, zone)
         page = SearchOrdersResponse(is_indexing=not await self._has_backfilled(deadline))
         key, is_match = await self._choose_key(query, request.by_number, deadline)
         examined, size, spare_ms = 0, 0, deadline.left_ms() / 2
@@ -195,19 +199,19 @@ def _fold(text: str) -> str:
     )
 
 
-def _parse_range(request: SearchOrdersRequest) -> tuple[str, str]:
+def _parse_range(request: SearchOrdersRequest, zone: tzinfo) -> tuple[str, str]:
     """Return the first sort key of the page, and the one after its last."""
-    first = _parse_day("from_date", request.from_date) if request.from_date else 0
-    last = _parse_day("to_date", request.to_date or date.max.isoformat())
+    first = _parse_day("from_date", request.from_date) if request.from_date else _FIRST_DAY
+    last = _parse_day("to_date", request.to_date) if request.to_date else _LAST_DAY
     if last < first:
         raise InvalidArgument("to_date", "the last day must not be before the first")
-    stop = f"{(last + 1) * _DAY_MS:015}"
-    return f"{first * _DAY_MS:015}", min(stop, parse_index_token(request.page_token) or stop)
+    days = first, last + timedelta(days=1)
+    start, stop = (f"{max(0, find_day_start_ms(day, zone)):015}" for day in days)
+    return start, min(stop, parse_index_token(request.page_token) or stop)
 
 
-def _parse_day(field: str, text: str) -> int:
-    """Return the days since 1970."""
+def _parse_day(field: str, text: str) -> date:
     with suppress(ValueError):
-        if (days := (date.fromisoformat(text) - date(1970, 1, 1)).days) >= 0:
-            return days
+        if (day := date.fromisoformat(text)) >= _FIRST_DAY:
+            return min(day, _LAST_DAY)
     raise InvalidArgument(field, f"{text[:20]!r} is not a date since 1970; write it as YYYY-MM-DD")

@@ -4,27 +4,29 @@
                   restore id/counted -> true once the stored orders are in the sums
 
 An event is acknowledged only after all of its periods are written, so its redelivery completes
-what a crash has left. A report reads at most four months, however many orders they have.
+what a crash has left. Periods are in UTC. A report composes each of the shop's days from them, so a
+change of the time zone rewrites nothing, and its cost does not depend on the number of orders.
 
 A restore can take an order back to a lower revision. Each restore therefore starts new sums, from
 a scan of the orders. The same scan counts the orders of earlier releases, whose events may have
 expired. Only the order service may scan them, which is why `analytics` does not keep these sums.
 """
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
+from datetime import datetime, timedelta
 from functools import partial
+from itertools import pairwise
 
 from dynamo_protos.shop.events_pb2 import Event
 from dynamo_protos.shop.order_pb2 import DailySales, Order, SalesDay
+from dynamo_shop.domain.time_zones import find_day_start_ms
+from dynamo_shop.runtime.clients.time_zone import load_time_zone
 from dynamo_shop.runtime.events import ORDERS, PEER, consume_batches, read_order_change
 from dynamo_shop.runtime.peers import missing_peers_error
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.order.records import OrderRecords, scan_orders
 from dynamo_shop.services.order.sales_sums import (
-    DAY,
-    MONTH,
     NO_SALES,
     PERIODS,
     TEN_SECONDS,
@@ -32,12 +34,15 @@ from dynamo_shop.services.order.sales_sums import (
     add_sums,
     build_sales,
     decode_parts,
+    list_periods,
     merge_parts,
+    name_parent,
     name_period,
     sum_order,
 )
+from dynamo_shop.store.batches import read_strong_batch
 from dynamo_shop.store.tables import TableSpec
-from dynamo_shop.util.concurrency import for_each, run_together
+from dynamo_shop.util.concurrency import await_both, for_each, run_together
 from dynamo_shop.util.deadline import Deadline
 
 SALES = TableSpec("shop_sales", "strong")
@@ -58,19 +63,28 @@ class SalesReport:
     async def read(self, deadline: Deadline) -> DailySales:
         if self._host.peers.missing(PEER):
             raise missing_peers_error([PEER])
-        restore_id, now_ms = await self._records.restores.check(deadline), self._host.wall_ms()
+        restore_id, zone = await await_both(
+            self._records.restores.check(deadline),
+            load_time_zone(self._host.peers, deadline.left_ms()),
+        )
         is_counted = await self._is_counted(restore_id, deadline)
-        dates = [name_period(now_ms - age * _DAY_MS, DAY) for age in reversed(range(DAYS))]
-        keys = sorted({f"{restore_id}/{date[:MONTH]}" for date in dates})
-        reads = (self._table.get(key, timeout_ms=deadline.left_ms()) for key in keys)
+        today = datetime.fromtimestamp(self._host.wall_ms() // 1000, zone).date()
+        dates = [today + timedelta(days=offset) for offset in range(1 - DAYS, 2)]
+        spans = pairwise(find_day_start_ms(each, zone) for each in dates)
+        periods = [list_periods(*span) for span in spans]
+        keys = {f"{restore_id}/{name_parent(period)}" for day in periods for period in day}
         stored: dict[str, SalesSum] = {}
-        for month in await asyncio.gather(*reads):
-            stored |= decode_parts(month.get())
-        days = {date: stored.get(date, NO_SALES) for date in dates}
+        for item in (await read_strong_batch(self._table, sorted(keys), deadline)).values():
+            stored |= decode_parts(item.get())
+        sums = [add_sums(stored.get(period, NO_SALES) for period in day) for day in periods]
         return DailySales(
-            days=[SalesDay(date=date, sales=build_sales(each)) for date, each in days.items()],
-            totals=build_sales(add_sums(days.values())),
+            days=[
+                SalesDay(date=date.isoformat(), sales=build_sales(each))
+                for date, each in zip(dates[:-1], sums, strict=True)
+            ],
+            totals=build_sales(add_sums(sums)),
             is_counting=not is_counted,
+            time_zone=str(zone),
         )
 
     async def run(self) -> None:
@@ -112,7 +126,7 @@ class SalesReport:
         now_ms = self._host.wall_ms()
         updates = defaultdict[str, list[tuple[str, SalesSum]]](list)
         for order, sequence in orders:
-            if abs(now_ms - order.placed_ms) <= DAYS * _DAY_MS:
+            if abs(now_ms - order.placed_ms) <= (DAYS + 1) * _DAY_MS:
                 period = name_period(order.placed_ms, TEN_SECONDS)
                 updates[period].append((order.order_id, sum_order(order, sequence)))
 

@@ -18,6 +18,7 @@ from dynamo_shop.domain.orders import delivered_refunds_total
 PERIODS = TEN_SECONDS, HOUR, DAY, MONTH = 18, 13, 10, 7
 """A period's name is a prefix of an ISO time, of this length. The shortest period limits the order
 rate, because its orders must fit into one item: about 10,000 do."""
+_SPANS_MS = {DAY: 86_400_000, HOUR: 3_600_000, TEN_SECONDS: 10_000}
 
 
 class Figures(NamedTuple):
@@ -37,6 +38,24 @@ NO_SALES = SalesSum(0, {})
 
 def name_period(at_ms: int, length: int) -> str:
     return datetime.fromtimestamp(at_ms // 1000, UTC).isoformat()[:length]
+
+
+def name_parent(period: str) -> str:
+    return period[: PERIODS[PERIODS.index(len(period)) + 1]]
+
+
+def list_periods(start_ms: int, stop_ms: int) -> list[str]:
+    """Return the fewest periods that make up a span. Its ends are multiples of ten seconds."""
+    periods = []
+    while start_ms < stop_ms:
+        length, span_ms = next(
+            (length, span_ms)
+            for length, span_ms in _SPANS_MS.items()
+            if start_ms % span_ms == 0 and start_ms + span_ms <= stop_ms
+        )
+        periods.append(name_period(start_ms, length))
+        start_ms += span_ms
+    return periods
 
 
 def sum_order(order: Order, sequence: int) -> SalesSum:

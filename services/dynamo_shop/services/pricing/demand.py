@@ -67,8 +67,8 @@ def _parse_policy(policy: pricing_pb2.DemandPolicy) -> Demand:
 
 
 def apply_demand(demands: Demands, product_id: str, list_price: Money) -> Money:
-    demand = demands.get(product_id)
-    return list_price if demand is None else scale(list_price.rounded(), demand.multiplier)
+    demand, price = demands.get(product_id), list_price.rounded()
+    return price if demand is None else scale(price, demand.multiplier)
 
 
 async def record_sales(table: Table, demands: Demands, orders: Iterable[order_pb2.Order]) -> None:

@@ -9,7 +9,7 @@ from decimal import Decimal
 
 from dynamo_client import Item, Table
 from dynamo_protos.shop import catalog_pb2, pricing_pb2
-from dynamo_shop.domain.money import as_message, from_message
+from dynamo_shop.domain.money import as_message, from_message, round_message
 from dynamo_shop.services.pricing.demand import Demands, apply_demand
 from dynamo_shop.store.batches import require_success
 from dynamo_shop.store.tables import TableSpec
@@ -63,6 +63,7 @@ class PriceHistories:
 def add_first_price(history: pricing_pb2.PriceHistory, first: catalog_pb2.ScheduledPrice) -> None:
     """End the history with the price of the product's creation, if it reaches back that far."""
     changes, price = history.changes, first.price
+    round_message(price)
     if len(changes) >= CHANGES_MAX:
         return
     if not changes or (changes[-1].list_price, changes[-1].price) != (price, price):
@@ -75,14 +76,20 @@ def _build_change(
     product: catalog_pb2.Product, demands: Demands, now_ms: int
 ) -> pricing_pb2.PriceChange:
     demand = demands.get(product.product_id)
-    price = apply_demand(demands, product.product_id, from_message("price", product.price))
+    list_price = from_message("price", product.price).rounded()
+    price = apply_demand(demands, product.product_id, list_price)
     return pricing_pb2.PriceChange(
         at_ms=now_ms,
-        list_price=product.price,
+        list_price=as_message(list_price),
         multiplier=str(demand.multiplier if demand else Decimal(1)),
         price=as_message(price),
     )
 
 
 def _decode(item: Item) -> pricing_pb2.PriceHistory:
-    return pricing_pb2.PriceHistory.FromString(item.values[0] if item.values else b"")
+    """Earlier releases recorded prices with all their decimals."""
+    history = pricing_pb2.PriceHistory.FromString(item.values[0] if item.values else b"")
+    for change in history.changes:
+        round_message(change.list_price)
+        round_message(change.price)
+    return history

@@ -12,8 +12,9 @@ from dynamo_protos.shop import pricing_pb2
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import check_id, is_guest
 from dynamo_shop.domain.money import Money, allocate, share_of_units, total
-from dynamo_shop.domain.places import find_country, parse_country
-from dynamo_shop.domain.products.categories import fold_category
+from dynamo_shop.domain.orders import REDEMPTIONS_MAX
+from dynamo_shop.domain.places import expand_places, find_country
+from dynamo_shop.domain.products.categories import fold_category, meets_condition
 from dynamo_shop.services.pricing.basket import (
     BasketItem,
     Delivery,
@@ -24,8 +25,6 @@ from dynamo_shop.services.pricing.basket import (
 
 PROMOTIONS_MAX = 500
 """Every quote checks the automatic ones, so raising it slows checkout."""
-REDEMPTIONS_MAX = 10_000
-"""The highest cap. Each redemption adds 10 bytes to a record that every redemption rewrites."""
 CODES_MAX = 5
 NAME_CHARS_MAX = 200
 
@@ -58,7 +57,9 @@ class Promotion(NamedTuple):
     def covers(self, item: BasketItem) -> bool:
         if not self.product_ids and not self.categories:
             return bool(item.product_id)
-        return item.product_id in self.product_ids or bool(item.categories & self.categories)
+        return item.product_id in self.product_ids or any(
+            meets_condition(item.categories, each) for each in self.categories
+        )
 
 
 def parse_codes(codes: Sequence[str]) -> list[str]:
@@ -128,7 +129,7 @@ def parse_promotion(given: pricing_pb2.Promotion) -> Promotion:
         min_subtotal,
         frozenset(given.product_ids),
         frozenset(fold_category(each.casefold()) for each in given.categories),
-        frozenset(parse_country("countries", each) for each in given.countries),
+        expand_places(given.countries),
     )
 
 
@@ -158,7 +159,7 @@ def find_obstacle(
     if (
         not eligible
         or (promotion.min_subtotal and sum(eligible) < promotion.min_subtotal.nanos)
-        or (promotion.countries and find_country(delivery.country) not in promotion.countries)
+        or (definition.countries and find_country(delivery.country) not in promotion.countries)
         or (definition.shipping_options and delivery.option not in definition.shipping_options)
         or (definition.max_per_user and (not user_id or is_guest(user_id)))
     ):

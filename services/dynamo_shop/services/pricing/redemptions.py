@@ -1,27 +1,38 @@
-"""Caps on promotions. Invariant: a ledger never holds more orders than its cap.
+"""The uses of promotions. Invariant: `redeem` never takes a ledger beyond its cap.
 
-A promotion has one ledger for its total cap and one per user. Each changes by compare-and-set. A
-release leaves a tombstone, so it gives the same result before or after its redemption.
+A promotion has one ledger in all and one per user. Each changes by compare-and-set. A release
+leaves a tombstone, so it gives the same result before or after its redemption.
+
+Checkout waits only for the ledgers that have a cap. The others are written from the order's events,
+so that a cap which staff add later counts the earlier uses.
 """
 
 import hashlib
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, cast
 
 from dynamo_client import StrongTable
-from dynamo_protos.shop import pricing_pb2
+from dynamo_protos.shop import order_pb2, pricing_pb2
 from dynamo_shop.domain.errors import FailedPrecondition, MalformedRecord
+from dynamo_shop.domain.orders import REDEMPTIONS_MAX, is_cancelled
+from dynamo_shop.store.batches import read_strong_batch
 from dynamo_shop.store.coalescer import SiblingTable, WriteCoalescer
 from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
 REDEMPTIONS = TableSpec("shop_redemption", "strong")
 """Keyed by promotion id, or by that and a hash of the user id."""
 TOMBSTONES_MAX = 1_000
 """Per ledger. A redemption that arrives this many releases after its own wastes one use."""
+WRITE_CONCURRENCY = 16
 
 _FORMAT = 1
+_COUNTED = "past orders are counted"
+"""Cannot collide with a promotion: ids contain no spaces."""
 
 
 class RedemptionLedger(NamedTuple):
@@ -50,6 +61,18 @@ def release(ledger: RedemptionLedger, order: bytes) -> RedemptionLedger:
     return RedemptionLedger(redeemed, (*ledger.released, order)[-TOMBSTONES_MAX:])
 
 
+def record(ledger: RedemptionLedger, orders: Iterable[order_pb2.Order]) -> RedemptionLedger:
+    """Apply orders that are already placed. A full ledger exhausts every cap, so it stays as is."""
+    for order in orders:
+        id = _hash(order.order_id)
+        if is_cancelled(order):
+            ledger = release(ledger, id)
+        else:
+            with suppress(FailedPrecondition):
+                ledger = redeem(ledger, id, REDEMPTIONS_MAX, "")
+    return ledger
+
+
 def exhausted_error(promotion_id: str) -> FailedPrecondition:
     return FailedPrecondition(
         "PROMOTION_EXHAUSTED", f"the promotion {promotion_id!r} is used up; request a new quote"
@@ -62,9 +85,32 @@ class Redemptions:
         # The coalescer only passes the stored value on, so it serves a strong table too.
         self._writes = WriteCoalescer(cast(SiblingTable, table), _from_value, _as_value)
 
-    async def count(self, key: str, deadline: Deadline) -> int:
-        item = await self._table.get(key, timeout_ms=deadline.left_ms())
-        return len(_from_value(item.get()).redeemed)
+    async def count(self, promotion_ids: Sequence[str], deadline: Deadline) -> dict[str, int]:
+        items = await read_strong_batch(self._table, promotion_ids, deadline)
+        return {id: len(_from_value(item.get()).redeemed) for id, item in items.items()}
+
+    async def record_orders(self, orders: Iterable[order_pb2.Order], deadline: Deadline) -> None:
+        """Count these orders' promotions whatever their caps, or release them if cancelled."""
+        users = defaultdict[str, list[order_pb2.Order]](list)
+        for order in orders:
+            for id in (each.promotion_id for each in order.breakdown.promotions):
+                for key in (id, _user_key(id, order.user_id)):
+                    users[key].append(order)
+
+        async def write(key: str) -> None:
+            stored = _from_value((await self._table.get(key, timeout_ms=deadline.left_ms())).get())
+            if record(stored, users[key]) != stored:
+                change = partial(record, orders=users[key])
+                await self._writes.apply_change(key, change, deadline.left_ms())
+
+        await for_each(users, write, WRITE_CONCURRENCY)
+
+    async def has_past_orders(self) -> bool:
+        """Return whether the orders of earlier releases are counted."""
+        return (await self._table.get(_COUNTED)).found
+
+    async def mark_past_orders(self) -> None:
+        await self._table.put(_COUNTED, True)
 
     async def is_exhausted(
         self,

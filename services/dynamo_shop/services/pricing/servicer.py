@@ -7,14 +7,17 @@ from dynamo_protos.shop import (
     catalog_pb2_grpc,
     currency_pb2,
     currency_pb2_grpc,
+    events_pb2,
     pricing_pb2,
     pricing_pb2_grpc,
 )
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, PeerFailed
 from dynamo_shop.domain.ids import check_id, hash_message
 from dynamo_shop.domain.money import Money, as_message, from_message
+from dynamo_shop.domain.places import check_places
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.currencies import check_known, list_currencies
+from dynamo_shop.runtime.events import ORDERS, consume_batches
 from dynamo_shop.runtime.failures import PERMANENT_CODES, after_first_write
 from dynamo_shop.runtime.peers import call_peer, ignore_reasons
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -38,15 +41,16 @@ from dynamo_shop.services.pricing.promotions import (
     stack_promotions,
 )
 from dynamo_shop.services.pricing.redemptions import REDEMPTIONS, Redemptions, exhausted_error
-from dynamo_shop.services.pricing.tax import check_states, compute_tax, parse_tax_table
+from dynamo_shop.services.pricing.tax import check_rates, compute_tax, parse_tax_table
 from dynamo_shop.services.pricing.updates import PriceUpdater
+from dynamo_shop.services.pricing.uses import UseCounter
 from dynamo_shop.store.policies import Policy, refresh_together
 from dynamo_shop.store.tables import TableSpec
-from dynamo_shop.util.concurrency import for_each
+from dynamo_shop.util.concurrency import run_together
 from dynamo_shop.util.deadline import Deadline
 
 POLICIES = TableSpec("shop_pricing", "strong")
-READ_CONCURRENCY = 16
+ORDER_KINDS, ORDER_PACE_S = ("order.confirmed", "order.cancelled", "order.voided"), 2.0
 
 
 class PricingService(pricing_pb2_grpc.PricingServiceServicer):
@@ -137,6 +141,7 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         self, request: pricing_pb2.Promotion, timeout_ms: float
     ) -> pricing_pb2.Promotion:
         promotion, deadline = parse_promotion(request), Deadline(timeout_ms)
+        check_places("countries", request.countries)
         for field, money in (
             ("amount", promotion.amount),
             ("min_subtotal", promotion.min_subtotal),
@@ -164,20 +169,19 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
     ) -> pricing_pb2.PromotionList:
         deadline = Deadline(timeout_ms)
         stored = await self._promotions.read(timeout_ms)
-
-        async def count(promotion: pricing_pb2.Promotion) -> None:
-            promotion.redemptions = await self._redemptions.count(promotion.promotion_id, deadline)
-
-        capped = [each for each in stored.promotions if each.max_redemptions]
-        await for_each(capped, count, READ_CONCURRENCY)
+        ids = [each.promotion_id for each in stored.promotions]
+        uses = await self._redemptions.count(ids, deadline)
+        for promotion in stored.promotions:
+            promotion.redemptions = uses[promotion.promotion_id]
         return stored
 
     @write_rpc
     async def PutTaxTable(
         self, request: pricing_pb2.TaxTable, timeout_ms: float
     ) -> pricing_pb2.TaxTable:
-        check_states(request)
-        return await self._tax.replace(request, timeout_ms)
+        deadline = Deadline(timeout_ms)
+        check_rates(request, await self._tax.read(timeout_ms))
+        return await self._tax.replace(request, deadline.left_ms())
 
     @read_rpc
     async def GetTaxTable(
@@ -221,7 +225,18 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         return history
 
     async def work(self) -> None:
-        await PriceUpdater(self._host, self._demands, self._histories).run()
+        prices = PriceUpdater(self._host, self._demands, self._histories)
+        uses = UseCounter(self._host.peers, self._redemptions)
+
+        async def count(events: list[events_pb2.Event]) -> None:
+            await uses.count_events(events)
+            await prices.count_sales(events)
+
+        await run_together(
+            prices.run(),
+            uses.count_past_orders(),
+            consume_batches(self._host, ORDERS, "pricing", count, ORDER_KINDS, ORDER_PACE_S),
+        )
 
     async def _replace_promotion(
         self,
@@ -301,7 +316,7 @@ SERVICE = Service(
     name="pricing",
     grpc_names=("shop.v1.PricingService",),
     needs=("currency",),
-    uses=("catalog", "events"),
+    uses=("catalog", "events", "order"),
     make=PricingService,
     register=pricing_pb2_grpc.add_PricingServiceServicer_to_server,
     tables=(POLICIES, REDEMPTIONS, SALES, HISTORY),

@@ -9,8 +9,8 @@ from dynamo_protos.shop import common_pb2, pricing_pb2
 from dynamo_shop.domain.countries import CountryRules, load_rules
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.money import Money, allocate, total
-from dynamo_shop.domain.places import compact, parse_country
-from dynamo_shop.domain.products.categories import fold_category
+from dynamo_shop.domain.places import compact, find_country, parse_country
+from dynamo_shop.domain.products.categories import fold_category, list_levels, meets_condition
 from dynamo_shop.services.pricing.basket import BasketItem, TaxedPart, parse_decimal, scale
 
 
@@ -31,7 +31,8 @@ TaxRates: TypeAlias = Mapping[str, Sequence[Rate]]
 def parse_tax_table(table: pricing_pb2.TaxTable) -> TaxRates:
     countries: defaultdict[str, dict[tuple[str, str, str], Rate]] = defaultdict(dict)
     for row in table.rates:
-        country = parse_country("rates.country", row.country)
+        if (country := find_country(row.country)) is None:
+            continue
         rates = countries[country]
         scope = row.category.casefold(), compact(row.postal_prefix), compact(row.state)
         if scope in rates:
@@ -51,9 +52,12 @@ def parse_tax_table(table: pricing_pb2.TaxTable) -> TaxRates:
     }
 
 
-def check_states(table: pricing_pb2.TaxTable) -> None:
-    """Refuse a rate that would never apply. Stored tables may have some. Raises InvalidArgument."""
+def check_rates(table: pricing_pb2.TaxTable, stored: pricing_pb2.TaxTable) -> None:
+    """Refuse a new rate that would never apply. Raises InvalidArgument."""
+    known = {row.SerializeToString() for row in stored.rates}
     for row in table.rates:
+        if row.SerializeToString() in known:
+            continue
         rules = load_rules(parse_country("rates.country", row.country))
         if row.state and rules.states and rules.find_state(row.state) is None:
             raise InvalidArgument("rates.state", rules.describe_unknown_state(row.state))
@@ -97,7 +101,11 @@ def compute_tax(
 
 def _find_rate(rates: Sequence[Rate], categories: frozenset[str]) -> Rate | None:
     return next(
-        (each for each in rates if not each.category or fold_category(each.category) in categories),
+        (
+            each
+            for each in rates
+            if not each.category or meets_condition(categories, fold_category(each.category))
+        ),
         None,
     )
 
@@ -143,5 +151,6 @@ def _identify_state(rules: CountryRules, text: str) -> str:
     return compact(state.key if state else text)
 
 
-def _specificity(rate: Rate) -> tuple[bool, int, bool]:
-    return bool(rate.category), len(rate.postal_prefix), bool(rate.state)
+def _specificity(rate: Rate) -> tuple[int, int, bool]:
+    levels = len(list_levels(rate.category)) if rate.category else 0
+    return levels, len(rate.postal_prefix), bool(rate.state)

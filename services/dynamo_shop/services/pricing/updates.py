@@ -10,7 +10,7 @@ from typing import TypeAlias
 from dynamo_client import DynamoError
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, events_pb2, pricing_pb2
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.runtime.events import ORDERS, consume_batches, read_order_change
+from dynamo_shop.runtime.events import read_order_change
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.pricing.demand import SALES, Demands, count_sold, record_sales
@@ -38,11 +38,7 @@ class PriceUpdater:
         """The multipliers that this process has written to the history."""
 
     async def run(self) -> None:
-        kinds = ("order.confirmed", "order.cancelled")
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(
-                consume_batches(self._host, ORDERS, "pricing", self._count_sales, kinds, 2.0)
-            )
             tasks.create_task(self._follow_catalog())
             while True:
                 await asyncio.sleep(UPDATE_INTERVAL_S)
@@ -50,7 +46,7 @@ class PriceUpdater:
                     await self._update_multipliers()
                     await self._record_multipliers()
 
-    async def _count_sales(self, events: list[events_pb2.Event]) -> None:
+    async def count_sales(self, events: list[events_pb2.Event]) -> None:
         if demands := await self._demands.get(TIMEOUT_MS):
             orders = [read_order_change(event).order for event in events]
             await record_sales(self._sales, demands, orders)

@@ -11,7 +11,7 @@ import tantivy
 from tantivy import Occur, Query
 
 from dynamo_protos.shop import catalog_pb2, search_pb2
-from dynamo_shop.domain.products.categories import fold_category
+from dynamo_shop.domain.products.categories import fold_category, list_levels
 from dynamo_shop.domain.products.results import ALL_FACET_VALUES, FACET_VALUES
 from dynamo_shop.services.search.facets import (
     FacetCounter,
@@ -236,7 +236,7 @@ class IndexReader:
     def _restrict(self, text: Query, criteria: Criteria, ignore: _Group | None = None) -> Query:
         """Apply the filters. A group's values are alternatives; all groups must match."""
         filters = [
-            match_any(self._schema, group.facet, values)
+            self._match_filter(group.facet, values)
             for group, values in _group_filters(criteria).items()
             if group != ignore
         ]
@@ -247,6 +247,18 @@ class IndexReader:
         if criteria.market:
             return query.and_must_not_match(self._term("unavailable_in", criteria.market))
         return query
+
+    def _match_filter(self, facet: str, values: Sequence[str]) -> Query:
+        """A category may be a path, which requires all of its levels."""
+        exact = match_any(self._schema, facet, values)
+        paths = [
+            Query.boolean_query([(Occur.Must, self._term(facet, level)) for level in levels])
+            for levels in (list_levels(each) for each in values if ">" in each)
+            if facet == "categories"
+        ]
+        if not paths:
+            return exact
+        return Query.boolean_query([(Occur.Should, each) for each in (exact, *paths)])
 
     def _match_price(self, prices: PriceRange) -> Query:
         kind = tantivy.FieldType.Float

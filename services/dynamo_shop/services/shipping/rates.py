@@ -1,16 +1,16 @@
 """The rate table: shipping options by zone, weight and membership, with delivery estimates."""
 
 import re
-from datetime import UTC, datetime, time, timedelta, tzinfo
+from datetime import datetime, time, timedelta, tzinfo
 from typing import NamedTuple
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from dynamo_protos.shop import common_pb2, shipping_pb2
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.domain.orders import STANDARD_SHIPPING
-from dynamo_shop.domain.places import compact, find_country, parse_country
+from dynamo_shop.domain.places import compact, expand_places, find_country
+from dynamo_shop.domain.time_zones import parse_time_zone
 
 _CUTOFF = re.compile(r"(([01][0-9]|2[0-3]):[0-5][0-9])?")
 _YEAR_DAYS = 365
@@ -109,7 +109,7 @@ def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
         check_id("zones.name", zone.name)
         if not zone.countries:
             raise InvalidArgument("zones.countries", f"zone {zone.name!r} needs a country")
-        countries = frozenset(parse_country("zones.countries", each) for each in zone.countries)
+        countries = expand_places(zone.countries)
         zones.append(Zone(zone.name, countries, tuple(map(compact, zone.postal_prefixes))))
     names = {"", *(zone.name for zone in zones)}
     rates = tuple(_parse_rate(row, names, table.rates[0].cost.currency_code) for row in table.rates)
@@ -123,13 +123,7 @@ def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
             if name not in known:
                 message = f"unknown {field} {name[:64]!r}; add it to the table first"
                 raise InvalidArgument(f"routes.{field}", message)
-    try:
-        time_zone = ZoneInfo(table.time_zone) if table.time_zone else UTC
-    except (ZoneInfoNotFoundError, ValueError, OSError):
-        raise InvalidArgument(
-            "time_zone", f"unknown time zone {table.time_zone[:64]!r}; use one like Europe/London"
-        ) from None
-    return RateTable(tuple(zones), rates, time_zone, tuple(table.routes))
+    return RateTable(tuple(zones), rates, parse_time_zone(table.time_zone), tuple(table.routes))
 
 
 def _parse_rate(row: shipping_pb2.ShippingRate, zones: set[str], currency: str) -> ZoneRate:

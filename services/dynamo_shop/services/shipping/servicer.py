@@ -7,6 +7,7 @@ from dynamo_client import Conflict, StrongItem
 from dynamo_protos.shop import common_pb2, shipping_pb2, shipping_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound, PeerFailed
 from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.places import check_places
 from dynamo_shop.domain.settings import DEMO_FULFILMENT
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.currencies import check_known, list_currencies
@@ -84,6 +85,10 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
                 message = f"unknown carrier {name[:64]!r}; start the shop with --carrier NAME=URL"
                 raise InvalidArgument("routes.carrier", message)
         deadline, code = Deadline(timeout_ms), parse_rates(request).rates[0].cost.currency_code
+        stored = await self._rates.read(deadline.left_ms())
+        known = {place for zone in stored.zones for place in zone.countries}
+        places = (place for zone in request.zones for place in zone.countries)
+        check_places("zones.countries", (place for place in places if place not in known))
         with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
             listed = await list_currencies(self._host.peers, deadline.left_ms())
             check_known(listed, "rates.cost", code)

@@ -2,9 +2,11 @@
 
 from collections import Counter
 from copy import copy
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from itertools import product
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 from shop_journeys import JourneyScenario, in_shop
@@ -12,12 +14,20 @@ from shop_payment_stack import euros
 from shop_store import Fault
 from virtual_loop import passing
 
-from dynamo_protos.shop import order_pb2
+from dynamo_protos.shop import order_pb2, pricing_pb2, shipping_pb2
 from dynamo_shop.domain.money import from_message
 from dynamo_shop.domain.spreadsheets import ORDER_COLUMNS, build_order_row
+from dynamo_shop.domain.time_zones import find_day_start_ms
 from dynamo_shop.services.order import sales
 from dynamo_shop.services.order.logic import as_value, from_value
-from dynamo_shop.services.order.sales_sums import Figures, SalesSum, decode_parts, merge_parts
+from dynamo_shop.services.order.sales_sums import (
+    Figures,
+    SalesSum,
+    decode_parts,
+    list_periods,
+    merge_parts,
+    name_period,
+)
 
 pytestmark = pytest.mark.slow
 DAY_S = 86_400
@@ -29,10 +39,13 @@ async def check_report(shop: JourneyScenario) -> Any:
     expected, reported = Counter[Any](), Counter[Any]()
     for (value,) in shop.shop.store.dump()["shop_order"].values():
         row = dict(zip(ORDER_COLUMNS, build_order_row(from_value(value)), strict=True))
-        if (date := row["placed_at_utc"][:10]) >= report.days[0].date:
+        placed = datetime.fromisoformat(row["placed_at_utc"]).replace(tzinfo=UTC)
+        if (
+            placed_on := f"{placed.astimezone(ZoneInfo(report.time_zone)):%Y-%m-%d}"
+        ) >= report.days[0].date:
             paid, back, taken = (Decimal(row[n]) for n in ("total", "refunded", "charged_back"))
             for at, figure in enumerate((1, paid, back, taken, paid - back - taken)):
-                expected[date, row["currency"], at] += figure
+                expected[placed_on, row["currency"], at] += figure
     for day in report.days:
         for each in day.sales:
             amounts = each.revenue, each.refunds, each.chargebacks, each.net
@@ -132,3 +145,59 @@ async def test_a_backup_whose_sums_and_events_are_ahead_of_its_orders(
     await shop.restore(backup)
     await passing(20)
     assert (await check_report(shop)).totals[0].orders == 1
+
+
+@pytest.mark.parametrize("name", ["America/Havana", "America/Santiago", "Australia/Lord_Howe"])
+def test_each_instant_is_in_its_local_day_across_changes_of_the_clocks(name: str) -> None:
+    """These clocks skip midnight, repeat it, or move by half an hour."""
+    zone = ZoneInfo(name)
+    for day in (date(2026, 1, 1) + timedelta(days=n) for n in range(365)):
+        start_ms, stop_ms = (find_day_start_ms(day + timedelta(days=n), zone) for n in (0, 1))
+        periods = tuple(list_periods(start_ms, stop_ms))
+        for at_ms in (start_ms - 1, start_ms, start_ms + 3_600_000, stop_ms - 1, stop_ms):
+            is_local = datetime.fromtimestamp(at_ms // 1000, zone).date() == day
+            assert name_period(at_ms, 19).startswith(periods) == is_local
+
+
+@in_shop
+async def test_sales_and_the_order_list_follow_a_change_of_the_time_zone(
+    shop: JourneyScenario,
+) -> None:
+    order, store = await shop.get_order(await buy(shop, "ann")), shop.shop.store
+    for age in range(1, 150):
+        old = copy(order)
+        old.order_id, old.placed_ms = f"old-{age}", order.placed_ms - age * 13 * 60_000
+        await store.strong("shop_order").put(old.order_id, as_value(old, len(old.history)))
+    store.strong("shop_sales").items.clear()
+    await store.table("shop_alarm").delete("order", sort_key="orders are indexed")
+    await shop.close_for(1)
+    rates = await shop.ask("shipping", "GetRates", shipping_pb2.GetRatesRequest())
+    for rates.time_zone in ("Asia/Kathmandu", "Pacific/Pago_Pago", "Pacific/Kiritimati"):
+        await shop.ask("shipping", "PutRates", rates)
+        report = await check_report(shop)
+        assert (report.time_zone, report.totals[0].orders) == (rates.time_zone, 150)
+        day = report.days[-2]
+        request = order_pb2.SearchOrdersRequest(from_date=day.date, to_date=day.date, limit=100)
+        first = await shop.ask("order", "SearchOrders", request)
+        listed, request.page_token = [*first.orders], first.next_page_token
+        if request.page_token:
+            listed += (await shop.ask("order", "SearchOrders", request)).orders
+        assert len(listed) == day.sales[0].orders
+
+
+@in_shop
+async def test_uses_of_a_promotion_in_an_earlier_release_are_counted_once(
+    shop: JourneyScenario,
+) -> None:
+    offer = pricing_pb2.Promotion(promotion_id="p", kind="PROMOTION_KIND_PERCENTAGE", percent="5")
+    await shop.ask("pricing", "PutPromotion", offer)
+    for name in ("ann", "bob"):
+        await buy(shop, name)
+    table = shop.shop.store.strong("shop_redemption")
+    table.items.clear()
+    for _ in range(2):
+        await table.delete("past orders are counted")
+        await shop.close_for(1)
+        await passing(10)
+        listed = await shop.ask("pricing", "ListPromotions", pricing_pb2.ListPromotionsRequest())
+        assert listed.promotions[-1].redemptions == 2

@@ -96,7 +96,7 @@ function followOrder(order, delayMs = RECONNECT_MS.first) {
 }
 
 function localizeTimes() {
-  for (const time of document.querySelectorAll("time")) {
+  for (const time of document.querySelectorAll("time:not([data-fixed])")) {
     const timeStyle = "seconds" in time.dataset ? "medium" : "short";
     time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle });
   }

@@ -13,6 +13,7 @@ from dynamo_shop.gateway.routes.order import LIST_OPEN_RETURNS, SEARCH_ORDERS
 from dynamo_shop.gateway.routes.payment import LIST_FAILED_REFUNDS
 from dynamo_shop.gateway.routes.sagas import LIST_STUCK
 from dynamo_shop.gateway.storefront.forms import Form
+from dynamo_shop.gateway.storefront.moments import choose_time_zone
 from dynamo_shop.gateway.storefront.page import declare_staff_page
 from dynamo_shop.gateway.storefront.pages.orders import has_simulated_worker
 from dynamo_shop.gateway.storefront.tiles import load_pictures
@@ -33,7 +34,8 @@ async def show_orders(view: View) -> Response:
         error.fields = {"q" if name == "query" else name: why for name, why in error.fields.items()}
         search.reject(error)
         view.form.reject(error)
-    returns, stuck, failed, is_demo = await asyncio.gather(
+    zone, returns, stuck, failed, is_demo = await asyncio.gather(
+        view.attempt(choose_time_zone(view)),
         view.attempt(view.run(LIST_OPEN_RETURNS)),
         view.optional(view.run(LIST_STUCK)),
         view.optional(view.run(LIST_FAILED_REFUNDS)),
@@ -43,6 +45,7 @@ async def show_orders(view: View) -> Response:
     await load_pictures(view, (line for order in orders for line in order.lines[:1]))
     return await view.render(
         "staff/orders.html",
+        zone=zone,
         search=search,
         listed=listed,
         page_size=PAGE_ORDERS,

@@ -1,6 +1,7 @@
 """The list of products, and the editor of one product or variant with its stock and photos."""
 
 import base64
+from datetime import tzinfo
 from typing import Any
 from urllib.parse import quote
 
@@ -22,6 +23,7 @@ from dynamo_shop.gateway.storefront.editing import (
     merge_edits,
     upload_image,
 )
+from dynamo_shop.gateway.storefront.moments import choose_time_zone
 from dynamo_shop.gateway.storefront.page import Handler, declare_staff_page, find_route
 from dynamo_shop.gateway.storefront.pages.staff.finding import (
     PAGE_LENGTH,
@@ -70,11 +72,11 @@ async def show_products(view: View) -> Response:
 
 async def show_new_product(view: View) -> Response:
     """A new variant starts as a copy of the product in `variant_of`."""
-    base = await _read_base(view)
-    values = read_values(base, None)
+    base, zone = await _read_base(view), await choose_time_zone(view)
+    values = read_values(base, None, zone)
     values["name"] = name_group(base.product)
     values["currency_code"] = values["currency_code"] or view.shared.currencies.shop_currency_code
-    return await _render_editor(view, base.product, values, is_new=True)
+    return await _render_editor(view, base.product, values, zone, is_new=True)
 
 
 async def create_product(view: View) -> Response:
@@ -86,7 +88,7 @@ async def _create(view: View) -> Response:
     form, stored = view.form, await _read_base(view)
     base = stored.product
     id = _check_new_id(form["product_id"] or derive_id(form["name"], form["key"]))
-    fields, schedule = _parse(view, {*DETAILS, "price", "stock"}, base)
+    fields, schedule = await _parse(view, {*DETAILS, "price", "stock"}, base)
     units, group_id = fields.pop("stock"), base.group_id or base.product_id
     sibling = Product(name=fields["name"], attributes=fields["attributes"])
     fields |= {"product_id": id, "group_id": group_id}
@@ -107,8 +109,9 @@ async def _create(view: View) -> Response:
 
 async def show_product(view: View) -> Response:
     stored, stock, unpacked = await _read_edited(view)
-    values = read_values(stored, stock.on_hand + (unpacked or 0))
-    return await _render_editor(view, stored.product, values, unpacked=unpacked)
+    zone = await choose_time_zone(view)
+    values = read_values(stored, stock.on_hand + (unpacked or 0), zone)
+    return await _render_editor(view, stored.product, values, zone, unpacked=unpacked)
 
 
 async def save_product(view: View) -> Response:
@@ -132,12 +135,13 @@ async def _save(view: View) -> Response:
     form = view.form
     stored, stock, unpacked = await _read_edited(view)
     product, typed_in = stored.product, form["currency_code"]
-    changed = merge_edits(form, read_values(stored, stock.on_hand + (unpacked or 0)))
+    zone = await choose_time_zone(view)
+    changed = merge_edits(form, read_values(stored, stock.on_hand + (unpacked or 0), zone))
     if product.removed and not form["restore"]:
         raise HttpError(409, "EDIT_CONFLICT", "somebody else has removed this product")
     if typed_in != form["currency_code"] and changed.intersection(PRICE_FIELDS):
         raise invalid({"price": "somebody else has changed the currency; check the amounts"})
-    fields, schedule = _parse(view, changed, product)
+    fields, schedule = await _parse(view, changed, product)
     if (units := fields.pop("stock", None)) is not None:
         units = _subtract_unpacked(units, unpacked)
         await _set_stock(view, stock, units, validate_only=True)
@@ -193,13 +197,19 @@ async def _scan_products(view: View) -> tuple[list[Product], str]:
 
 
 async def _render_editor(
-    view: View, product: Product, values: Values, is_new: bool = False, unpacked: int | None = 0
+    view: View,
+    product: Product,
+    values: Values,
+    zone: tzinfo,
+    is_new: bool = False,
+    unpacked: int | None = 0,
 ) -> Response:
     codes = (values["currency_code"], view.shared.currencies.shop_currency_code)
     return await view.render(
         "staff/product.html",
         product=product,
         values=values,
+        zone=zone,
         is_new=is_new,
         unpacked=unpacked,
         currency_codes=list(dict.fromkeys(codes)),
@@ -250,12 +260,13 @@ async def _apply_photo_edits(view: View) -> None:
         form["media"] = " ".join(dict.fromkeys([*ids, id]))
 
 
-def _parse(
+async def _parse(
     view: View, names: set[str], base: Product
 ) -> tuple[dict[str, Any], list[dict[str, Any]]]:
     if names.intersection(PRICE_FIELDS):
         check_known(view.shared.currencies, "price", view.form["currency_code"])
-    return parse_changes(view.form, names, base, view.visit.gateway.wall_ms())
+    zone = await choose_time_zone(view)
+    return parse_changes(view.form, names, base, view.visit.gateway.wall_ms(), zone)
 
 
 def _check_new_id(id: str) -> str:
@@ -287,7 +298,8 @@ async def _set_stock(view: View, stock: Stock, units: int, validate_only: bool =
                 raise
             if (on_hand := (await _read_stock(view, id)).on_hand) != units:
                 on_hand += (await count_unpacked(view, [id]) or {}).get(id, 0)
-                view.form[SEEN] = read_values(await _read_own(view, id), on_hand).seen
+                stored, zone = await _read_own(view, id), await choose_time_zone(view)
+                view.form[SEEN] = read_values(stored, on_hand, zone).seen
                 problem = f"it has just changed to {on_hand:,}. Save again to replace that"
                 raise HttpError(409, "EDIT_CONFLICT", problem, {"stock": problem}) from None
     view.shared.sold_out.clear()

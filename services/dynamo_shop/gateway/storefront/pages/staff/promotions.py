@@ -1,15 +1,20 @@
 """The list of promotions and their editor."""
 
+import asyncio
 from copy import copy
+from datetime import tzinfo
 
 from starlette.responses import Response
 
 from dynamo_protos.shop.pricing_pb2 import Promotion
 from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.domain.json_messages import to_json
-from dynamo_shop.domain.products.categories import rejoin_categories
+from dynamo_shop.domain.orders import REDEMPTIONS_MAX
+from dynamo_shop.domain.places import expand_places
 from dynamo_shop.gateway.errors import HttpError, not_found
+from dynamo_shop.gateway.storefront.coverage import measure_coverage, parse_conditions
 from dynamo_shop.gateway.storefront.editing import merge_edits
+from dynamo_shop.gateway.storefront.moments import choose_time_zone
 from dynamo_shop.gateway.storefront.page import build_action, declare_staff_page, find_route
 from dynamo_shop.gateway.storefront.promotion_forms import (
     BENEFITS,
@@ -40,14 +45,16 @@ async def show_promotion(view: View) -> Response:
 async def create_promotion(view: View) -> Response:
     """The form's key is the promotion's id, so a double submit creates one."""
     blank = Promotion(promotion_id=view.form["key"], ordered_by_benefit=True)
-    return await _store(view, blank, set(LABELS))
+    return await _store(view, blank, set(LABELS), await choose_time_zone(view))
 
 
 async def edit_promotion(view: View) -> Response:
-    stored = copy(await _load(view))
+    stored, zone = copy(await _load(view)), await choose_time_zone(view)
     stored.ClearField("redemptions")
     stored.expected_sha256 = hash_message(stored)
-    return await _store(view, stored, merge_edits(view.form, describe_promotion(stored)))
+    return await _store(
+        view, stored, merge_edits(view.form, describe_promotion(stored, zone)), zone
+    )
 
 
 async def _load(view: View) -> Promotion:
@@ -58,12 +65,15 @@ async def _load(view: View) -> Promotion:
     raise not_found()
 
 
-async def _store(view: View, base: Promotion, changed: set[str]) -> Response:
-    options = await _list_options(view) if view.form["shipping_options"] else []
+async def _store(view: View, base: Promotion, changed: set[str], zone: tzinfo) -> Response:
+    form, currencies = view.form, _choose_currencies(view, base)
+    options = await _list_options(view) if form["shipping_options"] else []
     try:
-        edits = parse_promotion(view.form, changed, _choose_currencies(view, base), options)
-        if len(names := edits.get("categories", ())) > 1:
-            edits["categories"] = rejoin_categories(names, await _list_categories(view))
+        edits = parse_promotion(form, changed, currencies, options, zone)
+        if "categories" in changed:
+            edits["categories"] = await parse_conditions(view, form["categories"])
+        if "categories" in changed or form["categories_confirmed"]:
+            edits["categories_confirmed"] = True
         await view.run(PUT_PROMOTION, **to_json(base) | edits)
     except HttpError as error:
         error.fields = reword_problems(error.fields)
@@ -72,22 +82,29 @@ async def _store(view: View, base: Promotion, changed: set[str]) -> Response:
 
 
 async def _render(view: View, edited: Promotion, listed: list[Promotion]) -> Response:
+    zone, options, (coverage, *coverages) = await asyncio.gather(
+        choose_time_zone(view),
+        view.optional(_list_options(view)),
+        measure_coverage(view, [each.categories for each in (edited, *listed)]),
+    )
     return await view.render(
         "staff/promotions.html",
-        rows=[(each, describe_promotion(each)) for each in listed],
+        rows=[
+            (each, describe_promotion(each, zone), found)
+            for each, found in zip(listed, coverages, strict=True)
+        ],
         edited=edited,
-        values=describe_promotion(edited),
+        coverage=coverage,
+        values=describe_promotion(edited, zone),
         currencies=_choose_currencies(view, edited),
-        options=await view.optional(_list_options(view)) or [],
+        options=options or [],
         labels=LABELS,
         benefits=BENEFITS,
+        expand_places=expand_places,
+        uses_max=REDEMPTIONS_MAX,
+        zone=zone,
         now_ms=wall_ms(),
     )
-
-
-async def _list_categories(view: View) -> list[str]:
-    found = await view.attempt(view.visit.call("search.Search", limit=1, all_facet_values=True))
-    return [each.value for each in found.categories] if found else []
 
 
 async def _list_options(view: View) -> list[str]:

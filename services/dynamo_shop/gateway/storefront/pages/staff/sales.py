@@ -26,6 +26,7 @@ async def show_sales(view: View) -> Response:
     return await view.render(
         "staff/sales.html",
         is_counting=report.is_counting,
+        zone=report.time_zone or "UTC",
         currency=currency,
         totals=totals or {currency: empty},
         days=days,

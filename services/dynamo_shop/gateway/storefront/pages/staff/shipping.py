@@ -16,7 +16,7 @@ from dynamo_protos.shop.shipping_pb2 import ShippingRate, ShippingRates, Shippin
 from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.money import Money, as_message
-from dynamo_shop.domain.places import find_country, name_country
+from dynamo_shop.domain.places import expand_places, find_country, name_place
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.storefront.editing import (
     find_row,
@@ -44,6 +44,7 @@ async def show_shipping(view: View) -> Response:
         table=table,
         key_of=hash_message,
         list_countries=_list_countries,
+        matched=_match_zones(table),
         zones={"": "Everywhere"} | {each.name: each.name.replace("_", " ") for each in table.zones},
         currency=table.rates[0].cost.currency_code,
         rate=None if rate is None else table.rates[rate],
@@ -89,7 +90,12 @@ def save_zone(form: Form, table: ShippingRates) -> None:
     old_name = "" if at is None else table.zones[at].name
     if zone.name != old_name and any(z.name == zone.name and z != zone for z in table.zones):
         raise invalid({"name": "another zone has this name"})
-    _put_row(form, table.zones, zone, lambda each: (not each.postal_prefixes, len(each.countries)))
+    _put_row(
+        form,
+        table.zones,
+        zone,
+        lambda each: (not each.postal_prefixes, len(expand_places(each.countries))),
+    )
     if old_name and all(each.name != old_name for each in table.zones):
         for user in _list_users(table, old_name):
             user.zone = zone.name
@@ -163,7 +169,17 @@ def _list_users(table: ShippingRates, zone: str) -> list[Any]:
 
 
 def _list_countries(zone: ShippingZone) -> str:
-    return ", ".join(name_country(find_country(each) or "ZZ") for each in zone.countries)
+    return ", ".join(map(name_place, zone.countries))
+
+
+def _match_zones(table: ShippingRates) -> list[frozenset[str]]:
+    """Return each zone's countries, without those that an earlier zone takes whole."""
+    matched, taken = [], set[str]()
+    for zone in table.zones:
+        matched.append(expand_places(zone.countries) - taken)
+        if not zone.postal_prefixes:
+            taken |= matched[-1]
+    return matched
 
 
 def _to_id(name: str) -> str:

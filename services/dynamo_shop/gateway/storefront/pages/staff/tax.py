@@ -7,8 +7,10 @@ from starlette.responses import Response
 from dynamo_protos.shop.pricing_pb2 import TaxRate, TaxTable
 from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.domain.json_messages import to_json
-from dynamo_shop.domain.places import find_country, name_country
+from dynamo_shop.domain.places import find_country, name_place
+from dynamo_shop.domain.products.categories import join_conditions
 from dynamo_shop.gateway.errors import HttpError, invalid
+from dynamo_shop.gateway.storefront.coverage import measure_coverage, parse_conditions
 from dynamo_shop.gateway.storefront.editing import find_row, take_edited_row
 from dynamo_shop.gateway.storefront.page import declare_staff_page, find_route
 from dynamo_shop.gateway.storefront.view import View
@@ -21,19 +23,26 @@ PATH = "/staff/tax"
 async def show_tax(view: View) -> Response:
     rates = (await view.run(GET_TAX)).rates
     at = find_row(rates, view.form["row"] if view.is_submission else view.query.get("edit", ""))
-    rows = [(_name_country(rate), hash_message(rate), rate) for rate in rates]
+    rows = [(name_place(rate.country), hash_message(rate), rate) for rate in rates]
+    categories = [*{rate.category for rate in rates if rate.category}]
+    coverages = await measure_coverage(view, [[each] for each in categories])
     return await view.render(
         "staff/tax.html",
         rows=sorted(rows, key=lambda row: (row[0], row[2].state, row[2].postal_prefix)),
+        coverages=dict(zip(categories, coverages, strict=True)),
+        find_country=find_country,
+        join_conditions=join_conditions,
         edited=("", "", TaxRate()) if at is None else rows[at],
     )
 
 
 async def save_rate(view: View) -> Response:
     form, table = view.form, await view.run(GET_TAX)
+    if len(conditions := await parse_conditions(view, form["category"])) > 1:
+        raise invalid({"category": "add a rate for each category, or write \\, for a comma in one"})
     rate = TaxRate(
         **form.pick("state", "postal_prefix"),
-        category=form["category"].replace("\\,", ","),  # the product editor escapes commas
+        category="".join(conditions),
         country=find_country(form["country"]) or form["country"],
         percent=form.read_percent("percent"),
         included=bool(form["included"]),
@@ -72,10 +81,6 @@ async def _store(view: View, read: TaxTable, rows: list[dict[str, Any]], notice:
             raise invalid({"included": problem}) from None
         raise
     return view.redirect(PATH, notice)
-
-
-def _name_country(rate: TaxRate) -> str:
-    return name_country(find_country(rate.country) or "ZZ")
 
 
 PAGES = (
