@@ -185,10 +185,17 @@ def shoppers(
 
 def _show_rates(out: Console, results: list[latency.RateResult]) -> float:
     """Print a row per rate; return the highest that met the targets, or 0."""
-    names = "actions/s", "checkout p99 ms", "add p99 ms", "failed", "busy cores", "CPU ms/action"
+    actions = "checkout", "add", "search"
+    names = (
+        "actions/s",
+        *(f"{each} p99 ms" for each in actions),
+        "failed",
+        "busy cores",
+        "CPU ms/action",
+    )
     table = Table(*output.numeric_columns(*names), "holds")
     for result in sorted(results):
-        p99s = [str(result.stats[action].p99_ms) for action in ("checkout", "add")]
+        p99s = [str(result.stats[action].p99_ms) for action in actions]
         cpu = f"{result.busy_cores:.2f}", f"{1000 * result.busy_cores / result.rate:.1f}"
         table.add_row(f"{result.rate:.0f}", *p99s, str(result.failed), *cpu, MARKS[result.holds])
     out.print(table)

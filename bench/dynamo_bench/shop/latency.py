@@ -21,7 +21,7 @@ from dynamo_bench.shop.shoppers import ACTIONS, Shoppers
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_protos.shop import vault_pb2_grpc
 
-CHECKOUT_P99_MS, ADD_P99_MS = 500.0, 50.0
+CHECKOUT_P99_MS, ADD_P99_MS, SEARCH_P99_MS = 500.0, 50.0, 100.0
 WARM_S = 2.0 * len(ACTIONS)
 """Long enough for shoppers to spread over all pages."""
 KILL_AT = 1 / 3
@@ -49,6 +49,7 @@ class RateResult(NamedTuple):
         return [
             _check("checkout p99", self.stats["checkout"], CHECKOUT_P99_MS),
             _check("cart add p99", self.stats["add"], ADD_P99_MS),
+            _check("search p99", self.stats["search"], SEARCH_P99_MS),
             Check("failed", self.failed, "", "0", not self.failed),
         ]
 

@@ -22,6 +22,7 @@ from dynamo_protos.shop import (
     catalog_pb2,
     checkout_pb2,
     recommendation_pb2,
+    search_pb2,
     vault_pb2,
 )
 
@@ -29,7 +30,7 @@ ACTIONS = (
     "home",
     "product",
     "add",
-    "product",
+    "search",
     "add",
     "recommendations",
     "add",
@@ -47,7 +48,7 @@ class Shoppers:
         self._rng, self._run = Random(seed), uuid.uuid4().hex[:12]
         self._begun = 0
         self._shoppers: dict[int, _Shopper] = {}
-        self._products: list[str] = []
+        self._products: list[catalog_pb2.Product] = []
         self._latencies_s: dict[str, list[float]] = {action: [] for action in ACTIONS}
         self._errors: dict[str, Counter[str]] = {action: Counter() for action in ACTIONS}
         self.measured_from = float("inf")
@@ -56,7 +57,7 @@ class Shoppers:
     async def load_products(self) -> None:
         request = catalog_pb2.ListFeaturedRequest()
         response = await self._retrier.call(self._shop.catalog.ListFeatured, request)
-        self._products = [product.product_id for product in response.products]
+        self._products = list(response.products)
 
     async def act(self, start_s: float) -> None:
         """Run the next shopper's next action, scheduled at monotonic time `start_s`."""
@@ -94,9 +95,18 @@ class Shoppers:
         await self._retrier.call(self._shop.catalog.ListFeatured, request)
 
     async def _product(self, name: str, shopper: "_Shopper") -> None:
-        shopper.product_id = self._rng.choice(self._products)
+        shopper.product_id = self._rng.choice(self._products).product_id
         request = catalog_pb2.GetProductRequest(product_id=shopper.product_id)
         await self._retrier.call(self._shop.catalog.GetProduct, request)
+
+    async def _search(self, name: str, shopper: "_Shopper") -> None:
+        """Search for a product by its name, ranked for this shopper, and choose the first hit."""
+        request = search_pb2.SearchRequest(
+            query=self._rng.choice(self._products).name, user_id=name
+        )
+        if not (hits := (await self._retrier.call(self._shop.search.Search, request)).hits):
+            raise RetryTimeout("the search found nothing")
+        shopper.product_id = hits[0].product.product_id
 
     async def _add(self, name: str, shopper: "_Shopper") -> None:
         request = cart_pb2.AddItemRequest(

@@ -14,6 +14,7 @@ from dynamo_protos.shop import (
     order_pb2_grpc,
     pricing_pb2_grpc,
     recommendation_pb2_grpc,
+    search_pb2_grpc,
 )
 
 
@@ -28,3 +29,4 @@ class Stubs:
         self.config: Any = config_pb2_grpc.ConfigServiceStub(channel)
         self.fraud: Any = fraud_pb2_grpc.FraudServiceStub(channel)
         self.pricing: Any = pricing_pb2_grpc.PricingServiceStub(channel)
+        self.search: Any = search_pb2_grpc.SearchServiceStub(channel)
