@@ -192,3 +192,23 @@ async def test_a_repeated_import_changes_nothing(tmp_path: Path) -> None:
         assert await load("name,price,stock\nMug,6,4\n", True) == {"updated": 1, "stocked": 1}
         mug = await shop.catalog.GetProduct(catalog_pb2.GetProductRequest(product_id="mug"))
         assert (mug.price, mug.brand, await count_units()) == (money("6"), "Acme", 4)
+
+
+@pytest.mark.parametrize(
+    ("rows", "ids", "lines"),
+    [
+        ("Total,,70.00,18", "a", "line 3"),
+        (",Total:,70.00,18\n,,,", "a", "line 3"),
+        (',,"$1,070.00",18', "a", "line 3"),
+        ("Subtotal,,30,9\nb,B,40,9\nGrand total,,=SUM(C2:C4),", "ab", "lines 3, 5"),
+        ("t,Total,70.00,18", "at", ""),
+        (",Total,7.0E+01,18\nb,B,40,9", "ab", "line 3"),
+    ],
+)
+def test_a_row_of_totals_is_skipped_with_a_note(
+    tmp_path: Path, rows: str, ids: str, lines: str
+) -> None:
+    contents = read(tmp_path, f"sku,name,price,stock\na,A,30.00,9\n{rows}\n")
+    assert [each.product.product_id.lower() for each in contents.products] == list(ids)
+    assert not contents.problems
+    assert "".join(note.partition(":")[0] for note in contents.notes if "totals" in note) == lines
