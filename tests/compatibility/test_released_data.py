@@ -281,6 +281,9 @@ def test_the_shop_has_its_accounts_orders_and_settings(
         quote = ann("POST /api/checkout/quote", address=ADDRESS, promotion_codes=["TENTH"])
         (rejected,) = quote["breakdown"]["rejected_codes"]
         assert rejected["reason"] == "PROMOTION_EXHAUSTED", "ann has used it"
+        of_group = ann("GET /api/products/teapot/reviews?with_variants=true")
+        assert of_group == ann("GET /api/products/teapot/reviews")
+        assert of_group["rating"]["count"] == 1
     upgraded.kill("gateway")
 
 

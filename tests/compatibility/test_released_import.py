@@ -5,8 +5,15 @@ from pathlib import Path
 
 import pytest
 from cluster_process import free_port
-from deployment import PORTS, Deployment, extract
-from imported_sample import CATALOG, buy_basket, import_products, read_imported, read_products
+from deployment import PORTS, Deployment, extract, wait_until
+from imported_sample import (
+    CATALOG,
+    ORDERS,
+    buy_basket,
+    import_products,
+    read_imported,
+    read_products,
+)
 from rest_sample import RestClient, find_changes
 
 pytestmark = [
@@ -33,6 +40,18 @@ def test_an_imported_shop_is_updated_and_sells_as_before(release: Path, tmp_path
         deployment.start_nodes()
         deployment.start_shop()
         deployment.start_shop_gateway()
+        for promotion in released["promotions"]:  # a release counted only uses with a total cap
+            promotion["redemptions"] = sum(promotion["code"] in each for each in ORDERS.values())
+        uses = [each["redemptions"] for each in released["promotions"]]
+        with RestClient(deployment, "staff") as user:
+            user.log_in()
+
+            def list_uses() -> list[int]:
+                return [
+                    each["redemptions"] for each in user("GET /api/admin/promotions")["promotions"]
+                ]
+
+            wait_until(lambda: list_uses() == uses, "earlier uses are counted")
         assert list(find_changes("", released, read_imported(deployment, state["orders"]))) == []
 
         expected = read_products(deployment)

@@ -126,7 +126,7 @@ class Shopper:
         await self.submit("/register", **credentials)
         self.user_id = (await self.web.call("user.GetUser", email=credentials["email"])).user_id
         if role:
-            roles = [user_pb2.Role.Value(f"ROLE_{role.upper()}")]
+            roles = [user_pb2.Role.Value(f"ROLE_{each}") for each in role.upper().split()]
             await self.web.call("user.SetRoles", user_id=self.user_id, roles=roles)
             await self.open("/account")
             await self.submit("/logout")

@@ -1,7 +1,7 @@
 """The real services and gateway on a simulated cluster with regions, in virtual time."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -65,6 +65,18 @@ async def shop_on(
     open_own: Callable[[Service], Awaitable[Tables]] | None = None,
 ) -> AsyncIterator[RegionalShop]:
     """`open_own` gives each service its own tables, as if it ran in a separate process."""
+    async with shop_over(await open_all_tables(database), ledger_file, open_own) as shop:
+        yield shop
+
+
+@asynccontextmanager
+async def shop_over(
+    shared: Tables,
+    ledger_file: Path,
+    open_own: Callable[[Service], Awaitable[Tables]] | None = None,
+    working: Collection[str] = WORKING,
+) -> AsyncIterator[RegionalShop]:
+    """Run the services and the gateway on open tables."""
 
     def wall_ms() -> int:
         return EPOCH_MS + int(asyncio.get_running_loop().time() * 1000) + shop.skipped_ms
@@ -75,12 +87,12 @@ async def shop_on(
         services = [*STORED, provider_service(ledger, ProviderFaults(), Random(1), False)]
         peers.register_local("local", (each.name for each in services), handlers)
         shop = RegionalShop(None, Gateway(peers, wall_ms=wall_ms))  # type: ignore[arg-type]
-        shop.tables, shop.calls, work = await open_all_tables(database), calls, {}
+        shop.tables, shop.calls, work = shared, calls, {}
         for service in services:
             tables = await open_own(service) if open_own and service.tables else shop.tables
             servicer = service.make(ServiceHost(calls, tables, peers, wall_ms))
             service.register(servicer, handlers)
-            if service.name in WORKING and service.work:
+            if service.name in working and service.work:
                 work[service.name] = lambda run=service.work, on=servicer: run(on)
         async with run_background_tasks(work):
             yield shop

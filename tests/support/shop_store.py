@@ -182,9 +182,12 @@ class MemoryStrongTable:
         await self._store.read(self.name)
         return self._item(_full_key(key, sort_key))
 
-    async def batch_get(self, keys: Sequence[Key], *, timeout_ms: float) -> list[StrongItem]:
+    async def batch_get(
+        self, keys: Sequence[Key | tuple[Key, Key]], *, timeout_ms: float
+    ) -> list[StrongItem]:
         await self._store.read(self.name)
-        return [self._item(_full_key(key, b"")) for key in keys]
+        pairs = [key if isinstance(key, tuple) else (key, b"") for key in keys]
+        return [self._item(_full_key(*pair)) for pair in pairs]
 
     async def batch_put(
         self, writes: Sequence[tuple[Key, Any, int]], *, timeout_ms: float

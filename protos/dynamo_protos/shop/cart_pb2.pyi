@@ -200,21 +200,25 @@ class ClearObservedRequest(_message.Message):
     CART_ID_FIELD_NUMBER: _builtins.int
     CONTEXT_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    OMIT_LINES_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     context: _builtins.bytes
     """Cart.context of an earlier response."""
     request_id: _builtins.str
     """As in AddItemRequest."""
+    omit_lines: _builtins.bool
+    """The caller does not need the resulting cart, which saves a read."""
     def __init__(
         self,
         *,
         cart_id: _builtins.str = ...,
         context: _builtins.bytes = ...,
         request_id: _builtins.str = ...,
+        omit_lines: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "context", b"context", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "context", b"context", "omit_lines", b"omit_lines", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -237,16 +237,20 @@ class ListFeaturedRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    IGNORE_SCHEDULES_FIELD_NUMBER: _builtins.int
     page_token: _builtins.str
     """The previous response's next_page_token."""
+    ignore_schedules: _builtins.bool
+    """As in BatchGetProductsRequest."""
     def __init__(
         self,
         *,
         page_token: _builtins.str = ...,
+        ignore_schedules: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_token", b"page_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ignore_schedules", b"ignore_schedules", "page_token", b"page_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -332,8 +336,11 @@ class BatchGetProductsRequest(_message.Message):
 
     PRODUCT_IDS_FIELD_NUMBER: _builtins.int
     MARKET_FIELD_NUMBER: _builtins.int
+    IGNORE_SCHEDULES_FIELD_NUMBER: _builtins.int
     market: _builtins.str
     """Optional. Applies this market's listing; a product that is unavailable there counts as removed."""
+    ignore_schedules: _builtins.bool
+    """Save a read: a scheduled price then shows only once its timer has stored it, as in search."""
     @_builtins.property
     def product_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 50."""
@@ -343,10 +350,11 @@ class BatchGetProductsRequest(_message.Message):
         *,
         product_ids: _abc.Iterable[_builtins.str] | None = ...,
         market: _builtins.str = ...,
+        ignore_schedules: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["market", b"market", "product_ids", b"product_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ignore_schedules", b"ignore_schedules", "market", b"market", "product_ids", b"product_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -559,21 +567,25 @@ class ListVariantsRequest(_message.Message):
     GROUP_ID_FIELD_NUMBER: _builtins.int
     MARKET_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    IGNORE_SCHEDULES_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     market: _builtins.str
     """Optional. Applies this market's listing; a product that is unavailable there counts as removed."""
     page_token: _builtins.str
     """The previous response's next_page_token."""
+    ignore_schedules: _builtins.bool
+    """As in BatchGetProductsRequest."""
     def __init__(
         self,
         *,
         group_id: _builtins.str = ...,
         market: _builtins.str = ...,
         page_token: _builtins.str = ...,
+        ignore_schedules: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group_id", b"group_id", "market", b"market", "page_token", b"page_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group_id", b"group_id", "ignore_schedules", b"ignore_schedules", "market", b"market", "page_token", b"page_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -323,19 +323,23 @@ class PreparePurchaseRequest(_message.Message):
     IDEMPOTENCY_KEY_FIELD_NUMBER: _builtins.int
     USER_ID_FIELD_NUMBER: _builtins.int
     CART_ID_FIELD_NUMBER: _builtins.int
+    IS_CART_FINAL_FIELD_NUMBER: _builtins.int
     idempotency_key: _builtins.str
     user_id: _builtins.str
     cart_id: _builtins.str
+    is_cart_final: _builtins.bool
+    """The cart will not change before PlaceOrder, so it may be read now."""
     def __init__(
         self,
         *,
         idempotency_key: _builtins.str = ...,
         user_id: _builtins.str = ...,
         cart_id: _builtins.str = ...,
+        is_cart_final: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "idempotency_key", b"idempotency_key", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "idempotency_key", b"idempotency_key", "is_cart_final", b"is_cart_final", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

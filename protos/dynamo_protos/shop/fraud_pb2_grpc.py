@@ -39,6 +39,11 @@ class FraudServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_fraud__pb2.EvaluateRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_fraud__pb2.Assessment.FromString,
                 _registered_method=True)
+        self.PrepareEvaluation = channel.unary_unary(
+                '/shop.v1.FraudService/PrepareEvaluation',
+                request_serializer=dynamo__protos_dot_shop_dot_fraud__pb2.EvaluateRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_fraud__pb2.PrepareEvaluationResponse.FromString,
+                _registered_method=True)
         self.RecordDecline = channel.unary_unary(
                 '/shop.v1.FraudService/RecordDecline',
                 request_serializer=dynamo__protos_dot_shop_dot_fraud__pb2.EvaluateRequest.SerializeToString,
@@ -86,6 +91,13 @@ class FraudServiceServicer(object):
 
     def Evaluate(self, request, context):
         """Scores an order. A repeat returns the first assessment, with the outcome of its review.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PrepareEvaluation(self, request, context):
+        """Optional. Reads what an Evaluate that follows within a second needs. It stores nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -151,6 +163,11 @@ def add_FraudServiceServicer_to_server(servicer, server):
                     servicer.Evaluate,
                     request_deserializer=dynamo__protos_dot_shop_dot_fraud__pb2.EvaluateRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_fraud__pb2.Assessment.SerializeToString,
+            ),
+            'PrepareEvaluation': grpc.unary_unary_rpc_method_handler(
+                    servicer.PrepareEvaluation,
+                    request_deserializer=dynamo__protos_dot_shop_dot_fraud__pb2.EvaluateRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_fraud__pb2.PrepareEvaluationResponse.SerializeToString,
             ),
             'RecordDecline': grpc.unary_unary_rpc_method_handler(
                     servicer.RecordDecline,
@@ -220,6 +237,33 @@ class FraudService(object):
             '/shop.v1.FraudService/Evaluate',
             dynamo__protos_dot_shop_dot_fraud__pb2.EvaluateRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_fraud__pb2.Assessment.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PrepareEvaluation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.FraudService/PrepareEvaluation',
+            dynamo__protos_dot_shop_dot_fraud__pb2.EvaluateRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_fraud__pb2.PrepareEvaluationResponse.FromString,
             options,
             channel_credentials,
             insecure,

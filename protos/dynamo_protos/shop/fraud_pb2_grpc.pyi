@@ -36,6 +36,8 @@ class FraudServiceStub:
     def __new__(cls, channel: _aio.Channel) -> FraudServiceAsyncStub: ...
     Evaluate: _grpc.UnaryUnaryMultiCallable[_fraud_pb2.EvaluateRequest, _fraud_pb2.Assessment]
     """Scores an order. A repeat returns the first assessment, with the outcome of its review."""
+    PrepareEvaluation: _grpc.UnaryUnaryMultiCallable[_fraud_pb2.EvaluateRequest, _fraud_pb2.PrepareEvaluationResponse]
+    """Optional. Reads what an Evaluate that follows within a second needs. It stores nothing."""
     RecordDecline: _grpc.UnaryUnaryMultiCallable[_fraud_pb2.EvaluateRequest, _fraud_pb2.RecordDeclineResponse]
     """Counts a declined payment against the order's user, card and IP address. Idempotent."""
     GetAssessment: _grpc.UnaryUnaryMultiCallable[_fraud_pb2.GetAssessmentRequest, _fraud_pb2.Assessment]
@@ -56,6 +58,8 @@ class FraudServiceAsyncStub(FraudServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Evaluate: _aio.UnaryUnaryMultiCallable[_fraud_pb2.EvaluateRequest, _fraud_pb2.Assessment]  # type: ignore[assignment]
     """Scores an order. A repeat returns the first assessment, with the outcome of its review."""
+    PrepareEvaluation: _aio.UnaryUnaryMultiCallable[_fraud_pb2.EvaluateRequest, _fraud_pb2.PrepareEvaluationResponse]  # type: ignore[assignment]
+    """Optional. Reads what an Evaluate that follows within a second needs. It stores nothing."""
     RecordDecline: _aio.UnaryUnaryMultiCallable[_fraud_pb2.EvaluateRequest, _fraud_pb2.RecordDeclineResponse]  # type: ignore[assignment]
     """Counts a declined payment against the order's user, card and IP address. Idempotent."""
     GetAssessment: _aio.UnaryUnaryMultiCallable[_fraud_pb2.GetAssessmentRequest, _fraud_pb2.Assessment]  # type: ignore[assignment]
@@ -79,6 +83,14 @@ class FraudServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_fraud_pb2.Assessment, _abc.Awaitable[_fraud_pb2.Assessment]]:
         """Scores an order. A repeat returns the first assessment, with the outcome of its review."""
+
+    @_abc_1.abstractmethod
+    def PrepareEvaluation(
+        self,
+        request: _fraud_pb2.EvaluateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_fraud_pb2.PrepareEvaluationResponse, _abc.Awaitable[_fraud_pb2.PrepareEvaluationResponse]]:
+        """Optional. Reads what an Evaluate that follows within a second needs. It stores nothing."""
 
     @_abc_1.abstractmethod
     def RecordDecline(

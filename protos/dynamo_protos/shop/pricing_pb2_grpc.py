@@ -100,7 +100,8 @@ class PricingServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def GetPrices(self, request, context):
-        """Applies demand multipliers to up to 500 list prices. Results are in request order.
+        """Applies demand multipliers to up to 500 list prices. Results are in request order. Without
+        lines, it refreshes this process's promotions and rates for a PriceBasket that follows.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -36,7 +36,9 @@ class PricingServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> PricingServiceAsyncStub: ...
     GetPrices: _grpc.UnaryUnaryMultiCallable[_pricing_pb2.GetPricesRequest, _pricing_pb2.GetPricesResponse]
-    """Applies demand multipliers to up to 500 list prices. Results are in request order."""
+    """Applies demand multipliers to up to 500 list prices. Results are in request order. Without
+    lines, it refreshes this process's promotions and rates for a PriceBasket that follows.
+    """
     PriceBasket: _grpc.UnaryUnaryMultiCallable[_pricing_pb2.PriceBasketRequest, _pricing_pb2.Breakdown]
     """Applies demand multipliers, promotions and tax. Changes nothing. A code that does not apply is
     listed in `rejected_codes`.
@@ -64,7 +66,9 @@ class PricingServiceStub:
 class PricingServiceAsyncStub(PricingServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetPrices: _aio.UnaryUnaryMultiCallable[_pricing_pb2.GetPricesRequest, _pricing_pb2.GetPricesResponse]  # type: ignore[assignment]
-    """Applies demand multipliers to up to 500 list prices. Results are in request order."""
+    """Applies demand multipliers to up to 500 list prices. Results are in request order. Without
+    lines, it refreshes this process's promotions and rates for a PriceBasket that follows.
+    """
     PriceBasket: _aio.UnaryUnaryMultiCallable[_pricing_pb2.PriceBasketRequest, _pricing_pb2.Breakdown]  # type: ignore[assignment]
     """Applies demand multipliers, promotions and tax. Changes nothing. A code that does not apply is
     listed in `rejected_codes`.
@@ -95,7 +99,9 @@ class PricingServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _pricing_pb2.GetPricesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_pricing_pb2.GetPricesResponse, _abc.Awaitable[_pricing_pb2.GetPricesResponse]]:
-        """Applies demand multipliers to up to 500 list prices. Results are in request order."""
+        """Applies demand multipliers to up to 500 list prices. Results are in request order. Without
+        lines, it refreshes this process's promotions and rates for a PriceBasket that follows.
+        """
 
     @_abc_1.abstractmethod
     def PriceBasket(

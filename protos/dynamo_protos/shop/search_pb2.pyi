@@ -280,6 +280,28 @@ class FacetCount(_message.Message):
 Global___FacetCount: _TypeAlias = FacetCount  # noqa: Y015
 
 @_typing.final
+class GetIndexedProductsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PRODUCT_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def product_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 50."""
+
+    def __init__(
+        self,
+        *,
+        product_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["product_ids", b"product_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetIndexedProductsRequest: _TypeAlias = GetIndexedProductsRequest  # noqa: Y015
+
+@_typing.final
 class SuggestRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from dynamo_protos.shop import catalog_pb2 as dynamo__protos_dot_shop_dot_catalog__pb2
 from dynamo_protos.shop import search_pb2 as dynamo__protos_dot_shop_dot_search__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
@@ -39,6 +40,11 @@ class SearchServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_search__pb2.SearchRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_search__pb2.SearchResponse.FromString,
                 _registered_method=True)
+        self.GetIndexedProducts = channel.unary_unary(
+                '/shop.v1.SearchService/GetIndexedProducts',
+                request_serializer=dynamo__protos_dot_shop_dot_search__pb2.GetIndexedProductsRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetProductsResponse.FromString,
+                _registered_method=True)
         self.Suggest = channel.unary_unary(
                 '/shop.v1.SearchService/Suggest',
                 request_serializer=dynamo__protos_dot_shop_dot_search__pb2.SuggestRequest.SerializeToString,
@@ -61,6 +67,13 @@ class SearchServiceServicer(object):
 
     def Search(self, request, context):
         """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetIndexedProducts(self, request, context):
+        """Returns the index's copies of products, which may be stale. It does not need the store.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -94,6 +107,11 @@ def add_SearchServiceServicer_to_server(servicer, server):
                     servicer.Search,
                     request_deserializer=dynamo__protos_dot_shop_dot_search__pb2.SearchRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_search__pb2.SearchResponse.SerializeToString,
+            ),
+            'GetIndexedProducts': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetIndexedProducts,
+                    request_deserializer=dynamo__protos_dot_shop_dot_search__pb2.GetIndexedProductsRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetProductsResponse.SerializeToString,
             ),
             'Suggest': grpc.unary_unary_rpc_method_handler(
                     servicer.Suggest,
@@ -138,6 +156,33 @@ class SearchService(object):
             '/shop.v1.SearchService/Search',
             dynamo__protos_dot_shop_dot_search__pb2.SearchRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_search__pb2.SearchResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetIndexedProducts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.SearchService/GetIndexedProducts',
+            dynamo__protos_dot_shop_dot_search__pb2.GetIndexedProductsRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetProductsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -4,6 +4,7 @@ isort:skip_file
 Product search, over an index that follows the catalog's change feed."""
 
 from collections import abc as _abc
+from dynamo_protos.shop import catalog_pb2 as _catalog_pb2
 from dynamo_protos.shop import search_pb2 as _search_pb2
 from grpc import aio as _aio
 import abc as _abc_1
@@ -33,6 +34,8 @@ class SearchServiceStub:
     def __new__(cls, channel: _aio.Channel) -> SearchServiceAsyncStub: ...
     Search: _grpc.UnaryUnaryMultiCallable[_search_pb2.SearchRequest, _search_pb2.SearchResponse]
     """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built."""
+    GetIndexedProducts: _grpc.UnaryUnaryMultiCallable[_search_pb2.GetIndexedProductsRequest, _catalog_pb2.BatchGetProductsResponse]
+    """Returns the index's copies of products, which may be stale. It does not need the store."""
     Suggest: _grpc.UnaryUnaryMultiCallable[_search_pb2.SuggestRequest, _search_pb2.SuggestResponse]
     """Completes the last word of a query."""
     GetIndexStatus: _grpc.UnaryUnaryMultiCallable[_search_pb2.GetIndexStatusRequest, _search_pb2.IndexStatus]
@@ -45,6 +48,8 @@ class SearchServiceAsyncStub(SearchServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Search: _aio.UnaryUnaryMultiCallable[_search_pb2.SearchRequest, _search_pb2.SearchResponse]  # type: ignore[assignment]
     """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built."""
+    GetIndexedProducts: _aio.UnaryUnaryMultiCallable[_search_pb2.GetIndexedProductsRequest, _catalog_pb2.BatchGetProductsResponse]  # type: ignore[assignment]
+    """Returns the index's copies of products, which may be stale. It does not need the store."""
     Suggest: _aio.UnaryUnaryMultiCallable[_search_pb2.SuggestRequest, _search_pb2.SuggestResponse]  # type: ignore[assignment]
     """Completes the last word of a query."""
     GetIndexStatus: _aio.UnaryUnaryMultiCallable[_search_pb2.GetIndexStatusRequest, _search_pb2.IndexStatus]  # type: ignore[assignment]
@@ -60,6 +65,14 @@ class SearchServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_search_pb2.SearchResponse, _abc.Awaitable[_search_pb2.SearchResponse]]:
         """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built."""
+
+    @_abc_1.abstractmethod
+    def GetIndexedProducts(
+        self,
+        request: _search_pb2.GetIndexedProductsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_catalog_pb2.BatchGetProductsResponse, _abc.Awaitable[_catalog_pb2.BatchGetProductsResponse]]:
+        """Returns the index's copies of products, which may be stale. It does not need the store."""
 
     @_abc_1.abstractmethod
     def Suggest(

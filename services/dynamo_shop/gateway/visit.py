@@ -13,7 +13,7 @@ import asyncio
 import hashlib
 import re
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from operator import attrgetter
@@ -70,6 +70,7 @@ from dynamo_shop.runtime.service import WallClock, wall_ms
 from dynamo_shop.runtime.traffic import TRAFFIC, Bulkheads, Traffic
 from dynamo_shop.runtime.transport.rpcs import find_rpc
 from dynamo_shop.util.cache import Cache, LastingCopy
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.shopping import IS_SHOPPING
 
 TIMEOUT_MS = {Traffic.CHECKOUT: 10_000, Traffic.BROWSE: 5_000, Traffic.SEARCH: 5_000}
@@ -122,11 +123,12 @@ class Gateway:
         anonymous: bool = False,
         read_only: bool = False,
         action: str = "",
+        alongside: Callable[["Visit"], Awaitable[None]] | None = None,
     ) -> AsyncIterator["Visit"]:
         """Admit and authenticate a request. Raises ShopError.
 
         `anonymous` ignores the credentials. `read_only` waives the CSRF token for a POST.
-        `action` is the request's, if it has only one.
+        `action` is the request's, if it has only one. `alongside` runs during the authentication.
         """
         name = name_route(connection.scope)
         with tracing.span(name, connection.headers.get(tracing.HEADER, "")):
@@ -142,7 +144,8 @@ class Gateway:
                     with (
                         visit.quorum.watching(visit.check_silence) if can_repeat else nullcontext()
                     ):
-                        await visit.authenticate(anonymous, read_only, IS_SHOPPING.get())
+                        login = visit.authenticate(anonymous, read_only, IS_SHOPPING.get())
+                        await (await_both(login, alongside(visit)) if alongside else login)
                         yield visit
                 finally:
                     IS_SHOPPING.reset(token)
@@ -161,6 +164,7 @@ class Visit:
         self._access_token = ""
         """As the caller sent it."""
         self._has_merged = False
+        self._user: user_pb2.User | None = None
         self.session_id = ""
         """From a genuine access token, even if its session could not be checked."""
 
@@ -334,6 +338,8 @@ class Visit:
     async def send(self, rpc: str, request: Message, peer: str = "", wait_ms: float = 0) -> Any:
         """Like `call`, optionally at another peer or with extra time for a long poll."""
         found = find_rpc(rpc)
+        if found.peer == "user" and rpc != "user.GetUser":
+            self._user = None
         method = getattr(self.gateway.peers.stub(peer or found.peer, found.stub), found.method)
         call = partial(call_peer, method, request, TIMEOUT_MS[TRAFFIC.get()] + wait_ms)
         try:  # the cart service interrupts its own reads, and a write must report its outcome
@@ -342,6 +348,15 @@ class Visit:
             if error.reason == Busy.reason:
                 self.gateway.load.record_busy_peer()
             raise
+
+    async def read_user(self) -> user_pb2.User:
+        """Return the caller's account, read once unless this request changes it.
+
+        Raises PeerFailed.
+        """
+        if self._user is None:
+            self._user = await self.call("user.GetUser", user_id=self.user_id)
+        return self._user
 
     async def check_silence(self) -> bool:
         """Return whether the cart service finds the store's quorum silent."""

@@ -37,7 +37,7 @@ THREE_NODES = SHAPE._replace(
 CLOSED = "Accounts, orders and checkout are unavailable"
 
 
-def run_two_shops(directory, scenario, split_side=None):
+def run_two_shops(directory, scenario, split_side=None, nodes=3):
     """On `split_side`, each service has its own connection and health probe, like a process."""
 
     async def run(simulation, db):
@@ -68,7 +68,7 @@ def run_two_shops(directory, scenario, split_side=None):
             await simulation.passing(2000)
             await scenario(simulation, *shops)
 
-    Simulation(1, THREE_NODES).run(run)
+    Simulation(1, THREE_NODES._replace(nodes=nodes)).run(run)
 
 
 @asynccontextmanager
@@ -392,3 +392,23 @@ def test_addition_counts_once_if_only_one_attempt_has_the_login(tmp_path):
         assert [await read_cart(client) for client in clients] == 4 * [{"hat": 1, "mug": 1}]
 
     run_two_shops(tmp_path, scenario)
+
+
+def test_every_product_can_be_browsed_beside_a_node_that_owns_only_some(tmp_path):
+    async def scenario(simulation, shop, other):
+        ids = [f"item{number}" for number in range(19)]
+        for id in ids:
+            await other.stock(id)
+        await simulation.passing(12_000)
+        async with partition(simulation):
+            await simulation.passing(12_000)
+            ann = Shopper(shop)
+            for id in ids:
+                started_ms = simulation.world.now
+                assert f"{id.title()} $8.99" in (await ann.open(f"/product/{id}")).text
+                assert simulation.world.now - started_ms < 1000
+            for id in ids[:6]:
+                await ann.add_to_cart(id)
+            assert "$53.94" in ann.page.text
+
+    run_two_shops(tmp_path, scenario, nodes=4)

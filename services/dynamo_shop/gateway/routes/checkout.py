@@ -71,23 +71,26 @@ async def _describe_cards(
     return [await _describe_card(visit, field, token) for token in tokens]
 
 
+async def prepare_purchase(visit: Visit, is_cart_final: bool, cart_id: str = "") -> None:
+    """Let checkout begin its storage work while the account and its cards are read."""
+    with suppress(PeerFailed, HttpError):  # PlaceOrder then does that work, or reports the error
+        await visit.call(
+            "checkout.PreparePurchase",
+            idempotency_key=IDEMPOTENCY_KEY(visit),
+            user_id=visit.user_id,
+            cart_id=cart_id or visit.cart_id,
+            is_cart_final=is_cart_final,
+        )
+
+
 async def _place_order(
     visit: Visit, request: checkout_pb2.PlaceOrderRequest, user: user_pb2.User | None = None
 ) -> checkout_pb2.Checkout:
-    """Let checkout prepare the purchase while the account and its cards are read."""
-
-    async def prepare() -> None:
-        with suppress(PeerFailed):  # PlaceOrder then does that work, or reports the error
-            await visit.call(
-                "checkout.PreparePurchase",
-                idempotency_key=request.idempotency_key,
-                user_id=visit.user_id,
-                cart_id=request.cart_id,
-            )
-
     if request.challenge_answer:
         return await _send_order(visit, request, user)
-    return (await await_both(prepare(), _send_order(visit, request, user)))[1]
+    is_merged = user is not None or bool(request.quote_token)
+    preparing = prepare_purchase(visit, is_merged, request.cart_id)
+    return (await await_both(preparing, _send_order(visit, request, user)))[1]
 
 
 async def _send_order(
@@ -96,7 +99,7 @@ async def _send_order(
     """Add the account's email and the fraud signals."""
     describing = _describe_cards(visit, request)
     if user is None:
-        reading = await_both(visit.call("user.GetUser", user_id=visit.user_id), describing)
+        reading = await_both(visit.read_user(), describing)
         if request.quote_token:  # the quote has merged the carts
             user, cards = await reading
         else:

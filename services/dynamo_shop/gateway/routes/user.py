@@ -41,7 +41,13 @@ async def _erase(visit: Visit, request: user_pb2.EraseUserRequest) -> privacy_pb
     return erasure
 
 
-GET_ME = _MyRoute("GET /api/me", "user.GetUser", "use_account", "Get your account.")
+GET_ME = _MyRoute(
+    "GET /api/me",
+    "user.GetUser",
+    "use_account",
+    "Get your account.",
+    handler=lambda visit, _: visit.read_user(),
+)
 UPDATE_ME = _MyRoute(
     "PATCH /api/me", "user.UpdateUser", "use_account", "Change your preferences.", accept=ALL
 )

@@ -1,6 +1,8 @@
 """What the category conditions of promotions and tax rates match, for staff to check."""
 
+import asyncio
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from difflib import get_close_matches
 from itertools import pairwise
 from typing import NamedTuple
@@ -13,7 +15,7 @@ from dynamo_shop.domain.products.categories import (
 from dynamo_shop.gateway.storefront.view import View
 from dynamo_shop.util.concurrency import for_each
 
-SEARCH_CONCURRENCY = 4
+SEARCH_CONCURRENCY, COUNTING_S = 4, 5.0
 
 
 class Coverage(NamedTuple):
@@ -43,13 +45,17 @@ async def measure_coverage(view: View, lists: Sequence[Sequence[str]]) -> list[C
         counts[conditions] = found.total if found else None
 
     singles = {(each,) for names in lists for each in (*names, *_list_paths(names))}
-    await for_each(singles | {tuple(names) for names in lists if names}, count, SEARCH_CONCURRENCY)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(COUNTING_S):
+            await for_each(
+                singles | set(map(tuple, filter(None, lists))), count, SEARCH_CONCURRENCY
+            )
     known = await _list_categories(view) if 0 in counts.values() else []
     return [
         Coverage(
             counts.get(tuple(names)),
-            {each: _find_similar(each, known) for each in names if counts[each,] == 0},
-            [path for path in _list_paths(names) if counts[path,]],
+            {each: _find_similar(each, known) for each in names if counts.get((each,)) == 0},
+            [path for path in _list_paths(names) if counts.get((path,))],
         )
         for names in lists
     ]

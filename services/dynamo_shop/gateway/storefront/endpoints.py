@@ -47,7 +47,12 @@ class Storefront:
                 if page.body_bytes_max > BODY_BYTES_MAX:
                     await self._raise_body_limit(request, page)
                 form = await _read_form(request, page)  # first, so that a slow upload holds no slot
-                async with self._gateway.visit(request, page.traffic, action=page.action) as visit:
+                async with self._gateway.visit(
+                    request,
+                    page.traffic,
+                    action=page.action,
+                    alongside=lambda visit: View(self._shared, visit, form).load_settings(),
+                ) as visit:
                     return await _serve(View(self._shared, visit, form), page)
             except ShopError as error:
                 return self.render_error(request, report_error(error))
@@ -82,7 +87,6 @@ async def _read_form(request: Request, page: Page) -> Form:
 async def _serve(view: View, page: Page) -> Response:
     try:
         view.visit.authorize(page.action)
-        await view.load_settings()
         try:
             return await page.handler(view)
         except ShopError as error:

@@ -4,7 +4,7 @@ Search knows nothing of holds, quotas and sellers' offers. Tiles therefore ask t
 all pages of a process share the answers for a few seconds.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_shop.gateway.routes.catalog import list_group
@@ -47,18 +47,32 @@ async def select_sold_out(view: View, products: Sequence[Product]) -> set[str]:
     return sold_out
 
 
-async def _select_available(view: View, ids: Sequence[str]) -> set[str]:
-    available = set()
-    for batch in split_batches(ids, CATALOG_BATCH_SIZE):
+async def read_stocks(view: View, ids: Iterable[str]) -> None:
+    """Add these products to `view.stocks`, which a page reads only once. Raises PeerFailed."""
+    unknown = [id for id in dict.fromkeys(ids) if id not in view.stocks]
+    for batch in split_batches(unknown, CATALOG_BATCH_SIZE):
         found = await view.visit.call("inventory.GetAvailability", product_ids=batch)
-        available |= {each.product_id for each in found.stocks if each.available > 0}
-    return available
+        view.stocks |= {each.product_id: each for each in found.stocks}
+
+
+async def list_variants(view: View, group_id: str) -> list[Product]:
+    """Return a group's variants, to choose among them. Their prices may lag. Raises PeerFailed."""
+
+    async def list_page(_: object, **fields: str) -> object:
+        return await view.visit.call("catalog.ListVariants", ignore_schedules=True, **fields)
+
+    return await list_group(list_page, group_id)
+
+
+async def _select_available(view: View, ids: Sequence[str]) -> set[str]:
+    await read_stocks(view, ids)
+    return {id for id in ids if view.stocks[id].available > 0}
 
 
 async def _list_available_variants(view: View, product: Product) -> list[Product]:
     if not product.group_id:
         return []
-    group = await list_group(view.run, product.group_id)
+    group = await list_variants(view, product.group_id)
     available = await _select_available(view, [each.product_id for each in group])
     return [
         Product(product_id=each.product_id, attributes=each.attributes, price=each.price)

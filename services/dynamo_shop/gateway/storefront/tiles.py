@@ -5,10 +5,14 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from dynamo_protos.shop import catalog_pb2, common_pb2, pricing_pb2, recommendation_pb2
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.products.groups import drop_variants, group_key_of
+from dynamo_shop.gateway.errors import HttpError
+from dynamo_shop.gateway.routes.catalog import GET_PRODUCT
 from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
 from dynamo_shop.gateway.storefront.stock import find_sold_out
 from dynamo_shop.gateway.storefront.view import View
+from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.util.concurrency import split_batches
 
 ROW_LENGTH = 4
@@ -30,12 +34,36 @@ class Row(NamedTuple):
     tiles: list[Tile]
 
 
+async def fetch_product(view: View, id: str) -> catalog_pb2.Product:
+    """Raises HttpError."""
+    try:
+        product: catalog_pb2.Product = await view.run(GET_PRODUCT, product_id=id)
+    except HttpError as error:
+        if error.status < 500 or not (copies := await _fetch_indexed(view, [id])):
+            raise
+        return copies[0]
+    return product
+
+
 async def fetch_products(view: View, ids: Sequence[str]) -> list[catalog_pb2.Product]:
     """Return those that are sold, in order. Raises PeerFailed."""
     products: list[catalog_pb2.Product] = []
     for batch in split_batches(ids, CATALOG_BATCH_SIZE):
-        products += (await view.visit.call("catalog.BatchGetProducts", product_ids=batch)).products
+        try:
+            products += (
+                await view.visit.call("catalog.BatchGetProducts", product_ids=batch)
+            ).products
+        except PeerFailed as error:
+            if error.code in PERMANENT_CODES or not (copies := await _fetch_indexed(view, batch)):
+                raise
+            products += copies
     return products
+
+
+async def _fetch_indexed(view: View, ids: Sequence[str]) -> list[catalog_pb2.Product]:
+    """Return search's copies of all these products, or none. A cut-off node lacks some products."""
+    found = await view.optional(view.visit.call("search.GetIndexedProducts", product_ids=ids))
+    return list(found.products) if found and not found.missing else []
 
 
 async def load_pictures(view: View, lines: Iterable[Any]) -> None:
@@ -111,7 +139,11 @@ def _choose_closest(product: catalog_pb2.Product, variants: Sequence[catalog_pb2
 
 async def build_row(view: View, title: str, recommendations: Awaitable[Any]) -> Row | None:
     """Return a row of recommended products, or None if they are late or unavailable."""
-    found = await view.optional(recommendations)
+    return await fill_row(view, title, await view.optional(recommendations))
+
+
+async def fill_row(view: View, title: str, found: Any) -> Row | None:
+    """Like `build_row`, for recommendations that have arrived."""
     if found is None or not found.products:
         return None
     is_fallback = found.method == recommendation_pb2.RECOMMENDATION_METHOD_TOP_SELLERS

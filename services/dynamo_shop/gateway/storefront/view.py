@@ -16,6 +16,7 @@ from dynamo_protos.shop import common_pb2
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_protos.shop.config_pb2 import ShopProfile
 from dynamo_protos.shop.currency_pb2 import ListCurrenciesResponse
+from dynamo_protos.shop.inventory_pb2 import Stock
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.domain.sample_rates import SAMPLE_CURRENCY
 from dynamo_shop.domain.settings import OPTIONAL_TIMEOUT_MS
@@ -72,6 +73,8 @@ class View:
         self.cart_units: int | None = None
         self.products: dict[str, Product] = {}
         """By id, for the pictures of order lines."""
+        self.stocks: dict[str, Stock] = {}
+        """By product id, as far as this page has read them."""
         visit.idempotency_key = form["key"] or None
 
     @cached_property
@@ -134,11 +137,14 @@ class View:
 
     async def load_settings(self) -> None:
         """Refresh the profile and the currencies. Call this before anything reads `currency`."""
-        visit = self.visit
-        profile = visit.gateway.profile.peek() or await self.optional(visit.load_profile())
+        visit, gateway = self.visit, self.visit.gateway
+        profile, listed = gateway.profile.peek(), gateway.currencies.peek()
+        if profile is None or listed is None:
+            profile, listed = await asyncio.gather(
+                self.optional(visit.load_profile()), self.optional(visit.list_currencies())
+            )
         if profile is not None and profile is not self.shared.shop.profile:
             self.shared.shop = Branding(profile)
-        listed = visit.gateway.currencies.peek() or await self.optional(visit.list_currencies())
         if listed is not None and listed is not self.shared.currencies:
             if listed != self.shared.currencies:
                 self.shared.conversions.clear()

@@ -137,6 +137,10 @@ class CartTable:
                 raise
             return draft
 
+    async def add(self, key: str, delta: Cart, timeout_ms: float) -> None:
+        """Write a delta to a quorum without reading the cart."""
+        await self._write(key, delta, False, min(QUORUM_WAIT_MS, timeout_ms))
+
     async def update(
         self, key: str | bytes, fn: Callable[[list[Any]], CartDraft], *, timeout_ms: float
     ) -> Item:

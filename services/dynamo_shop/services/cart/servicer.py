@@ -129,8 +129,15 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         seen = (request.context, request.request_id, self._wall_ms())
         check_id("cart_id", request.cart_id)
         check_id("request_id", request.request_id)
-        cart_id = request.cart_id
-        return await self._change(cart_id, lambda cart: clear_observed(cart, *seen), timeout_ms)
+        cart_id, deadline = request.cart_id, Deadline(timeout_ms)
+        if request.omit_lines:
+            with suppress(Unavailable):  # the full change can do with one replica
+                await self._table.add(cart_id, clear_observed(EMPTY, *seen), timeout_ms / 2)
+                self._waiters.notify(cart_id)
+                return cart_pb2.Cart(cart_id=cart_id)
+        return await self._change(
+            cart_id, lambda cart: clear_observed(cart, *seen), deadline.left_ms()
+        )
 
     @write_rpc
     async def MergeCarts(

@@ -46,14 +46,16 @@ class ProductReader:
         self._products = Cache[str, _Cached](CACHED_PRODUCTS_MAX, CACHE_TTL_S)
         self._lists = Cache[tuple[str, str, str], list[str]](CACHED_LISTS_MAX, CACHE_TTL_S)
 
-    async def read(self, ids: Sequence[str], deadline: Deadline) -> list[catalog_pb2.Product]:
+    async def read(
+        self, ids: Sequence[str], deadline: Deadline, ignore_schedules: bool = False
+    ) -> list[catalog_pb2.Product]:
         """Return the known products in order, including removed ones. Do not modify them."""
         found = {id: self._products.peek(id) for id in ids}
         if misses := [id for id, cached in found.items() if cached is None]:
-            found |= zip(misses, await self._load(misses, deadline), strict=True)
+            found |= zip(misses, await self._load(misses, deadline, ignore_schedules), strict=True)
         known = {id: cached for id, cached in found.items() if cached and cached.proto.name}
         stamped = {id: cached.stamped for id, cached in known.items()}
-        due = await self._schedules.find_due_prices(stamped, deadline)
+        due = {} if ignore_schedules else await self._schedules.find_due_prices(stamped, deadline)
         return [
             to_proto(cached.stamped.product._replace(price=due[id])) if id in due else cached.proto
             for id, cached in known.items()
@@ -119,13 +121,17 @@ class ProductReader:
         except UnreadableValue:  # the next read reports it
             self._products.invalidate(id)
 
-    async def _load(self, ids: list[str], deadline: Deadline) -> list[_Cached]:
+    async def _load(
+        self, ids: list[str], deadline: Deadline, ignore_schedules: bool
+    ) -> list[_Cached]:
         """Join the loads in flight, and read the other products in one batch."""
         queued: list[str] = []
         batch: asyncio.Future[dict[str, StampedProduct]]
 
         async def read_queued() -> dict[str, StampedProduct]:
             taken, queued[:] = queued[:], []
+            if ignore_schedules:
+                return await self._read_store(taken, deadline)
             schedules = self._schedules.load(taken, deadline)  # saves `read` a round trip
             return (await await_both(self._read_store(taken, deadline), schedules))[0]
 

@@ -8,10 +8,10 @@ See design/shop.md#scheduled-and-regular-prices.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Any, NamedTuple
 
-from dynamo_client import Write
+from dynamo_client import Unavailable, Write
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.money import Money, from_message
@@ -24,6 +24,7 @@ from dynamo_shop.store.timers import LATE_MS, TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
+from dynamo_shop.util.shopping import IS_SHOPPING
 
 SCHEDULES = TableSpec("shop_price_schedule", "lww")
 CHANGES_MAX = 8
@@ -105,12 +106,16 @@ class PriceSchedules:
         self._cache = Cache[str, PriceSchedule](cache_size, cache_ttl_s)
 
     async def load(self, ids: Sequence[str], deadline: Deadline) -> dict[str, PriceSchedule]:
-        """Read through a cache. A product without a schedule gets an empty one."""
+        """Read through a cache. A product without a schedule gets an empty one.
+
+        Browsing does without the schedules that it cannot read. A purchase does not.
+        """
         found = {id: each for id in ids if (each := self._cache.peek(id)) is not None}
         if misses := [id for id in ids if id not in found]:
-            for id, item in (await read_batch(self._table, misses, 1, deadline)).items():
-                found[id] = _from_value(item.values[0]) if item.values else _EMPTY
-                self._cache.put(id, found[id])
+            with suppress(Unavailable) if IS_SHOPPING.get() else nullcontext():
+                for id, item in (await read_batch(self._table, misses, 1, deadline)).items():
+                    found[id] = _from_value(item.values[0]) if item.values else _EMPTY
+                    self._cache.put(id, found[id])
         return found
 
     async def find_due_prices(

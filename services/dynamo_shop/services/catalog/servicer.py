@@ -210,7 +210,9 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     ) -> catalog_pb2.BatchGetProductsResponse:
         product_ids = list(dict.fromkeys(request.product_ids))
         check_batch(product_ids)
-        products = await self._read_on_sale(product_ids, request.market, Deadline(timeout_ms))
+        products = await self._read_on_sale(
+            product_ids, request.market, Deadline(timeout_ms), request.ignore_schedules
+        )
         found_ids = {product.product_id for product in products}
         return catalog_pb2.BatchGetProductsResponse(
             products=products, missing=[id for id in product_ids if id not in found_ids]
@@ -224,7 +226,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         ids, token = await self._reader.list_ids(
             index, _FEATURED, FEATURED_MAX, request.page_token, deadline
         )
-        products = await self._read_on_sale(ids, "", deadline)
+        products = await self._read_on_sale(ids, "", deadline, request.ignore_schedules)
         return catalog_pb2.ListFeaturedResponse(
             products=[product for product in products if product.featured], next_page_token=token
         )
@@ -238,7 +240,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         ids, token = await self._reader.list_ids(
             index, request.group_id, VARIANTS_MAX, request.page_token, deadline
         )
-        products = await self._read_on_sale(ids, request.market, deadline)
+        products = await self._read_on_sale(ids, request.market, deadline, request.ignore_schedules)
         return catalog_pb2.ListVariantsResponse(
             products=[product for product in products if product.group_id == request.group_id],
             next_page_token=token,
@@ -351,25 +353,32 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         return catalog_pb2.DeleteProductResponse()
 
     async def _read_on_sale(
-        self, product_ids: Sequence[str], market: str, deadline: Deadline
+        self, product_ids: Sequence[str], market: str, deadline: Deadline, ignore_schedules: bool
     ) -> list[catalog_pb2.Product]:
-        listed = await self._read_listed(product_ids, parse_market(market), deadline)
+        listed = await self._read_listed(
+            product_ids, parse_market(market), deadline, ignore_schedules
+        )
         return [product for product in listed if not product.removed]
 
     async def _read_listed(
-        self, product_ids: Sequence[str], market: str, deadline: Deadline
+        self,
+        product_ids: Sequence[str],
+        market: str,
+        deadline: Deadline,
+        ignore_schedules: bool = False,
     ) -> list[catalog_pb2.Product]:
         """Apply the market's listings. An offer has its product's media, and is removed with it."""
-        listed = [
-            apply_listing(each, market) for each in await self._reader.read(product_ids, deadline)
-        ]
+        stored = await self._reader.read(product_ids, deadline, ignore_schedules)
+        listed = [apply_listing(each, market) for each in stored]
         base_ids = {
             at: each.attributes[OFFER_OF]
             for at, each in enumerate(listed)
             if is_offer(each.product_id) and each.attributes.get(OFFER_OF)
         }
         if base_ids:
-            bases = await self._reader.read(sorted(set(base_ids.values())), deadline)
+            bases = await self._reader.read(
+                sorted(set(base_ids.values())), deadline, ignore_schedules=True
+            )
             on_sale = {
                 each.product_id: each for each in bases if not apply_listing(each, market).removed
             }

@@ -12,6 +12,7 @@ from dynamo_shop.services.checkout.claims import CartClaims, overlaps
 from dynamo_shop.services.checkout.purchase import Purchase, holds_for_challenge
 from dynamo_shop.services.checkout.quote import find_shortages
 from dynamo_shop.services.checkout.saga import Failed, Refused, SagaEvent, Succeeded
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
 
 Abandon = Callable[[str, str, Deadline], Awaitable[bool]]
@@ -30,12 +31,17 @@ class OwnChallenges:
     async def claim(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         """The saga's first step: claim the cart, and free what the purchase needs."""
         order = purchase.order
-        earlier = await self._claims.claim(purchase, deadline)
+
+        async def load_from_other_carts() -> list[Purchase]:
+            is_listed = purchase.cart_id == order.user_id
+            return [] if is_listed else await self._claims.load_claimants(order.user_id, deadline)
+
+        earlier, others = await await_both(
+            self._claims.claim(purchase, deadline), load_from_other_carts()
+        )
         if earlier is None:
             return Refused("CART_SOLD")
-        if purchase.cart_id != order.user_id:
-            earlier += await self._claims.load_claimants(order.user_id, deadline)
-        for other in _select_own(earlier, order.user_id):
+        for other in _select_own([*earlier, *others], order.user_id):
             id = other.order.order_id
             if id == order.order_id or other.order.placed_ms > order.placed_ms:
                 continue

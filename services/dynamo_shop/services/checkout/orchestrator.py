@@ -123,7 +123,7 @@ class Orchestrator:
 
         async def start() -> None:
             await self._records.prepare(order_id)
-            self._run_ahead(partial(self._claims.prepare, order_id, cart_id))
+            self.run_ahead(partial(self._claims.prepare, order_id, cart_id))
             await self._set_timer(order_id, Deadline(min(deadline.left_ms(), STEP_TIMEOUT_MS)))
 
         await self._prepared.get(order_id, start)
@@ -141,8 +141,8 @@ class Orchestrator:
             raise FailedPrecondition("IDEMPOTENCY_MISMATCH", message)
         await self.prepare(order_id, purchase.cart_id, deadline)
         self._prepared.invalidate(order_id)
-        self._run_ahead(partial(self._steps.prepare_reservation, purchase))
-        self._run_ahead(partial(self._steps.paying.prepare, purchase))
+        self.run_ahead(partial(self._steps.prepare_reservation, purchase))
+        self.run_ahead(partial(self._steps.paying.prepare, purchase))
         purchase = purchase._replace(lease=self._lease(1))
         try:
             version = await self._records.save(purchase, 0, deadline.left_ms())
@@ -290,7 +290,7 @@ class Orchestrator:
         tasks += self._preparations
         await cancel_and_wait(*tasks)
 
-    def _run_ahead(self, prepare: Callable[[Deadline], Awaitable[object]]) -> None:
+    def run_ahead(self, prepare: Callable[[Deadline], Awaitable[object]]) -> None:
         """Start work that no step waits for. If it fails, the step does it."""
 
         async def run() -> None:
@@ -399,6 +399,9 @@ class Orchestrator:
                     if run.record.purchase.lease.until_ms < self._wall_ms() + STEP_TIMEOUT_MS:
                         await self._save(run, run.saga.log)  # renews the lease
                     run.show_progress()
+                    if step is SagaStep.RESERVE:  # no earlier, so that the counts are recent
+                        screening = self._steps.paying.prepare_screening
+                        self.run_ahead(partial(screening, run.record.purchase))
                     call = self._steps.call(step, run.record.purchase, STEP_TIMEOUT_MS)
                     if run.saga.log.entries[-1].attempts > 1:
                         with repeating():

@@ -42,6 +42,10 @@ class PaymentSteps:
         self._stock = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
         self._payments = peers.stub("payment", payment_pb2_grpc.PaymentServiceStub)
 
+    async def prepare_screening(self, purchase: Purchase, deadline: Deadline) -> None:
+        if self._has_fraud:
+            await call_peer(self._fraud.PrepareEvaluation, _describe(purchase), deadline.left_ms())
+
     async def screen(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         if not self._has_fraud and not purchase.log.is_reviewed:
             return Succeeded("approved: there is no fraud service")

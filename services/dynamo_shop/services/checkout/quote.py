@@ -40,7 +40,7 @@ from dynamo_shop.domain.orders import STANDARD_SHIPPING, count_units, lines_of
 from dynamo_shop.domain.places import find_country
 from dynamo_shop.runtime.clients.currencies import MAX_AGE_S, check_on_sale, list_currencies
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons, missing_peers_error
-from dynamo_shop.util.cache import LastingCopy
+from dynamo_shop.util.cache import Cache, LastingCopy
 from dynamo_shop.util.concurrency import for_each, split_batches
 from dynamo_shop.util.deadline import Deadline
 
@@ -52,6 +52,8 @@ QUOTE_TTL_MS = 15 * 60_000
 """Raising it lets customers buy on older delivery estimates."""
 STOCK_TIMEOUT_MS = 500
 """How long a quote waits for advisory stock levels, which may be in another region."""
+PREPARED_CARTS, PREPARED_S = 256, 1.0
+"""How long a purchase may use what was read ahead for it."""
 
 _TOKEN = re.compile(r"q([0-9]{1,15})-[0-9a-f]{32}")
 
@@ -164,6 +166,29 @@ class QuoteBuilder:
         """`list_replaced` finds the orders whose holds a purchase by the user would take over."""
         self._peers, self._list_replaced = peers, list_replaced
         self._currencies = LastingCopy(partial(list_currencies, peers), MAX_AGE_S)
+        self._carts = Cache[tuple[str, str], cart_pb2.Cart](PREPARED_CARTS, PREPARED_S)
+        self._refreshed = Cache[None, None](1, PREPARED_S)
+
+    async def refresh_rates(self, deadline: Deadline) -> None:
+        """Have the peers renew their copies together, before a purchase asks them in turn."""
+        pricing = self._peers.stub("pricing", pricing_pb2_grpc.PricingServiceStub)
+        shipping = self._peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
+
+        async def refresh() -> None:
+            await asyncio.gather(
+                self._currencies.get(deadline.left_ms()),
+                call_peer(pricing.GetPrices, pricing_pb2.GetPricesRequest(), deadline.left_ms()),
+                call_peer(shipping.ListOptions, shipping_pb2.GetQuoteRequest(), deadline.left_ms()),
+                return_exceptions=True,  # the purchase reports them
+            )
+
+        await self._refreshed.get(None, refresh)
+
+    async def prepare_cart(self, order_id: str, cart_id: str, deadline: Deadline) -> None:
+        """Read the cart for this order's `price_cart`, and have the catalog cache its products."""
+        read = partial(self._read_cart, cart_id, False, deadline)
+        cart = await self._carts.get((order_id, cart_id), read)
+        await self._fetch_products([line.product_id for line in cart.lines], "", deadline)
 
     async def price_cart(
         self,
@@ -173,13 +198,12 @@ class QuoteBuilder:
         deadline: Deadline,
         terms: Terms = DEFAULT_TERMS,
         allow_missing_replica: bool = False,
+        order_id: str = "",
     ) -> Quote:
         """Raises FailedPrecondition if the cart is empty or holds a removed product."""
-        carts = self._peers.stub("cart", cart_pb2_grpc.CartServiceStub)
-        request = cart_pb2.GetCartRequest(
-            cart_id=cart_id, require_quorum=True, allow_missing_replica=allow_missing_replica
-        )
-        cart = await call_peer(carts.GetCart, request, deadline.left_ms())
+        read = partial(self._read_cart, cart_id, allow_missing_replica, deadline)
+        cart = await (self._carts.get((order_id, cart_id), read) if order_id else read())
+        self._carts.invalidate((order_id, cart_id))
         if not cart.lines:
             raise FailedPrecondition("CART_EMPTY", f"cart {cart_id!r} is empty; add an item first")
         quote = await self.price_lines(cart.lines, address, currency_code, deadline, terms)
@@ -252,6 +276,15 @@ class QuoteBuilder:
         except (ShopError, DynamoError):
             return []
         return list(shortages)
+
+    async def _read_cart(
+        self, cart_id: str, allow_missing: bool, deadline: Deadline
+    ) -> cart_pb2.Cart:
+        carts = self._peers.stub("cart", cart_pb2_grpc.CartServiceStub)
+        request = cart_pb2.GetCartRequest(
+            cart_id=cart_id, require_quorum=True, allow_missing_replica=allow_missing
+        )
+        return await call_peer(carts.GetCart, request, deadline.left_ms())
 
     async def _check_currency(self, code: str, deadline: Deadline) -> None:
         if code not in (await self._currencies.get(deadline.left_ms())).currency_codes:

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 from dynamo_client import DynamoError
 from dynamo_protos.shop import checkout_pb2, checkout_pb2_grpc, common_pb2, fraud_pb2, order_pb2
@@ -127,6 +128,11 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             check_id(name, getattr(request, name))
         order_id = order_id_of(request.user_id, request.idempotency_key)
         if not self._orchestrator.is_known(order_id):
+            self._orchestrator.run_ahead(self._quotes.refresh_rates)
+            if request.is_cart_final:
+                self._orchestrator.run_ahead(
+                    partial(self._quotes.prepare_cart, order_id, request.cart_id)
+                )
             await self._orchestrator.prepare(order_id, request.cart_id, Deadline(timeout_ms))
         return checkout_pb2.PreparePurchaseResponse()
 
@@ -268,7 +274,12 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             check_address_lengths("", address)
         signals = _read_signals(request)
         quote = await self._quotes.price_cart(
-            request.cart_id, address, request.currency_code, deadline, _read_terms(request)
+            request.cart_id,
+            address,
+            request.currency_code,
+            deadline,
+            _read_terms(request),
+            order_id=order_id,
         )
         now_ms = self._wall_ms()
         check_quote(quote, request.quote_token, now_ms)

@@ -99,13 +99,17 @@ class StepExecutor:
             return await self._get_order(purchase, deadline)
         return None
 
-    async def clear(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
+    async def clear(
+        self, purchase: Purchase, deadline: Deadline, is_first: bool = False
+    ) -> SagaEvent:
         """Clear the purchased items. This is idempotent, so each attempt uses a new request id; a
-        customer could use a predictable one first and block the step."""
+        customer could use a predictable one first and block the step. Only the first attempt
+        skips the cart's read, which keeps repeats from adding to the cart's record."""
         request = cart_pb2.ClearObservedRequest(
             cart_id=purchase.cart_id,
             context=purchase.cart_context,
             request_id=f"{purchase.order.order_id}:clear:{purchase.log.entries[-1].at_ms}",
+            omit_lines=is_first,
         )
         await call_peer(self._carts.ClearObserved, request, deadline.left_ms())
         return Succeeded()
@@ -190,7 +194,7 @@ class StepExecutor:
         async def clear() -> str:
             if confirm.attempts == 1:
                 with suppress(ShopError):  # CLEAR repeats it
-                    await self.clear(purchase, deadline)
+                    await self.clear(purchase, deadline, is_first=True)
                     return CLEARED
             return ""
 

@@ -4,7 +4,7 @@ An order's assessment and its velocity windows share a table, so an evaluation t
 read and one batched write.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from importlib.resources import files
@@ -38,12 +38,16 @@ from dynamo_shop.store.batches import require_success
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.policies import Policy, refresh_together
 from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.util.cache import Cache
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
 
 SIGNALS = TableSpec("shop_fraud", "siblings", {"ttl": "30d"})
 """`order/ID` holds an assessment; `SUBJECT/HASH` a velocity window, which expires in an hour."""
 POLICIES = TableSpec("shop_fraud_policy", "strong")
 NOTE_CHARS_MAX = 1_000
+PREPARED_ORDERS, PREPARED_S = 256, 1.0
+"""Raising the time lets an order miss more of those that are checked just before it."""
 
 
 class FraudService(fraud_pb2_grpc.FraudServiceServicer):
@@ -54,6 +58,19 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
         table = host.tables.strong(POLICIES.name)
         self._rules = Policy(table, "fraud rules", load_default_rules(), parse_rules)
         self._models = Policy(table, "fraud models", load_default_models(), parse_models)
+        self._ahead = Cache[tuple[str, ...], Sequence[Item | DynamoError]](
+            PREPARED_ORDERS, PREPARED_S
+        )
+
+    @read_rpc
+    async def PrepareEvaluation(
+        self, request: fraud_pb2.EvaluateRequest, timeout_ms: float
+    ) -> fraud_pb2.PrepareEvaluationResponse:
+        _check_request(request)
+        await await_both(
+            self._read_signals(request, timeout_ms), self._load_engines(Deadline(timeout_ms))
+        )
+        return fraud_pb2.PrepareEvaluationResponse()
 
     @write_rpc
     async def Evaluate(
@@ -61,9 +78,8 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
     ) -> fraud_pb2.Assessment:
         _check_request(request)
         deadline, keys = Deadline(timeout_ms), build_keys(request)
-        stored, *items = await self._signals.batch_get(
-            [_order_key(request.order_id), *keys.values()], timeout_ms=timeout_ms
-        )
+        stored, *items = await self._read_signals(request, timeout_ms)
+        self._ahead.invalidate(_list_keys(request))
         if isinstance(stored, DynamoError):
             raise stored
         assessment = _choose_first(stored)
@@ -151,6 +167,18 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
         self, request: fraud_pb2.FraudModels, timeout_ms: float
     ) -> fraud_pb2.FraudModels:
         return await self._models.replace(request, timeout_ms)
+
+    async def _read_signals(
+        self, request: fraud_pb2.EvaluateRequest, timeout_ms: float
+    ) -> Sequence[Item | DynamoError]:
+        """Return the order's assessment and windows. PrepareEvaluation may have read them."""
+        keys = _list_keys(request)
+        items = await self._ahead.get(
+            keys, lambda: self._signals.batch_get(keys, timeout_ms=timeout_ms)
+        )
+        if any(isinstance(each, DynamoError) for each in items):
+            self._ahead.invalidate(keys)
+        return items
 
     async def _assess_new(
         self,
@@ -245,6 +273,10 @@ def _choose_first(item: Item) -> fraud_pb2.Assessment | None:
     """Concurrent evaluations leave siblings; every reader picks the same one."""
     assessments = [decode_message(fraud_pb2.Assessment, value) for value in item.values]
     return min(assessments, key=lambda each: (each.assessed_ms, -each.score), default=None)
+
+
+def _list_keys(request: fraud_pb2.EvaluateRequest) -> tuple[str, ...]:
+    return _order_key(request.order_id), *build_keys(request).values()
 
 
 def _order_key(order_id: str) -> str:

@@ -12,8 +12,7 @@ therefore cannot hold sold units again. It can leave a hold for a released reser
 timer or the next buyer reclaims.
 """
 
-import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from datetime import timedelta
 from functools import partial
@@ -214,9 +213,9 @@ class Reservations:
                 await self._extend_holds(id, current, deadline)
         return current.expires_ms + (RETENTION_MS if current.is_over else 0)
 
-    async def stocks(self, product_ids: Iterable[str], deadline: Deadline) -> list[Stock]:
-        found = await asyncio.gather(*(self._stocks.read(id, deadline) for id in product_ids))
-        return [seen.stock for seen in found]
+    async def stocks(self, product_ids: Sequence[str], deadline: Deadline) -> list[Stock]:
+        found = await self._stocks.read_all(product_ids, deadline)
+        return [found[id].stock for id in product_ids]
 
     async def change_stock(
         self, product_id: str, change: Callable[[Stock], Stock], deadline: Deadline

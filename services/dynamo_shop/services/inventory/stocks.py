@@ -19,6 +19,7 @@ from dynamo_client import Conflict, StrongItem, StrongTable
 from dynamo_shop.domain.errors import Busy, ShopError
 from dynamo_shop.services.inventory.logic import Hold, OutOfStock, Stock
 from dynamo_shop.services.inventory.records import stock_as_value, stock_from_value
+from dynamo_shop.store.batches import read_strong_batch
 from dynamo_shop.store.coalescer import ChangeBatcher
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
@@ -92,6 +93,12 @@ class StockTable:
         before = self._cache.get(product_id)
         item = await self._table.get(product_id, timeout_ms=deadline.left_ms())
         return self._cache_item(product_id, item, before)
+
+    async def read_all(self, ids: Sequence[str], deadline: Deadline) -> dict[str, VersionedStock]:
+        """Like `read` for each product, in one request."""
+        before = {id: self._cache.get(id) for id in ids}
+        items = await read_strong_batch(self._table, list(before), deadline)
+        return {id: self._cache_item(id, item, before[id]) for id, item in items.items()}
 
     async def read_cached(
         self, product_ids: Sequence[str], reservation_id: str, deadline: Deadline

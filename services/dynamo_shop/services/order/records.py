@@ -12,7 +12,7 @@ changes the order itself if no consumer does.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from copy import copy
 from typing import Any, NamedTuple
@@ -32,6 +32,7 @@ from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.order.balancing import balance_order
 from dynamo_shop.services.order.history import extend_history
 from dynamo_shop.services.order.logic import as_value, count_published, from_value
+from dynamo_shop.store.batches import read_strong_batch
 from dynamo_shop.store.paging import parse_sort_key
 from dynamo_shop.store.tables import Tables, TableSpec
 from dynamo_shop.store.timers import TIMERS, DurableTimers
@@ -75,6 +76,11 @@ class OrderRecords:
     async def find(self, id: str, deadline: Deadline) -> Order | None:
         item = await self._table.get(id, timeout_ms=deadline.left_ms())
         return from_value(item.value) if item.found else None
+
+    async def find_all(self, ids: Sequence[str], deadline: Deadline) -> list[Order | None]:
+        """Like `find` for each id, in one request."""
+        items = await read_strong_batch(self._table, ids, deadline)
+        return [from_value(items[id].value) if items[id].found else None for id in ids]
 
     async def load(self, id: str, deadline: Deadline) -> Order:
         """Raises NotFound."""

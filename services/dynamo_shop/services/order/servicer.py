@@ -378,9 +378,7 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
             timeout_ms=deadline.left_ms(),
         )
         sort_keys = [entry.sort_key.decode() async for entry in found]
-        orders = await asyncio.gather(
-            *(self._orders.find(sort_key.partition("/")[2], deadline) for sort_key in sort_keys)
-        )
+        orders = await self._orders.find_all([key.partition("/")[2] for key in sort_keys], deadline)
         return order_pb2.ListOrdersResponse(
             orders=[  # a purchase that failed may have left a row with the same id
                 order

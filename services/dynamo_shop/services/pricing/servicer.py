@@ -72,6 +72,8 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         self, request: pricing_pb2.GetPricesRequest, timeout_ms: float
     ) -> pricing_pb2.GetPricesResponse:
         check_line_count(request.lines)
+        if not request.lines:
+            await refresh_together((self._demands, self._promotions, self._tax), timeout_ms)
         demands, response = await self._demands.get(timeout_ms), pricing_pb2.GetPricesResponse()
         for line in request.lines:
             list_price = from_message("lines.list_price", line.list_price)
@@ -180,7 +182,7 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         self, request: pricing_pb2.TaxTable, timeout_ms: float
     ) -> pricing_pb2.TaxTable:
         deadline = Deadline(timeout_ms)
-        check_rates(request, await self._tax.read(timeout_ms))
+        check_rates(request, (await self._tax.read(timeout_ms)).rates)
         return await self._tax.replace(request, deadline.left_ms())
 
     @read_rpc

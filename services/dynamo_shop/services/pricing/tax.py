@@ -52,9 +52,9 @@ def parse_tax_table(table: pricing_pb2.TaxTable) -> TaxRates:
     }
 
 
-def check_rates(table: pricing_pb2.TaxTable, stored: pricing_pb2.TaxTable) -> None:
+def check_rates(table: pricing_pb2.TaxTable, stored: Sequence[pricing_pb2.TaxRate] = ()) -> None:
     """Refuse a new rate that would never apply. Raises InvalidArgument."""
-    known = {row.SerializeToString() for row in stored.rates}
+    known = {row.SerializeToString() for row in stored}
     for row in table.rates:
         if row.SerializeToString() in known:
             continue

@@ -238,12 +238,14 @@ class RecommendationService(recommendation_pb2_grpc.RecommendationServiceService
     async def _load_on_sale(self, product_ids: Sequence[str], deadline: Deadline) -> list[Product]:
         if not product_ids:
             return []
-        request = catalog_pb2.BatchGetProductsRequest(product_ids=product_ids[:INPUT_PRODUCTS_MAX])
+        request = catalog_pb2.BatchGetProductsRequest(
+            product_ids=product_ids[:INPUT_PRODUCTS_MAX], ignore_schedules=True
+        )
         response = await call_peer(self._catalog.BatchGetProducts, request, deadline.left_ms())
         return [each for each in response.products if is_for_sale(each.categories)]
 
     async def _rank_featured(self, inputs: list[str], deadline: Deadline) -> list[Product]:
-        request = catalog_pb2.ListFeaturedRequest()
+        request = catalog_pb2.ListFeaturedRequest(ignore_schedules=True)
         response = await call_peer(self._catalog.ListFeatured, request, deadline.left_ms())
         featured = {each.product_id: each for each in response.products}
         categories = {id: [*map(fold_category, each.categories)] for id, each in featured.items()}

@@ -1,7 +1,7 @@
 """Review validation, encoding and aggregation."""
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from operator import mul
 from typing import Any, NamedTuple
 
@@ -53,6 +53,27 @@ class Review(NamedTuple):
             hidden=stored.hidden,
             written_ms=stored.written_ms if is_repeat else self.written_ms,
         )
+
+
+class VariantSummary(NamedTuple):
+    """A variant's part of its group's summary."""
+
+    histogram: list[int]
+    newest: list[tuple[int, str]]
+    """The time and user of its newest visible reviews."""
+
+
+def sort_reviews(stored: Iterable[Review]) -> list[Review]:
+    """Return the reviews that are not withdrawn, newest first."""
+    kept = (review for review in stored if not review.is_withdrawn)
+    return sorted(kept, key=lambda review: review.position, reverse=True)
+
+
+def summarize_variant(stored: Iterable[Review], newest: int) -> VariantSummary:
+    visible = [each for each in sort_reviews(stored) if not each.hidden]
+    stars = [each.stars for each in visible]
+    named = [(each.written_ms, each.user_id) for each in visible[:newest]]
+    return VariantSummary([*map(stars.count, STARS)], named)
 
 
 def parse_review(proto: review_pb2.Review) -> Review:

@@ -7,8 +7,7 @@ Until then readers count the reviews. Afterwards one stores its count by compare
 summary never misses a change, and names nobody whose review was erased.
 """
 
-import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
@@ -17,14 +16,17 @@ from typing import Any, NamedTuple
 from dynamo_client import DynamoError
 from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX
 from dynamo_shop.runtime.service import ServiceHost
-from dynamo_shop.services.review.logic import STARS, Review, from_value
+from dynamo_shop.services.review.logic import Review, from_value, sort_reviews, summarize_variant
+from dynamo_shop.store.batches import require_success
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.cache import Cache
+from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
 REVIEWS = TableSpec("shop_review", "strong")
 
 CACHED_PRODUCTS_MAX, CACHE_TTL_S = 500, 30.0
+READ_CONCURRENCY = 8
 NEWEST = 21
 """The reviews that a summary names: a default page, and one that shows whether more follow."""
 WRITE_MS = 2 * TIMEOUT_MS_MAX
@@ -65,15 +67,11 @@ class ReviewReader:
         load = partial(self._load_summary, product_id, deadline)
         return await self._summaries.get(product_id, load)
 
-    async def has_reviews(self, product_id: str, deadline: Deadline) -> bool:
-        """Hidden reviews count. The answer is not cached."""
-        return bool(await self._query(product_id, deadline, 1))
-
     async def list_all(self, product_id: str, deadline: Deadline) -> list[Review]:
         """Return the reviews that are not withdrawn, newest first."""
 
         async def load() -> list[Review]:
-            return _sort(await self._query(product_id, deadline))
+            return sort_reviews(await self.query(product_id, deadline))
 
         return await self._all.get(product_id, load)
 
@@ -82,25 +80,40 @@ class ReviewReader:
         user_ids = (await self.summarize(product_id, deadline)).newest
 
         async def load() -> list[Review]:
-            get = partial(self._table.get, product_id, timeout_ms=deadline.left_ms())
-            items = await asyncio.gather(*(get(sort_key=id) for id in user_ids))
-            found = [from_value(item.value) for item in items if item.found]
-            if sum(not each.hidden for each in found) < len(user_ids):  # changed by another process
-                return await self.list_all(product_id, deadline)
-            return _sort(found)
+            return await self.read_named([(product_id, id) for id in user_ids], deadline)
 
         return await self._newest.get(product_id, load)
 
+    async def read_named(self, keys: Sequence[tuple[str, str]], deadline: Deadline) -> list[Review]:
+        """Return the reviews that a summary names by product and user, or more if one has gone."""
+        if not keys:
+            return []
+        items = require_success(await self._table.batch_get(keys, timeout_ms=deadline.left_ms()))
+        found = [from_value(item.value) for item in items if item.found]
+        if sum(not each.hidden for each in found) < len(keys):  # changed by another process
+            return await self.list_together({product_id for product_id, _ in keys}, deadline)
+        return sort_reviews(found)
+
+    async def list_together(self, ids: Collection[str], deadline: Deadline) -> list[Review]:
+        """Like `list_all`, for several products."""
+        reviews: list[Review] = []
+
+        async def add(id: str) -> None:
+            reviews.extend(await self.list_all(id, deadline))
+
+        await for_each(ids, add, READ_CONCURRENCY)
+        return sort_reviews(reviews)
+
     async def _load_summary(self, product_id: str, deadline: Deadline) -> Summary:
-        if len(few := await self._query(product_id, deadline, NEWEST)) < NEWEST:
-            self._newest.put(product_id, _sort(few))
+        if len(few := await self.query(product_id, deadline, NEWEST)) < NEWEST:
+            self._newest.put(product_id, sort_reviews(few))
             return _count(few)
         key, now_ms = _build_key(product_id), self._wall_ms()
         item = await self._table.get(key, timeout_ms=deadline.left_ms())
         stored: Any = item.get(0)
         if isinstance(stored, list):
             return Summary(*stored)
-        summary = _count(await self._query(product_id, deadline))
+        summary = _count(await self.query(product_id, deadline))
         if stored <= now_ms:
             with suppress(DynamoError):  # a review has changed, or the next reader stores it
                 await self._table.put(
@@ -112,22 +125,17 @@ class ReviewReader:
                 )
         return summary
 
-    async def _query(
+    async def query(
         self, product_id: str, deadline: Deadline, limit: int | None = None
     ) -> list[Review]:
+        """Return the stored reviews, past the caches."""
         entries = self._table.query(product_id, limit=limit, timeout_ms=deadline.left_ms())
         return [from_value(entry.value) async for entry in entries]
 
 
 def _count(stored: list[Review]) -> Summary:
-    visible = [each for each in _sort(stored) if not each.hidden]
-    stars = [each.stars for each in visible]
-    return Summary([*map(stars.count, STARS)], [each.user_id for each in visible[:NEWEST]])
-
-
-def _sort(stored: list[Review]) -> list[Review]:
-    kept = (review for review in stored if not review.is_withdrawn)
-    return sorted(kept, key=lambda review: review.position, reverse=True)
+    histogram, newest = summarize_variant(stored, NEWEST)
+    return Summary(histogram, [user_id for _, user_id in newest])
 
 
 def _build_key(product_id: str) -> str:

@@ -8,7 +8,7 @@ The index entry is written before the review and deleted after it.
 
 import asyncio
 import re
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Set
 from typing import Any
 
 from dynamo_protos.shop import (
@@ -30,7 +30,9 @@ from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.runtime.traffic import Traffic
+from dynamo_shop.services.review.groups import GroupSummaries, GroupSummary
 from dynamo_shop.services.review.logic import (
+    STARS,
     as_value,
     build_rating,
     from_value,
@@ -38,9 +40,9 @@ from dynamo_shop.services.review.logic import (
     to_proto,
 )
 from dynamo_shop.services.review.reader import NEWEST, REVIEWS, ReviewReader
-from dynamo_shop.services.review.variants import ReviewedVariants
 from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.util.deadline import Deadline
 
 REVIEWS_OF_USER = TableSpec("shop_review_of_user", "lww", must_survive_region=True)
@@ -61,7 +63,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         self._catalog = host.peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._orders = host.peers.stub("order", order_pb2_grpc.OrderServiceStub)
         self._reader = ReviewReader(host)
-        self._variants = ReviewedVariants(host.peers, self._reader)
+        self._groups = GroupSummaries(host, self._reader)
 
     @write_rpc
     async def PutReview(
@@ -74,7 +76,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         group_id = (await call_peer(self._catalog.GetProduct, get, deadline.left_ms())).group_id
         ids = {product_id}
         if request.with_variants and group_id:
-            ids.update(await self._variants.list_ids(group_id, deadline))
+            ids.update(await self._groups.list_ids(group_id, deadline))
             earlier = await self._select_reviewed(user_id, ids, deadline)
             product_id = product_id if product_id in earlier else min(earlier, default=product_id)
         stored = await self._reader.list_all(product_id, deadline)
@@ -90,10 +92,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         def revise(value: Any) -> list[Any]:
             return as_value(review.revise(from_value(value) if value else None))
 
-        try:
-            return await self._update(product_id, user_id, revise, deadline)
-        finally:
-            self._variants.forget(group_id)
+        return await self._update(product_id, user_id, revise, deadline)
 
     @write_rpc
     async def ModerateReview(
@@ -133,12 +132,14 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         limit = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX)
         after = _parse_token(request.page_token)
         id, deadline, reader = request.product_id, Deadline(timeout_ms), self._reader
-        (ids,) = await self._variants.expand([id], deadline) if request.with_variants else [[id]]
-        histogram = await self._count_stars(ids, deadline)
-        needs_all = after or request.include_hidden or limit >= NEWEST
-        read = reader.list_all if needs_all else reader.list_newest
-        reviews = [review for each in ids for review in await read(each, deadline)]
-        reviews.sort(key=lambda review: review.position, reverse=True)
+        group = (await self._groups.read([id], deadline)).get(id) if request.with_variants else None
+        histogram = await self._count_stars(id, group, deadline)
+        if after or request.include_hidden or limit >= NEWEST:
+            reviews = await reader.list_together([id] if group is None else group, deadline)
+        elif group is None:
+            reviews = await reader.list_newest(id, deadline)
+        else:
+            reviews = await self._groups.list_newest(id, group, deadline)
         rest = [
             review
             for review in reviews
@@ -160,10 +161,9 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
             raise InvalidArgument("product_ids", f"give at most {RATINGS_MAX} product_ids")
         for id in ids:
             check_id("product_ids", id)
-        groups = [[id] for id in ids]
-        if request.with_variants:
-            groups = await self._variants.expand(ids, deadline)
-        histograms = await asyncio.gather(*(self._count_stars(each, deadline) for each in groups))
+        groups = await self._groups.read(ids, deadline) if request.with_variants else {}
+        counts = (self._count_stars(id, groups.get(id), deadline) for id in ids)
+        histograms = await asyncio.gather(*counts)
         return review_pb2.BatchGetRatingsResponse(ratings=map(build_rating, ids, histograms))
 
     @read_rpc
@@ -189,9 +189,15 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
                 await self._delete(id, request.user_id, deadline)
         return privacy_pb2.Erasure()
 
-    async def _count_stars(self, ids: Sequence[str], deadline: Deadline) -> list[int]:
-        histograms = [(await self._reader.summarize(id, deadline)).histogram for id in ids]
-        return [sum(counts) for counts in zip(*histograms, strict=True)]
+    async def work(self) -> None:
+        await self._groups.run()
+
+    async def _count_stars(
+        self, id: str, group: GroupSummary | None, deadline: Deadline
+    ) -> list[int]:
+        if group is None:
+            return (await self._reader.summarize(id, deadline)).histogram
+        return [sum(each.histogram[at] for each in group.values()) for at in range(len(STARS))]
 
     async def _select_reviewed(self, user_id: str, ids: Set[str], deadline: Deadline) -> set[str]:
         entries = self._of_user.query(user_id, start=min(ids), timeout_ms=deadline.left_ms())
@@ -207,14 +213,14 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
     async def _update(
         self, product_id: str, user_id: str, change: Callable[[Any], Any], deadline: Deadline
     ) -> review_pb2.Review:
-        async with self._reader.changing(product_id, deadline):
+        async with self._groups.changing(product_id, deadline):
             item = await self._reviews.update(
                 product_id, change, sort_key=user_id, timeout_ms=deadline.left_ms()
             )
         return to_proto(from_value(item.value))
 
     async def _delete(self, product_id: str, user_id: str, deadline: Deadline) -> None:
-        async with self._reader.changing(product_id, deadline):
+        async with self._groups.changing(product_id, deadline):
             await self._reviews.delete(product_id, sort_key=user_id, timeout_ms=deadline.left_ms())
         with after_first_write():
             await self._of_user.delete(user_id, sort_key=product_id, timeout_ms=deadline.left_ms())
@@ -246,7 +252,8 @@ SERVICE = Service(
     grpc_names=("shop.v1.ReviewService",),
     make=ReviewService,
     register=review_pb2_grpc.add_ReviewServiceServicer_to_server,
-    tables=(REVIEWS, REVIEWS_OF_USER),
+    tables=(REVIEWS, REVIEWS_OF_USER, declare_timers("rating")),
+    work=ReviewService.work,
     needs=("catalog",),
     uses=("order",),
     traffic=Traffic.BROWSE,

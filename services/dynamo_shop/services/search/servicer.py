@@ -18,7 +18,7 @@ from typing import NamedTuple
 import structlog
 
 from dynamo_client import DynamoError
-from dynamo_protos.shop import search_pb2, search_pb2_grpc
+from dynamo_protos.shop import catalog_pb2, search_pb2, search_pb2_grpc
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed, ShopError
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import from_message
@@ -33,7 +33,7 @@ from dynamo_shop.services.search.indexer import RETRY_DELAY_S, Indexer
 from dynamo_shop.services.search.prices import PriceFilters
 from dynamo_shop.services.search.queries import Criteria, IndexReader, Matches
 from dynamo_shop.services.search.ranking import Candidates, Ranking, rank
-from dynamo_shop.services.search.schema import FACETS, split_words
+from dynamo_shop.services.search.schema import FACETS, hash_key, split_words
 from dynamo_shop.services.search.signals import SIGNALS, SignalStore
 from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.util.cache import Cache
@@ -132,6 +132,20 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
             (self._long_rankings if is_long else self._short_rankings).put(ranking_key, ranking)
             end = f"{start + limit}-{keys[start + limit - 1]:x}"
             response.next_page_token = f"{fingerprint}-{position.ranking_id}-{end}"
+        return response
+
+    @read_rpc
+    async def GetIndexedProducts(
+        self, request: search_pb2.GetIndexedProductsRequest, timeout_ms: float
+    ) -> catalog_pb2.BatchGetProductsResponse:
+        if len(request.product_ids) > PAGE_MAX:
+            raise InvalidArgument("product_ids", f"give at most {PAGE_MAX} product_ids")
+        reader, response = self._get_reader(), catalog_pb2.BatchGetProductsResponse()
+        for id in request.product_ids:
+            if product := reader.find_product(hash_key(id)):
+                response.products.append(apply_listing(product, ""))
+            else:
+                response.missing.append(id)
         return response
 
     @read_rpc

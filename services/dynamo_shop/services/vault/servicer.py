@@ -34,7 +34,7 @@ from dynamo_shop.util.deadline import Deadline
 
 CARDS = TableSpec("shop_vault", "strong")
 CACHE_SIZE, CACHE_TTL_S = 1024, 60.0
-"""Encrypted cards that never change. Their keys are not cached, so an erasure applies at once."""
+"""Encrypted cards that never change. They are useless once their key is shredded."""
 
 
 class VaultService(vault_pb2_grpc.VaultServiceServicer):
@@ -89,6 +89,8 @@ class VaultService(vault_pb2_grpc.VaultServiceServicer):
         is_final = isinstance(card, Card)  # a provider's newer ids replace the old ones
         with suppress(Conflict):  # already stored
             await self._table.put(token, value, if_absent=is_final, timeout_ms=deadline.left_ms())
+            if is_final and key:
+                self._records.put(token, value)
         return self._to_proto(token, card)
 
     @read_rpc

@@ -16,7 +16,7 @@ from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
 from dynamo_shop.domain.money import Money
 from dynamo_shop.services.hipstershop.translated import to_native_address
 from dynamo_shop.services.pricing.basket import BasketItem
-from dynamo_shop.services.pricing.tax import check_states, compute_tax, parse_tax_table
+from dynamo_shop.services.pricing.tax import check_rates, compute_tax, parse_tax_table
 
 ALBANY = {"street_address": "1 Main St", "city": "Albany", "postal_code": "12207", "country": "US"}
 
@@ -131,7 +131,7 @@ def test_a_rate_that_cannot_apply_is_refused_but_a_stored_one_still_loads(state:
     table.rates.add(country="US", state=state, percent="5")
     assert compute_percent(table, state="NY") == 4
     with pytest.raises(InvalidArgument) as caught:
-        check_states(table)
+        check_rates(table)
     assert caught.value.field == "rates.state"
 
 

@@ -66,12 +66,12 @@ def test_store_operations_and_round_trips_of_a_purchase() -> None:
         operations, started_s = scenario.shop.operations, clock()
         operations.clear()
         await buy(scenario, request)
-        assert round((clock() - started_s) / OPERATION_S) == 15
+        assert round((clock() - started_s) / OPERATION_S) == 13
         await passing(0.7)
         polled = ("shop_alarm", "shop_event", "shop_queue")
         reads = {name: n for (name, writes), n in operations.items() if not writes}
         assert {name: n for name, n in reads.items() if name not in polled} == {
-            "shop_cart": 2,
+            "shop_cart": 1,
             "shop_fraud": 1,
         }
         assert {name: n for (name, writes), n in operations.items() if writes} == {

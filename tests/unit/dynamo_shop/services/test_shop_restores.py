@@ -1,5 +1,6 @@
 """The shop after a restore of its store, beside a provider that has forgotten nothing."""
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -85,9 +86,12 @@ async def test_lost_refunds_are_adopted_and_lost_payments_listed(shop: JourneySc
 @in_shop
 async def test_backup_from_before_the_capture_gets_the_refund(shop: JourneyScenario) -> None:
     shop.shop.flags.apply({"warehouse.manual_picking": True})
-    id = (await shop.buy("ann")).order_id
-    backup = shop.shop.store.back_up()
+    buying, store = asyncio.ensure_future(shop.buy("ann")), shop.shop.store
+    while not store.strong("shop_order").items:  # a slow response can arrive after the capture
+        await passing(0.001)
+    backup = store.back_up()
     assert not shop.bank.captured()
+    id = (await buying).order_id
     await passing(15)
     await refund(shop, id, 2)
     await shop.restore(backup)

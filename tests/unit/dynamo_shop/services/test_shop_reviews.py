@@ -3,6 +3,8 @@
 import asyncio
 import json
 from collections.abc import AsyncIterator
+from contextlib import suppress
+from random import Random
 from typing import Any
 
 import pytest
@@ -11,8 +13,9 @@ from shop_server import FakeTables, running_shop
 from shop_simulation import SimulatedShop
 from virtual_loop import passing, run_virtually
 
-from dynamo_protos.shop import privacy_pb2, review_pb2_grpc
+from dynamo_protos.shop import catalog_pb2, privacy_pb2, review_pb2_grpc
 from dynamo_protos.shop import review_pb2 as pb
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.services.review import logic, reader
 
@@ -142,3 +145,65 @@ def test_a_popular_product_is_rated_from_its_summary_which_misses_no_change() ->
         assert await read_later() == ([49, 49], "u97", True)
 
     run_virtually(run())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_group_summaries_equal_a_recount_after_faults_moves_and_an_upgrade(seed: int) -> None:
+    async def run() -> None:
+        simulated, rng = (
+            SimulatedShop(seed, faults=0.0, services=("catalog", "review")),
+            Random(seed),
+        )
+        table, groups = simulated.store.strong("shop_review"), dict.fromkeys("abcde", "g")
+        for id in "ab":  # as an earlier release has left them
+            await table.put(id, logic.as_value(logic.Review(id, id, 1, "", "", "")), sort_key=id)
+        process, _ = simulated.start(), simulated.start()
+        catalog, stub = process.stub("catalog", None), process.stub("review", None)
+
+        async def move(id: str) -> None:
+            request = catalog_pb2.PutProductRequest(product=product(id, group_id=groups[id]))
+            await catalog.PutProduct(request, 5)
+
+        async def change(id: str, name: str) -> None:
+            user_id = name + id  # one user's simultaneous reviews would have no order
+            with suppress(PeerFailed):
+                if rng.random() < 0.3:
+                    await stub.DeleteReview(
+                        pb.DeleteReviewRequest(product_id=id, user_id=user_id), 5
+                    )
+                else:
+                    review = pb.Review(product_id=id, user_id=user_id, stars=rng.randint(1, 5))
+                    await stub.PutReview(pb.PutReviewRequest(review=review), 5)
+
+        await asyncio.gather(*map(move, groups))
+        for _ in range(3):
+            simulated.faults = 0.05
+            await asyncio.gather(
+                *(change(rng.choice("abcde"), rng.choice("uvw")) for _ in range(15))
+            )
+            simulated.faults = 0.0
+            for id in rng.sample("abcde", 2):
+                groups[id] = rng.choice(["", "g", "h"])
+                await move(id)
+            await passing(reader.WRITE_MS / 1000 + reader.CACHE_TTL_S + 20)
+            stored = [
+                logic.from_value(value) for (_, user), (value,) in table.dump().items() if user
+            ]
+            for id, group in groups.items():
+                ids = {other for other in groups if group and groups[other] == group} | {id}
+                expected = logic.sort_reviews(each for each in stored if each.product_id in ids)
+                request = pb.ListProductReviewsRequest(product_id=id, with_variants=True)
+                found = await stub.ListProductReviews(request, 5)
+                assert found.reviews == [*map(logic.to_proto, expected[:20])]
+                assert found.rating.histogram == logic.summarize_variant(expected, 0).histogram
+
+    run_virtually(run())
+
+
+async def test_an_erased_reviewer_leaves_the_summary_of_the_group(shop: Any) -> None:
+    await put_products(shop, product("cup", group_id="cups"))
+    await put(shop, "ann", product_id="cup")
+    assert "ann" in repr(shop.tables.dump()["shop_review"][b"group cups", b""])
+    await shop.reviews.EraseUserData(privacy_pb2.UserDataRequest(user_id="ann"))
+    assert "ann" not in repr(shop.tables.dump())

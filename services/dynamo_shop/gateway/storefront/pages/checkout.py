@@ -18,7 +18,13 @@ from dynamo_shop.domain.money import Money
 from dynamo_shop.domain.places import find_country, name_country
 from dynamo_shop.domain.settings import SHOW_TEST_CARDS
 from dynamo_shop.gateway.errors import HttpError, invalid
-from dynamo_shop.gateway.routes.checkout import BUY_NOW, CREATE_QUOTE, PLACE_ORDER, QUOTE_CLICK
+from dynamo_shop.gateway.routes.checkout import (
+    BUY_NOW,
+    CREATE_QUOTE,
+    PLACE_ORDER,
+    QUOTE_CLICK,
+    prepare_purchase,
+)
 from dynamo_shop.gateway.routes.shipping import LIST_OPTIONS
 from dynamo_shop.gateway.routes.user import GET_ME
 from dynamo_shop.gateway.storefront.forms import Form
@@ -30,6 +36,7 @@ from dynamo_shop.gateway.storefront.tiles import convert, load_pictures
 from dynamo_shop.gateway.storefront.view import View
 from dynamo_shop.gateway.storefront.wording import REASONS
 from dynamo_shop.runtime.traffic import Traffic
+from dynamo_shop.util.concurrency import await_both
 
 _PURCHASE_FIELDS = (
     *("key", "back", "address", "shipping", "code", "currency_code", "quote_token", "total"),
@@ -149,9 +156,17 @@ async def show_payment_step(view: View) -> Response:
 
 
 async def pay(view: View) -> Response:
+    if view.form["challenge_answer"]:
+        return await _pay(view)
+    return (await await_both(prepare_purchase(view.visit, is_cart_final=True), _pay(view)))[1]
+
+
+async def _pay(view: View) -> Response:
     form = view.form
     second_amount = _parse_second_amount(form)
-    cards = {"card": "" if form["is_free"] else await _choose_card(view, "")}
+    cards = {"card": ""}
+    if not form["is_free"]:  # the visit keeps the account for the order
+        cards["card"], _ = await await_both(_choose_card(view, ""), view.attempt(view.run(GET_ME)))
     payment: dict[str, Any] = {"card_token": cards["card"]}
     if second_amount:
         cards["second_card"] = await _choose_card(view, "second_")

@@ -1,7 +1,8 @@
 """The product page and its reviews."""
 
 import asyncio
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 from starlette.responses import Response
 
@@ -9,17 +10,16 @@ from dynamo_protos.shop import catalog_pb2, checkout_pb2, common_pb2
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.gateway.errors import invalid
-from dynamo_shop.gateway.routes.catalog import GET_PRODUCT, list_group
 from dynamo_shop.gateway.routes.checkout import QUOTE_CLICK
 from dynamo_shop.gateway.routes.recommendation import BOUGHT_TOGETHER, SIMILAR
 from dynamo_shop.gateway.routes.review import LIST_REVIEWS, PUT_REVIEW
 from dynamo_shop.gateway.storefront.page import Page, find_route
-from dynamo_shop.gateway.storefront.stock import select_sold_out
+from dynamo_shop.gateway.storefront.stock import list_variants, read_stocks, select_sold_out
 from dynamo_shop.gateway.storefront.tiles import (
     ROW_LENGTH,
     Row,
-    build_row,
-    fetch_products,
+    fetch_product,
+    fill_row,
     find_sale_prices,
     omit_groups,
 )
@@ -28,6 +28,7 @@ from dynamo_shop.gateway.storefront.view import View
 
 LIST_OFFERS = find_route("GET /api/products/{product_id}/offers")
 REVIEWS_PER_PAGE = 10
+ROWS = {"Often bought together": BOUGHT_TOGETHER, "Similar products": SIMILAR}
 
 
 class Choice(NamedTuple):
@@ -43,7 +44,7 @@ class Choice(NamedTuple):
 
 async def show_product(view: View) -> Response:
     id = view.params["product_id"]
-    product = await view.run(GET_PRODUCT, product_id=id)
+    product = await fetch_product(view, id)
     reviews = view.run(
         LIST_REVIEWS,
         product_id=id,
@@ -51,12 +52,21 @@ async def show_product(view: View) -> Response:
         page_token=view.page_token,
         with_variants=True,
     )
-    (choices, click), (variants, sold_out), reviews, rows, ad = await asyncio.gather(
-        _list_choices(view, product),
-        _list_variants(view, product),
+    offered, variants, reviews, ad, *related = await asyncio.gather(
+        view.optional(view.run(LIST_OFFERS, product_id=id)),
+        _link_variants(view, product),
         view.optional(reviews),
-        _build_rows(view, product),
         view.optional(_choose_ad(view, product)),
+        *(view.optional(view.run(each, product_id=id, limit=ROW_LENGTH)) for each in ROWS.values()),
+    )
+    linked = {each.product_id: each for _, values in variants for each in values.values()}
+    tiles = (each.product_id for found in related if found for each in found.products)
+    unchecked = (each for each in tiles if view.shared.sold_out.peek(each) is None)
+    await view.optional(read_stocks(view, [id, *linked, *unchecked]))
+    (choices, click), sold_out, rows = await asyncio.gather(
+        _list_choices(view, product, offered),
+        view.optional(select_sold_out(view, [*linked.values()] if view.stocks else [])),
+        _build_rows(view, product, related),
     )
     return await view.render(
         "product.html",
@@ -65,7 +75,7 @@ async def show_product(view: View) -> Response:
         click=click,
         others=[choice for choice in choices[1:] if choice.available != 0],
         variants=variants,
-        sold_out=sold_out,
+        sold_out=sold_out or (),
         reviews=reviews,
         rows=rows,
         ad=ad,
@@ -83,15 +93,11 @@ async def write_review(view: View) -> Response:
 
 
 async def _list_choices(
-    view: View, product: catalog_pb2.Product
+    view: View, product: catalog_pb2.Product, offered: Any
 ) -> tuple[list[Choice], checkout_pb2.Quote | None]:
     """Return the buy box's choice first, and the quote for buying one of it with one click."""
-    id = product.product_id
-    stock, offered = await asyncio.gather(
-        view.optional(view.visit.call("inventory.GetAvailability", product_ids=[id])),
-        view.optional(view.run(LIST_OFFERS, product_id=id)),
-    )
-    choices = [Choice(id, "", product.price, stock.stocks[0].available if stock else None)]
+    id, stock = product.product_id, view.stocks.get(product.product_id)
+    choices = [Choice(id, "", product.price, stock.available if stock else None)]
     if offered:
         choices += [Choice(o.offer_id, o.seller_name, o.price, o.available) for o in offered.offers]
         choices.sort(key=lambda choice: choice.item_id != offered.buy_box_id)
@@ -99,7 +105,7 @@ async def _list_choices(
         find_sale_prices(view, [(choice.item_id, choice.price) for choice in choices], [product]),
         _quote_click(view, choices[0].item_id),
     )
-    is_held = stock and choices[0].item_id == id and stock.stocks[0].held
+    is_held = stock and choices[0].item_id == id and stock.held
     if is_held and choices[0].available == 0 and click and not click.short_product_ids:
         choices[0] = choices[0]._replace(available=1)  # held by this customer's own challenge
     return [
@@ -116,26 +122,14 @@ async def _quote_click(view: View, item_id: str) -> checkout_pb2.Quote | None:
     )
 
 
-async def _list_variants(view: View, product: catalog_pb2.Product) -> tuple[VariantLinks, set[str]]:
-    """Also return the ids of the linked variants that are known to be sold out."""
+async def _link_variants(view: View, product: catalog_pb2.Product) -> VariantLinks:
     if not product.group_id:
-        return [], set()
-    group = await view.optional(list_group(view.run, product.group_id))
-    links = link_variants(product, group or [])
-    linked = {each.product_id: each for _, values in links for each in values.values()}
-    return links, await view.optional(select_sold_out(view, [*linked.values()])) or set()
+        return []
+    return link_variants(product, await view.optional(list_variants(view, product.group_id)) or [])
 
 
-async def _build_rows(view: View, product: catalog_pb2.Product) -> list[Row]:
-    id = product.product_id
-    rows = await asyncio.gather(
-        build_row(
-            view,
-            "Often bought together",
-            view.run(BOUGHT_TOGETHER, product_id=id, limit=ROW_LENGTH),
-        ),
-        build_row(view, "Similar products", view.run(SIMILAR, product_id=id, limit=ROW_LENGTH)),
-    )
+async def _build_rows(view: View, product: catalog_pb2.Product, related: list[Any]) -> list[Row]:
+    rows = await asyncio.gather(*map(partial(fill_row, view), ROWS, related))
     others = [omit_groups(row, [product]) for row in rows]
     return list({row.title: row for row in others if row}.values())  # both may be the fallback
 
@@ -146,8 +140,12 @@ async def _choose_ad(view: View, product: catalog_pb2.Product) -> catalog_pb2.Pr
         return None
     ads = (await view.visit.call("ads.GetAds", context_keys=product.categories)).ads
     ids = [ad.redirect_url.removeprefix("/product/") for ad in ads]
-    others = await fetch_products(view, [id for id in ids if id != product.product_id])
-    return others[0] if others else None
+    if not (others := [id for id in ids if id != product.product_id]):
+        return None
+    found = await view.visit.call(
+        "catalog.BatchGetProducts", product_ids=others, ignore_schedules=True
+    )
+    return next(iter(found.products), None)
 
 
 PAGES = (
