@@ -520,8 +520,12 @@ class Database:
         named = [view.table(find_name(name)) for name in tables]
         if closed := [table.name for table in named if table.id in view.restoring]:
             raise Failure(Code.NOT_SERVING, f"{closed[0]} is being restored").error()
-        fetch = partial(self._node_status, kind=STATUS_REQUEST, timeout_ms=timeout_ms, body=())
-        await require_quorums(view.rings, named or [*view.tables.values()], fetch)
+        await require_quorums(
+            view.rings,
+            named or [*view.tables.values()],
+            lambda node, left_ms: self._node_status(node, STATUS_REQUEST, left_ms, ()),
+            timeout_ms,
+        )
         return True
 
     async def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]:

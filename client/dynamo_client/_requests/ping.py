@@ -20,10 +20,22 @@ Statuses: TypeAlias = dict[NodeId, dict[str, Any]]
 async def require_quorums(
     rings: Rings,
     tables: Sequence[TableConfig],
-    fetch_status: Callable[[NodeId], Awaitable[dict[str, Any]]],
+    fetch_status: Callable[[NodeId, float], Awaitable[dict[str, Any]]],
+    timeout_ms: float,
 ) -> None:
     """Raise QuorumNotReached unless every key of the tables can be read and written."""
-    tasks = {node: asyncio.ensure_future(fetch_status(node)) for node in rings.members}
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + timeout_ms / 1000
+
+    async def ask(node: NodeId) -> dict[str, Any]:
+        """Ask again after a failure, because the link may be older than the node's restart."""
+        while True:
+            status = await fetch_status(node, max(1000 * (deadline_s - loop.time()), 1))
+            if status["state"] != "unreachable" or deadline_s - loop.time() < 2 * CHECK_INTERVAL_S:
+                return status
+            await asyncio.sleep(CHECK_INTERVAL_S)
+
+    tasks = {node: asyncio.ensure_future(ask(node)) for node in rings.members}
     statuses: Statuses = {}
     try:
         while True:

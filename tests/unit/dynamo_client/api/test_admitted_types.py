@@ -114,7 +114,7 @@ def find_samples(db, kind, call, name):
             return [next(NAMES)]
         case "documents", _, "key":
             return [method, method.encode()]
-        case _, "read_log", "after":
+        case (_, "read_log", "after") | (_, "ping", "tables"):
             return None
         case _, _, "after":
             entries = call(*{"scan": (), "query": ("k",), "query_index": ("by_name", "k")}[method])

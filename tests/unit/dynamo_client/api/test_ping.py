@@ -27,7 +27,7 @@ async def test_it_raises_once_every_node_is_down(client: Any) -> None:
                 await settle(db.ping("nothing"))
             cluster.stop("n1")
             with pytest.raises(Unavailable, match="no node is serving"):
-                await settle(db.ping())
+                await settle(db.ping(timeout_ms=200))
 
 
 async def test_it_needs_the_quorums_of_every_key() -> None:
@@ -38,7 +38,7 @@ async def test_it_needs_the_quorums_of_every_key() -> None:
         await cluster.stop("n4")
         assert await db.ping("likes")
         with pytest.raises(QuorumNotReached, match="ledger") as failed:
-            await db.ping("likes", "ledger")
+            await db.ping("likes", "ledger", timeout_ms=3000)
         assert [node for node, _ in failed.value.failure.causes] == ["n4", "n5"]
 
 
@@ -54,13 +54,13 @@ async def test_which_members_count(states: tuple[str, ...], peer: str, problem: 
     config = builtin(3)
     rings = Rings(plan([Member(node.name, node.name, "", 1) for node in config.nodes], 16, 3).ring)
 
-    async def fetch(node: str) -> dict[str, Any]:
+    async def fetch(node: str, _left_ms: float) -> dict[str, Any]:
         if (state := states[int(node[1]) - 1]) == "silent":
             await asyncio.Event().wait()
         return {"state": state, "peers": {each: peer for each in rings.members if each != node}}
 
     if problem is None:
-        await require_quorums(rings, config.tables, fetch)
+        await require_quorums(rings, config.tables, fetch, 1000)
     else:
         with pytest.raises(QuorumNotReached, match=problem):
-            await require_quorums(rings, config.tables, fetch)
+            await require_quorums(rings, config.tables, fetch, 1000)
