@@ -23,6 +23,7 @@ from collections.abc import Iterable
 from math import inf
 from typing import Final
 
+from dynamo.errors import InvalidRequest
 from dynamo.model.table_config import TableConfig
 from dynamo.protocol import V_HEDGED_PUTS
 from dynamo_client._cluster.peer import Peer
@@ -35,6 +36,8 @@ ITEM_ALLOWANCE_MS: Final = 1.0
 BYTE_ALLOWANCE_MS: Final = 1 / (32 << 10)
 """The shortest delay for each item and byte of a batch, behind which a probe has to wait. Raising
 them lets a frozen node delay batches longer; lowering them repeats large batches on a busy node."""
+CHANGE_ALLOWANCE_MS: Final = 4.0
+"""The same for each change of a document, which its coordinator compares with every entry."""
 ABANDON_AFTER_MS = 2000.0
 """The timeout of a batch, which may be queued behind other clients' batches. Raising it lets a lost
 batch wait longer; lowering it discards work that a busy node is about to finish."""
@@ -133,6 +136,18 @@ class FailoverTimer:
             return False
         calls.hedging.hedges += 1
         return True
+
+
+def compute_change_allowance_ms(table: TableConfig, payload: bytes | None) -> float:
+    """Return the `size_ms` of a put."""
+    if table.conflict_rule != "crdt" or payload is None:
+        return 0.0
+    from dynamo.crdt.entries import decode_changes  # imported late: only documents need it
+
+    try:
+        return CHANGE_ALLOWANCE_MS * len(decode_changes(payload))
+    except InvalidRequest:  # the coordinator reports it
+        return 0.0
 
 
 def could_outlive_ttl(table: TableConfig, ttl_ms: int, left_ms: float) -> bool:

@@ -67,6 +67,7 @@ from dynamo.records.record import (
     highest_stamp,
     operation_stamp,
     restrict_record,
+    siblings,
 )
 from dynamo.util.tuples import new_tuple
 
@@ -222,8 +223,11 @@ def select_folded(
 
 
 def count_entries(record: Record) -> int:
-    """Return the size that `ENTRIES_MAX` limits: the entries, as if all were compacted."""
-    entries = [value for value in record.values if not is_marker(value)]
+    """Return the size that `ENTRIES_MAX` limits: the entries, as if all were compacted.
+
+    The attempts of one write count once, as they do in a context.
+    """
+    entries = siblings(record)
     rows = decode_rows([value.payload or b"" for value in entries])
     pairs = zip(entries, rows, strict=True)
     return len({(value.actor, row if row[-2] == Kind.SET else row[:-1]) for value, row in pairs})
@@ -332,12 +336,15 @@ def _plan_fold(
     own = select_own(entries, since)
     if abs(total := _sum_amounts(own)) > INTEGER_MAX:
         encode_change(increment._replace(content=total))  # raises InvalidRequest
+    size = len(record.values)
+    if size > ENTRIES_MAX:
+        size = len({value.operation for value in record.values})  # without repeated attempts
     if awaits_regions(write, shipped):
         # Half of a context's bytes are left for what the other regions add meanwhile.
-        room = PENDING_MAX if len(record.values) <= 3 * ENTRIES_MAX // 2 else 1
+        room = PENDING_MAX if size <= 3 * ENTRIES_MAX // 2 else 1
         if sum(awaits_regions(value, shipped) for value in own) > room:
             raise TooManyUnshipped
-    if len(record.values) > ENTRIES_MAX:
+    if size > ENTRIES_MAX:
         confirmed = write.counter - 1  # a full document has no room for pending increments
     folded = select_folded(
         entries, record.history, write.actor, forgotten_up_to, confirmed, shipped

@@ -6,11 +6,12 @@ import pytest
 from simulated_loop import Simulation
 
 from dynamo.config import TableConfig
+from dynamo.coordination.writes import record_builder
 from dynamo.limits import Limits, Timing
 from dynamo.model.types import NodeId, TableId
 from dynamo.testing.cluster.store import OPTIONS
 from dynamo.testing.runner.scenario import ScenarioConfig
-from dynamo_client import Database, connect
+from dynamo_client import Database, ValueTooLarge, connect
 from dynamo_client._cluster.calls import RETRY_BURST
 
 pytestmark = pytest.mark.slow
@@ -81,5 +82,40 @@ def test_failovers_leave_the_budget_for_retries() -> None:
             await simulation.passing(about_to_expire_ms - simulation.world.now)
             await members.add("new")
             assert set(await members.get()) == {"new"}
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+async def add_all(db: Database, members: range) -> None:
+    async with db.table("crdt").set("k").atomic() as block:
+        for member in members:
+            await block.add(member)
+
+
+def test_the_attempts_of_a_change_count_once_in_a_document(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        first = list_owners(db, "crdt")[0]
+        for start in range(0, 20, 4):
+            async with open_client(simulation) as new:
+                await simulation.passing(50)
+                pause(simulation, first, 150)
+                await add_all(new, range(start, start + 4))
+                assert count_failovers(new) == 1
+                await simulation.passing(500)
+        assert set(await db.table("crdt").set("k", r=3).get()) == {*range(20)}
+        with pytest.raises(ValueTooLarge):
+            await db.table("crdt").set("k").add(20)
+
+    monkeypatch.setattr(record_builder, "ENTRIES_MAX", 20)
+    Simulation(0, CONFIG).run(scenario)
+
+
+@pytest.mark.parametrize(("changes", "failovers"), [(2, 1), (64, 0)])
+def test_a_node_gets_more_time_for_a_large_change(changes: int, failovers: int) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await simulation.passing(50)
+        pause(simulation, list_owners(db, "crdt")[0], 100)
+        await add_all(db, range(changes))
+        assert count_failovers(db) == failovers
 
     Simulation(0, CONFIG).run(scenario)
