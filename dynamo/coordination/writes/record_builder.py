@@ -335,7 +335,7 @@ def build_record(
         if is_document and data is not None and isinstance(after, BuiltRecord):
             after.patch = make_patch(data, after.data)
         return after
-    if data is None or prior is None:
+    if data is None or (prior is None and not _is_overtaken(state, request, record, seen, wall_ms)):
         return refuse_old_write("the operation is too old to deduplicate", newest_stamp(record))
     if prior == FENCED:
         problem = "the operation was reported as not applied; use a new operation id"
@@ -354,6 +354,24 @@ def _needs_mark(table: TableConfig, request: Put) -> bool:
     the id is known or not. Only an idempotency key gives each attempt a new stamp.
     """
     return request.retried and (table.conflict_rule != "lww" or is_keyed(request.operation))
+
+
+def _is_overtaken(
+    state: CoordinatorState, request: Put, record: Record, seen: CausalContext, wall_ms: int
+) -> bool:
+    """Return whether a recent retry loses to an `lww` record, whether or not it was applied before.
+
+    It can then be acknowledged like a repeat, although a busy item has forgotten ids of its age.
+    """
+    operation, stored = request.operation, highest_stamp(record)
+    return (
+        request.retried
+        and state.tables[request.table].conflict_rule == "lww"
+        and not is_keyed(operation)
+        and wall_ms - stamp_ms(operation_stamp(operation)) <= state.window.retry_window_ms
+        and stored > _value_stamp(operation, seen.stamp)
+        and not is_future_stamp(state, stored, wall_ms)
+    )
 
 
 def _may_be_collected(

@@ -119,3 +119,23 @@ def test_a_node_gets_more_time_for_a_large_change(changes: int, failovers: int) 
         assert count_failovers(db) == failovers
 
     Simulation(0, CONFIG).run(scenario)
+
+
+def test_a_retry_that_a_busy_lww_item_has_overtaken_succeeds() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        table, first = db.table("lww"), list_owners(db, "lww")[0]
+        async with open_client(simulation) as slow:
+            await simulation.passing(50)
+            pause(simulation, first, 600)
+            slow._router.calls.median_ms = 25.0  # it fails over later than the other client
+            late = asyncio.ensure_future(slow.table("lww").put("k", "late", timeout_ms=500))
+            await simulation.passing(5)
+            for number in range(4):
+                await asyncio.gather(*[table.put("k", number) for _ in range(24)])
+            assert not late.done()
+            await late
+            assert count_failovers(slow) == 1
+        await simulation.passing(1000)
+        assert (await table.get("k", r=3)).value == 3
+
+    Simulation(0, CONFIG).run(scenario)
