@@ -17,6 +17,7 @@ from dynamo.errors import (
     DynamoError,
     Failure,
     InvalidRequest,
+    TooManySiblings,
     Unavailable,
     ValueTooLarge,
 )
@@ -348,6 +349,7 @@ class Table(Memoizing, Generic[V, Current]):
         """Replace an item's siblings with `fn(siblings)` and return the written item.
 
         This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
+        An update that meets the sibling limit starts again.
 
         If the write fails, the client library calls `fn` again only if it is certain that the write
         was not applied. If the outcome is unknown, the library resends the same write until the
@@ -385,6 +387,9 @@ class Table(Memoizing, Generic[V, Current]):
             except Unavailable as error:
                 last_failure = error.failure
                 backoff.pause_ms = max(backoff.pause_ms, float(error.failure.retry_after_ms))
+                if self._operations.left_ms(time_limit.deadline_ms) <= backoff.pause_ms:
+                    raise
+            except TooManySiblings:  # of concurrent updates, which the next attempt replaces
                 if self._operations.left_ms(time_limit.deadline_ms) <= backoff.pause_ms:
                     raise
             await asyncio.sleep(backoff.draw_s(JITTER))

@@ -132,6 +132,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """Replace an item's siblings with the result of `fn`, which runs in the calling thread.
 
         This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
+        An update that meets the sibling limit starts again.
 
         If the write fails, the client library calls `fn` again only if it is certain that the write
         was not applied. If the outcome is unknown, the library resends the same write until the

@@ -139,3 +139,19 @@ def test_a_retry_that_a_busy_lww_item_has_overtaken_succeeds() -> None:
         assert (await table.get("k", r=3)).value == 3
 
     Simulation(0, CONFIG).run(scenario)
+
+
+def test_concurrent_updates_of_a_cart_may_outnumber_its_siblings() -> None:
+    def unite(carts: list[list[int]]) -> list[int]:
+        return sorted({product for cart in carts for product in cart})
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        carts, products = db.table("siblings", merge=unite), range(CONFIG.limits.siblings_max + 20)
+
+        async def add(product: int) -> None:
+            await carts.update("k", lambda cart: [*(cart or []), product], timeout_ms=5000)
+
+        await asyncio.gather(*map(add, products))
+        assert sorted((await carts.get("k")).value) == [*products]
+
+    Simulation(0, CONFIG).run(scenario)
