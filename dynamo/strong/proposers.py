@@ -6,7 +6,8 @@
 Concurrent writers of an item share one sync. Requests that arrive during the accept phase wait for
 the next round. That includes reads, because another proposer may already have decided a newer
 value. A rejected ballot is retried with randomized exponential backoff. After one rejection the
-other voters get only a short time to form a quorum, because one of them may be sick.
+other voters get only a short time to form a quorum, because one of them may be sick. After a
+failover, the proposers of a busy item take turns (`_should_yield`).
 
 The requests of different items share messages (`outbox`). Items with large values also share a
 budget, because even a small write makes the nodes send each other the old value.
@@ -83,6 +84,7 @@ from dynamo.strong.requests import (
     read,
 )
 from dynamo.strong.reserve import NO_ROOM, adds_data, surely_adds_data
+from dynamo.strong.retention import has_retry_note, widen_window
 from dynamo.util.timers import TimerWheel
 from dynamo.util.tuples import new_tuple
 
@@ -98,6 +100,9 @@ CONTESTED_MS = 10.0
 retry. Raising it lets a sick voter delay such rounds longer; lowering it wastes more of them."""
 BACKOFF_ROUND_TRIPS = 4
 """Each rejection widens the backoff by a round trip to other regions, up to this many."""
+YIELD_MS, YIELDS_MAX = 4.0, 25
+"""How often, and how many times, a busy item's proposer checks whether a rival has had its round.
+Raising them lets a stalled rival delay the item for longer; lowering them starves a slow one."""
 PREPARED_MAX = 10_000
 """Items whose next ballot is cached. The others need a prepare phase."""
 PREPARING_MAX = 1024
@@ -131,6 +136,7 @@ class _ItemQueue:
         "uses_reserve",
         "voter_set",
         "waiting",
+        "yields",
     )
 
     def __init__(self, key: ItemKey, voter_set: VoterSet) -> None:
@@ -145,6 +151,8 @@ class _ItemQueue:
         """When that phase began."""
         self.rejections = 0
         """Consecutive rounds lost to other proposers."""
+        self.yields = 0
+        """Consecutive waits for another proposer's round."""
         self.early_attempts = 0
         """Prepare phases that may still start although no request waits."""
         self.uses_reserve = False
@@ -402,6 +410,11 @@ class Proposer:
         if not item.voter_set.is_quorum(nodes):
             return self._fail_without_quorum(item, {}, now_ms)
         local = self._held(item.key)
+        if local.promised.proposer != self._me and self._should_yield(item, local):
+            item.yields += 1
+            self._timers.add(now_ms + YIELD_MS, partial(self._resume, item))
+            return []
+        item.yields = 0
         if len(local.value) >= LARGE_WRITE_BYTES:
             if not has_turn and (self._deferred or self._large_bytes >= LARGE_ROUNDS_BYTES_MAX):
                 self._defer(item)
@@ -419,6 +432,16 @@ class Proposer:
             return self._propose(item, nodes, now_ms)
         self._send_prepare(item, nodes, local.promised, now_ms)
         return []
+
+    def _should_yield(self, item: _ItemQueue, local: Acceptor) -> bool:
+        """Return whether to let a rival that has the promise propose, as this node did last.
+
+        Backoff alone favours the last winner, and the item would forget the ids of the loser's
+        requests. Only an item that has recently had a retry is likely to have two proposers.
+        """
+        is_last_winner = local.accepted.proposer == self._me
+        may_wait = bool(item.waiting) and item.yields < YIELDS_MAX
+        return is_last_winner and may_wait and has_retry_note(local.value)
 
     def _send_prepare(
         self, item: _ItemQueue, nodes: tuple[NodeId, ...], promised: Ballot, now_ms: float
@@ -458,7 +481,9 @@ class Proposer:
     def _name_table(self, item: _ItemQueue) -> str:
         return self._state.tables[table_of_key(item.key)].name
 
-    def _apply(self, register: Register, request: StrongRequest) -> tuple[Register, ChangeOutcome]:
+    def _apply(
+        self, register: Register, request: StrongRequest, window: RetryWindow
+    ) -> tuple[Register, ChangeOutcome]:
         """Return the register after a request, and the request's outcome."""
         if request.change is None:
             if request.reinstatement is not None:
@@ -468,10 +493,10 @@ class Proposer:
             return register, read(request, register)
         change = request.change._replace(retried=True) if request.tried else request.change
         if request.increment is not None:
-            return decide_increment(register, change, request.increment, self._window)
+            return decide_increment(register, change, request.increment, window)
         if request.edit is not None:
-            return decide_edit(register, change, request.edit, self._window)
-        return decide(register, change, self._window)
+            return decide_edit(register, change, request.edit, window)
+        return decide(register, change, window)
 
     def _refuse(
         self, item: _ItemQueue, request: StrongRequest, before: Register, after: Register
@@ -508,12 +533,15 @@ class Proposer:
         waiting, item.waiting = item.waiting, []
         if len(waiting) > 1:
             waiting.sort(key=_batch_order)
+        window = self._window
+        if len(register.outcomes) + len(waiting) > window.operations_max:
+            register, window = widen_window(register, waiting, window)
         effects: list[Effect] = []
         for request in filter(_is_open, waiting):
             if request.change is not None and (item.waiting or register.is_full):
                 item.waiting.append(request)
                 continue
-            after, outcome = self._apply(register, request)
+            after, outcome = self._apply(register, request, window)
             if (refusal := self._refuse(item, request, register, after)) is not None:
                 effects += self._requests.fail(request, refusal, now_ms)
                 continue
@@ -536,7 +564,9 @@ class Proposer:
         if not self.must_keep(expired) or any(map(_writes, item.waiting)):
             return False
         hidden = hide_value(expired)
-        item.proposed = [(request, self._apply(hidden, request)[1]) for request in item.waiting]
+        item.proposed = [
+            (each, self._apply(hidden, each, self._window)[1]) for each in item.waiting
+        ]
         item.waiting = []
         return True
 

@@ -830,6 +830,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.model.restores:ID_GAP_MAX": "numeric range",
     "dynamo.membership.reconfiguration.restore_commands:TEXT_MAX": "length of a field",
     "dynamo.kernel.occupancy:STEPS_MAX": "work per request",
+    "dynamo.strong.proposers:YIELDS_MAX": "length of a wait",
     "dynamo_client.backups.restoring.restorer:PASSES_MAX": "retries",
     "dynamo.model.rewinds:CHANGES_PER_MS_MAX": "an assumed rate",
     "dynamo.model.cursors:NUMBER_MAX": "numeric range",

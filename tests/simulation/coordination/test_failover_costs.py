@@ -1,17 +1,24 @@
 """A failover leaves no cost that makes a later request fail."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from math import inf
+from typing import Any
 
 import pytest
-from simulated_loop import Simulation
+from simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.coordination.writes import record_builder
 from dynamo.limits import Limits, Timing
+from dynamo.messages.strong import ACCEPT_REQUEST
 from dynamo.model.types import NodeId, TableId
+from dynamo.testing.cluster.node import Process
 from dynamo.testing.cluster.store import OPTIONS
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, ValueTooLarge, connect
+from dynamo_client._cluster.budget import TokenBucket
 from dynamo_client._cluster.calls import RETRY_BURST
 
 pytestmark = pytest.mark.slow
@@ -118,6 +125,85 @@ def test_a_node_gets_more_time_for_a_large_change(changes: int, failovers: int) 
         await add_all(db, range(changes))
         assert count_failovers(db) == failovers
 
+    Simulation(0, CONFIG).run(scenario)
+
+
+async def write_through_pauses(
+    simulation: Simulation, rule: str, put: Callable[[Database], Awaitable[object]]
+) -> None:
+    """Four clients with 24 callers each write one item, while its owners pause in turn."""
+    is_over = False
+
+    async def write(db: Database) -> None:
+        while not is_over:
+            await put(db)
+
+    async with AsyncExitStack() as stack:
+        dbs = [await stack.enter_async_context(open_client(simulation)) for _ in range(4)]
+        for node in simulation.cluster.machines:
+            simulation.cluster.network.route(CLIENT, node).wan_ms = 8.0
+        async with asyncio.TaskGroup() as group:
+            for db in dbs * 24:
+                group.create_task(write(db))
+                await simulation.passing(0.5)
+            for node in list_owners(dbs[0], rule)[:2]:
+                pause(simulation, node, 120)
+                await simulation.passing(200)
+            is_over = True
+        assert sum(map(count_failovers, dbs))
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *[pytest.param(at, marks=pytest.mark.long) for at in range(1, 6)]]
+)
+def test_each_put_of_a_busy_strong_item_is_applied_once_despite_pauses(seed: int) -> None:
+    versions: list[int] = []
+
+    async def put(db: Database) -> None:
+        versions.append(await db.strong("strong").put("k", 1))
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await write_through_pauses(simulation, "strong", put)
+        await simulation.passing(200)
+        assert sorted(versions) == [*range(1, (await db.strong("strong").get("k")).version + 1)]
+
+    Simulation(seed, CONFIG).run(scenario)
+
+
+def test_a_busy_item_does_not_starve_its_slower_proposer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a pause, some clients still avoid the first owner, which has a backlog to propose."""
+    deliver, slow = Process.received, set[NodeId]()
+
+    def delay_accepts(process: Process, connection: Any, messages: Any, sent_ms: float) -> None:
+        is_slow = process.links.source(connection) in slow
+        for message in messages:
+            delay_ms = 20 if is_slow and message[0] == ACCEPT_REQUEST else 0
+            process.world.at(delay_ms, deliver, process, connection, (message,), sent_ms)
+
+    async def scenario(simulation: Simulation, _: Database) -> None:
+        world, network = simulation.world, simulation.cluster.network
+
+        async def write(db: Database, until_ms: float) -> None:
+            while world.now < until_ms:
+                await db.strong("strong").put("k", 1, timeout_ms=600)
+
+        async with open_client(simulation) as staying, open_client(simulation) as moved:
+            first, *others = list_owners(moved, "strong")
+            await asyncio.gather(*[write(moved, world.now + 50) for _ in range(12)])
+            pause(simulation, first, 100)
+            await asyncio.gather(*[write(moved, world.now + 1) for _ in range(12)])
+            await simulation.passing(200)
+            moved._router.links.peers[first].record_write_rejection(0.0, inf)
+            for node in others:
+                staying._router.links.peers[node].record_write_rejection(0.0, inf)
+            staying._router.calls.failovers = TokenBucket(0.0, 0.0)
+            staying._router.slow_nodes.watch = lambda peer: None
+            slow.add(first)
+            for node in others:
+                network.route(CLIENT, node).wan_ms = 8.0
+            await asyncio.gather(*[write(db, world.now + 700) for db in (staying, moved) * 12])
+
+    monkeypatch.setattr(Process, "received", delay_accepts)
     Simulation(0, CONFIG).run(scenario)
 
 
