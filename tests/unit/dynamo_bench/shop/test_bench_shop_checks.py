@@ -123,14 +123,18 @@ async def test_search_finds_the_highest_passing_rate(limit: float, expected: flo
     assert len(tried) <= 7
 
 
-def test_rate_must_meet_both_targets_without_failures() -> None:
-    def result(checkout_ms: float, add_ms: float, errors: int = 0) -> latency.RateResult:
+def test_rate_must_meet_every_target_without_failures() -> None:
+    def result(
+        checkout_ms: float, add_ms: float, search_ms: float = 99, errors: int = 0
+    ) -> latency.RateResult:
         def stats(p99_ms: float) -> LatencyStats:
             return LatencyStats(100, 50.0, p99_ms / 2, p99_ms, p99_ms, {"LATE": errors})
 
-        return latency.RateResult(20, {"checkout": stats(checkout_ms), "add": stats(add_ms)})
+        p99s_ms = {"checkout": checkout_ms, "add": add_ms, "search": search_ms}
+        return latency.RateResult(20, {action: stats(ms) for action, ms in p99s_ms.items()})
 
     assert result(499, 49).holds
     assert not any(
-        each.holds for each in (result(500, 49), result(499, 50), result(1, 1, errors=1))
+        each.holds
+        for each in (result(500, 49), result(499, 50), result(1, 1, 100), result(1, 1, errors=1))
     )
